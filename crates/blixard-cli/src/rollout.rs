@@ -22,7 +22,7 @@ use tonic::{Status, Streaming};
 use crate::error::{ErrorKind, Failure, Result};
 use crate::session::{Session, call};
 use outcome::{Outcome, address_lines, verb};
-use progress::{Operation, Progress};
+use progress::{Operation, RolloutProgress};
 
 /// Repeating a rollback that was committed would undo one more deployment.
 const UNCONFIRMED_HINT: &str =
@@ -54,7 +54,7 @@ pub(crate) async fn conclude(session: &mut Session<'_>, outcome: Outcome, no_wai
     finish(session, outcome).await
 }
 
-pub(crate) fn interrupted(progress: &Progress) -> Failure {
+pub(crate) fn interrupted(progress: &RolloutProgress) -> Failure {
     let failure = Failure::new(ErrorKind::Interrupted, RolloutError::Interrupted);
     if progress.is_accepted() {
         with_background_hint(failure, progress)
@@ -69,7 +69,7 @@ pub(crate) fn interrupted(progress: &Progress) -> Failure {
 pub(crate) async fn read_events(
     session: &mut Session<'_>,
     mut events: Streaming<DeployEvent>,
-    progress: &mut Progress,
+    progress: &mut RolloutProgress,
 ) -> Result<Option<bool>, Status> {
     let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -95,7 +95,7 @@ pub(crate) fn lost() -> Failure {
     Failure::new(ErrorKind::Unreachable, RolloutError::Lost)
 }
 
-pub(crate) fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
+pub(crate) fn with_background_hint(failure: Failure, progress: &RolloutProgress) -> Failure {
     if let Some(number) = progress.number() {
         let hint = format!(
             "the deployment continues in the background; check it with `blixard deployment show {number}` or `blixard vm list`"

@@ -114,7 +114,7 @@ impl Answer {
 
 /// A command from the daemon to the importer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order<'a> {
+pub(crate) enum ImporterOrder<'a> {
     /// The closure's root path and digest, as text.
     Closure(&'a [u8]),
     /// One path record of the closure, as text.

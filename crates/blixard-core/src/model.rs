@@ -82,8 +82,8 @@ pub use network::{
     ClusterNetwork, NodeReport, PROXY_PORTS, PortConflict, ProxyReport, REPORT_ENTRIES_MAX, Tunnel,
 };
 pub use node::{
-    CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, HostPolicy, Node, NodeFacts, Resource, Role,
-    Roles, Session, Shortage,
+    CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, HostPolicy, HostSession, Node, NodeFacts,
+    Resource, Role, Roles, Shortage,
 };
 pub use principal::Principal;
 pub use rebalance::{MOVES_MAX, Rebalancing};

@@ -26,7 +26,7 @@ use blixard_types::VmId;
 use blixard_types::spec::{ENV_AGENT, failed_units};
 use blixard_types::text::one_line;
 use journal::Journals;
-use link::Link;
+use link::AgentLink;
 pub use service::{GuestApi, service};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -133,8 +133,8 @@ impl Guests {
         self.running().get(vm)?.usage.root()
     }
 
-    fn link_to(&self, unit: &ObservedUnit) -> Option<Link> {
-        Some(Link {
+    fn link_to(&self, unit: &ObservedUnit) -> Option<AgentLink> {
+        Some(AgentLink {
             vm: unit.vm.clone(),
             generation: unit.generation?.0,
             agent: unit.environment.get(ENV_AGENT)?.parse().ok()?,

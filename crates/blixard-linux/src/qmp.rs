@@ -49,11 +49,11 @@ impl Qmp {
         &self,
         guest: RunningGuest,
         limit: Duration,
-        work: impl AsyncFnOnce(&mut Session) -> io::Result<T>,
+        work: impl AsyncFnOnce(&mut QmpSession) -> io::Result<T>,
     ) -> Result<T, HypervisorError> {
         let call = async {
             let Some(stream) = socket::connect(self.root.clone(), guest).await? else { return Ok(None) };
-            let mut session = Session { reader: BufReader::new(stream.take(RECEIVED_MAX)), last_id: 0 };
+            let mut session = QmpSession { reader: BufReader::new(stream.take(RECEIVED_MAX)), last_id: 0 };
             session.execute::<IgnoredAny>("qmp_capabilities").await?;
             work(&mut session).await.map(Some)
         };
@@ -65,25 +65,25 @@ impl Qmp {
 
 impl Hypervisor for Qmp {
     fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
-        Box::pin(self.call(guest, TIMEOUT, Session::pause))
+        Box::pin(self.call(guest, TIMEOUT, QmpSession::pause))
     }
 
     fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(self.call(guest, TIMEOUT, Session::resume))
+        Box::pin(self.call(guest, TIMEOUT, QmpSession::resume))
     }
 
     fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
-        Box::pin(self.call(guest, TIMEOUT, Session::activate))
+        Box::pin(self.call(guest, TIMEOUT, QmpSession::activate))
     }
 }
 
-struct Session {
+struct QmpSession {
     reader: BufReader<Take<UnixStream>>,
     /// Tells a response from those to a command that has timed out, or that another process has sent.
     last_id: u64,
 }
 
-impl Drop for Session {
+impl Drop for QmpSession {
     fn drop(&mut self) {
         self.close();
     }
@@ -94,7 +94,7 @@ struct Status {
     status: String,
 }
 
-impl Session {
+impl QmpSession {
     fn stream(&self) -> &UnixStream {
         self.reader.get_ref().get_ref()
     }

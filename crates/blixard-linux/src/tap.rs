@@ -18,7 +18,7 @@ use blixard_types::VmId;
 use tokio::sync::Mutex;
 
 use command::Ip;
-use link::Link;
+use link::HostInterface;
 
 /// Temporary name of a new tap interface, until its alias identifies its VM.
 const UNMARKED: &str = "blixard-new";
@@ -42,10 +42,10 @@ impl IpNetworks {
         Self { ip: Ip::new(program.into()), owners: Arc::default() }
     }
 
-    async fn list_links(&self, owners: &mut Owners) -> Result<Vec<Link>, NetworkError> {
+    async fn list_links(&self, owners: &mut Owners) -> Result<Vec<HostInterface>, NetworkError> {
         *owners = None;
         let links = self.ip.links().await?;
-        *owners = Some(links.iter().filter_map(Link::vm).cloned().collect());
+        *owners = Some(links.iter().filter_map(HostInterface::vm).cloned().collect());
         Ok(links)
     }
 }
@@ -91,23 +91,23 @@ impl Networks for IpNetworks {
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
         Box::pin(async move {
             let links = self.list_links(&mut *self.owners.lock().await).await?;
-            Ok(links.iter().filter_map(Link::vm).cloned().collect())
+            Ok(links.iter().filter_map(HostInterface::vm).cloned().collect())
         })
     }
 }
 
 /// Checks that the VM's tap interfaces can be created without touching interfaces that belong to something else.
-fn check(links: &[Link], vm: &VmId, taps: &[Tap]) -> Result<(), NetworkError> {
+fn check(links: &[HostInterface], vm: &VmId, taps: &[Tap]) -> Result<(), NetworkError> {
     let find = |name: &str| links.iter().find(|link| link.name == name);
     for tap in taps {
         let id = tap.id.clone();
-        match find(&id).map(Link::vm) {
+        match find(&id).map(HostInterface::vm) {
             Some(None) => return Err(NetworkError::Foreign { id }),
             Some(Some(owner)) if owner != vm => return Err(NetworkError::Taken { id, vm: owner.clone() }),
             Some(Some(_)) | None => {}
         }
         if let Some(bridge) = &tap.bridge
-            && !find(bridge).is_some_and(Link::is_bridge)
+            && !find(bridge).is_some_and(HostInterface::is_bridge)
         {
             return Err(NetworkError::NoBridge { bridge: bridge.clone() });
         }

@@ -9,7 +9,7 @@ use blixard_core::model::access::QuotaResource;
 use blixard_core::model::data::Snapshot;
 use blixard_core::model::ingress::Site;
 use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
-use blixard_core::ports::members::Progress;
+use blixard_core::ports::members::MemberProgress;
 use blixard_core::problems::{Problem, Severity};
 use blixard_core::schedule::backups;
 use blixard_core::time::UnixMillis;
@@ -28,7 +28,7 @@ const LABEL_VALUE_MAX: usize = 255;
 pub fn samples(
     state: &ClusterState,
     down: &BTreeSet<NodeId>,
-    replication: &[Progress],
+    replication: &[MemberProgress],
     now: UnixMillis,
 ) -> Samples {
     let mut out = Samples::default();
@@ -182,8 +182,8 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
 }
 
 fn domains(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
-    for Site { domain, unit, .. } in state.ingress.sites() {
-        let [tenant, vm] = vm_labels(unit);
+    for Site { domain, workload, .. } in state.ingress.sites() {
+        let [tenant, vm] = vm_labels(workload);
         let labels = &[tenant, vm, ("domain", domain.as_str())];
         out.gauge("ingress_certificate_expiry_timestamp_seconds", "When the domain's certificate expires.")
             .add(labels, state.ingress.served(domain).map(|(_, issued)| issued.not_after));

@@ -15,7 +15,7 @@ use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderName, HeaderValue, Method, Response, StatusCode};
 
 use crate::samples::{PREFIX, node_registry};
-use crate::{Registry, Source, Targets, Token};
+use crate::{Registry, SampleSource, Targets, Token};
 
 /// A slower source is left out, so that a hung disk does not hide the other metrics.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,8 +28,8 @@ pub struct Sources {
     /// The counters of events.
     pub registry: Registry,
     /// The sources about this node. Their metrics get the label `node`.
-    pub local: Vec<Arc<dyn Source>>,
-    pub cluster: Vec<Arc<dyn Source>>,
+    pub local: Vec<Arc<dyn SampleSource>>,
+    pub cluster: Vec<Arc<dyn SampleSource>>,
 }
 
 impl Sources {
@@ -98,7 +98,7 @@ impl Endpoint {
     }
 }
 
-async fn collect(sources: &[Arc<dyn Source>], mut registry: Registry) -> Registry {
+async fn collect(sources: &[Arc<dyn SampleSource>], mut registry: Registry) -> Registry {
     let pending: Vec<_> =
         sources.iter().map(|source| tokio::time::timeout(SOURCE_TIMEOUT, source.collect())).collect();
     for collected in join_all(pending).await {

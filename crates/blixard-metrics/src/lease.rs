@@ -7,7 +7,7 @@ use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::lease_watchdog::{LeaseName, Until};
 
-use crate::{Samples, Source, lock};
+use crate::{SampleSource, Samples, lock};
 
 /// Wraps a lease watchdog. A deadline is recorded only after the watchdog has it, so a scrape cannot delay it.
 pub struct MeteredWatchdog {
@@ -51,7 +51,7 @@ impl LeaseWatchdog for MeteredWatchdog {
     }
 }
 
-impl Source for MeteredWatchdog {
+impl SampleSource for MeteredWatchdog {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let now = self.clock.boot().0;
         let held = lock(&self.held).clone();

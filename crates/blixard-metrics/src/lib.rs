@@ -1,6 +1,6 @@
 //! A node's resource use and its Prometheus metrics. docs/reference/metrics.md lists them.
 //!
-//! Events are counted in a [`Registry`] that the daemon passes in. All other values are read from a [`Source`] at each
+//! Events are counted in a [`Registry`] that the daemon passes in. All other values are read from a [`SampleSource`] at each
 //! scrape, so the series of a deleted VM or node disappear with it. The host agent is measured by wrapping its ports.
 //!
 //! Out of scope: reading the kernel's files, and accepting connections.
@@ -29,7 +29,7 @@ pub use endpoint::{Endpoint, Sources};
 pub use ingress::ProxySource;
 pub use lease::MeteredWatchdog;
 pub use prometheus_client::registry::Registry;
-pub use samples::{Samples, Source};
+pub use samples::{SampleSource, Samples};
 pub use targets::{ListNodes, Targets};
 pub use token::{Token, TokenError};
 pub use transfers::MeteredFetcher;

@@ -12,7 +12,7 @@ use blixard_core::time::UnixMillis;
 use blixard_types::VmId;
 
 use crate::samples::vm_labels;
-use crate::{Samples, Source};
+use crate::{SampleSource, Samples};
 
 pub(crate) fn resources(Readings { machine, vms }: &Readings) -> Samples {
     let mut out = Samples::default();
@@ -63,7 +63,7 @@ pub struct FileSystems {
     pub directories: Vec<(&'static str, String)>,
 }
 
-impl Source for FileSystems {
+impl SampleSource for FileSystems {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
             let mut out = Samples::default();

@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 pub(crate) const PREFIX: &str = "blixard";
 
 /// Provides current values at each scrape. No two sources may provide the same metric.
-pub trait Source: Send + Sync + 'static {
+pub trait SampleSource: Send + Sync + 'static {
     fn collect(&self) -> BoxFuture<'_, Samples>;
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
-use blixard_core::store::transfer::Progress;
+use blixard_core::store::transfer::TransferProgress;
 use blixard_types::{ClosureRef, NodeId, VmId};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -61,7 +61,7 @@ impl ClosureFetcher for MeteredFetcher {
         progress: FetchProgress,
     ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
         let (bytes, counted) = (self.bytes.clone(), AtomicU64::new(0));
-        let count = move |now: Progress| {
+        let count = move |now: TransferProgress| {
             let (received, _) = now.bytes;
             bytes.inc_by(received.saturating_sub(counted.fetch_max(received, Ordering::Relaxed)));
             progress(now);
@@ -97,9 +97,9 @@ mod tests {
         ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
             Box::pin(async move {
                 peers.first().ok_or(FetchError::NoPeers)?;
-                progress(Progress { paths: (1, 2), bytes: (10, 30) });
+                progress(TransferProgress { paths: (1, 2), bytes: (10, 30) });
                 tokio::task::yield_now().await;
-                progress(Progress { paths: (2, 2), bytes: (30, 30) });
+                progress(TransferProgress { paths: (2, 2), bytes: (30, 30) });
                 Ok(HeldClosure(Box::new(())))
             })
         }

@@ -13,7 +13,7 @@ use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, VmId};
 
 use crate::samples::vm_labels;
-use crate::{Samples, Source, lock};
+use crate::{SampleSource, Samples, lock};
 
 /// How long the restart counter outlives a VM's unit. A VM in a crash loop has no unit during its backoff.
 const KEPT_MS: u64 = 10 * 60_000;
@@ -101,7 +101,7 @@ impl UnitManager for MeteredUnits {
     }
 }
 
-impl Source for MeteredUnits {
+impl SampleSource for MeteredUnits {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let mut samples = Samples::default();
         let restarts = samples.counter("vm_restarts", "Automatic restarts after a crash or a guest reboot.");

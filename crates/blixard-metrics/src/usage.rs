@@ -16,7 +16,7 @@ use blixard_proto::v1::{DiskUsage, HostUsageRequest, HostUsageResponse, UsageHis
 use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 
-use crate::{MeteredUnits, Samples, Source, lock, node};
+use crate::{MeteredUnits, SampleSource, Samples, lock, node};
 use history::History;
 use rates::{Interval, Measurement};
 
@@ -142,7 +142,7 @@ impl HostMonitoringService for UsageMonitor {
     }
 }
 
-impl Source for UsageMonitor {
+impl SampleSource for UsageMonitor {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
             let measurement = self.measure().await;

@@ -6,8 +6,8 @@ mod text;
 
 use blixard_core::model::ingress::{CHAIN_MAX_BYTES, OrderFailure};
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, Order};
-use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, Sandbox, SandboxedProgram};
+use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, CertificateOrder};
+use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, SandboxedProgram};
 use blixard_launcher::Launcher;
 
 /// lego 5 takes its options after the command, and keeps the account's key one directory higher. The provider's variables
@@ -45,7 +45,7 @@ fn before_contact(reason: String) -> OrderFailure {
 }
 
 impl Lego {
-    fn command(&self, order: &Order) -> Result<SandboxedProgram, AcmeClientMissing> {
+    fn command(&self, order: &CertificateOrder) -> Result<SandboxedProgram, AcmeClientMissing> {
         let script = ["/bin/sh", "-ec", SCRIPT, "sh"].map(str::to_owned);
         let lego = self.0.find("lego").ok_or(AcmeClientMissing)?;
         let argv = script.into_iter().chain([lego]).chain(arguments(order)).collect();
@@ -54,7 +54,7 @@ impl Lego {
         Ok(SandboxedProgram { network: Network::Host, access, ..self.0.command("acme", argv, limits) })
     }
 
-    async fn run(&self, order: Order) -> Result<String, OrderFailure> {
+    async fn run(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
         let variables =
             text::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret)).map_err(before_contact)?;
         let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
@@ -82,7 +82,7 @@ impl Lego {
 }
 
 /// The arguments of [`SCRIPT`] after the first.
-fn arguments(Order { name, acme, dns, .. }: &Order) -> Vec<String> {
+fn arguments(CertificateOrder { name, acme, dns, .. }: &CertificateOrder) -> Vec<String> {
     let dns = dns.as_ref().map(|(settings, _)| settings);
     let mut all = vec![
         acme.authority().replace(':', "_"),
@@ -110,7 +110,7 @@ impl AcmeClient for Lego {
         self.0.find("lego").map(drop).ok_or(AcmeClientMissing)
     }
 
-    fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>> {
+    fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>> {
         Box::pin(self.run(order))
     }
 }

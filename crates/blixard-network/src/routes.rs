@@ -21,7 +21,7 @@ const RULE_PROTOCOL: &str = "213";
 const RULE_PRIORITY: u64 = 5000;
 
 /// What one link needs.
-struct Link {
+struct LinkRoutes {
     name: String,
     address: Ipv4Addr,
     /// The destination of its route, as `ip` prints it.
@@ -36,13 +36,13 @@ pub(crate) async fn apply(
     range: AddressRange,
 ) -> Result<(), HostNetworkError> {
     let local = map.vms.values().filter(|vm| vm.node == Some(node));
-    let vms = local.map(|vm| Link {
+    let vms = local.map(|vm| LinkRoutes {
         name: link_name(vm.address),
         address: range.gateway(),
         route: vm.address.to_string(),
         may_be_starting: !vm.healthy,
     });
-    let tunnel = map.tunnel_of(node).map(|own| Link {
+    let tunnel = map.tunnel_of(node).map(|own| LinkRoutes {
         name: TUNNEL_LINK.to_owned(),
         address: own.address,
         route: range.to_string(),
@@ -72,10 +72,10 @@ pub(crate) fn text<'a>(object: &'a Value, key: &str) -> &'a str {
     object.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn link_commands(links: &[Link], interfaces: &interfaces::Interfaces, routes: &[Value]) -> String {
+fn link_commands(links: &[LinkRoutes], interfaces: &interfaces::Interfaces, routes: &[Value]) -> String {
     let routes: BTreeSet<_> = routes.iter().map(|route| (text(route, "dst"), text(route, "dev"))).collect();
     let mut commands = String::new();
-    for Link { name, address, route, may_be_starting } in links {
+    for LinkRoutes { name, address, route, may_be_starting } in links {
         let Some(found) = interfaces.get(name) else { continue };
         // The address is the unit's last setting before the link goes up. A guest that arrives live stops there.
         if *may_be_starting && !found.is_up && !found.addresses.contains(address) {

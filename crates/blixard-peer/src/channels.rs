@@ -59,7 +59,7 @@ struct Backoff {
 
 /// A channel to one peer, with methods to report success and failure.
 #[derive(Debug, Clone)]
-pub struct Link {
+pub struct PeerLink {
     peer: NodeId,
     state: Arc<State>,
 }
@@ -73,7 +73,7 @@ impl Channels {
     ///
     /// # Errors
     /// Fails immediately during the backoff after a failure, or if the address is invalid.
-    pub fn link(&self, peer: &PeerAddress, kind: ChannelKind) -> Result<Link, PeerError> {
+    pub fn link(&self, peer: &PeerAddress, kind: ChannelKind) -> Result<PeerLink, PeerError> {
         let state = self.state(peer, kind)?;
         let backoff = lock(&state.backoff);
         if let Some(until) = backoff.until
@@ -83,7 +83,7 @@ impl Channels {
             return Err(PeerError::Unreachable { node: peer.node, reason });
         }
         drop(backoff);
-        Ok(Link { peer: peer.node, state })
+        Ok(PeerLink { peer: peer.node, state })
     }
 
     /// Drops all channels to a node, for example after its removal.
@@ -109,7 +109,7 @@ impl Channels {
     }
 }
 
-impl Link {
+impl PeerLink {
     pub fn channel(&self) -> Channel {
         self.state.channel.clone()
     }

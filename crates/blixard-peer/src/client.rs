@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
 use crate::MAX_MESSAGE_BYTES;
-use crate::channels::{ChannelKind, Channels, Link};
+use crate::channels::{ChannelKind, Channels, PeerLink};
 
 /// The Raft transport over gRPC.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ impl GrpcPeers {
     }
 }
 
-fn client(link: &Link) -> RaftServiceClient<Channel> {
+fn client(link: &PeerLink) -> RaftServiceClient<Channel> {
     RaftServiceClient::new(link.channel())
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
@@ -63,7 +63,7 @@ impl Stream for Messages {
 }
 
 /// Records whether the peer was reached, for the reconnection backoff, and converts the gRPC error.
-fn record_result<T>(link: &Link, answer: Result<T, Status>) -> Result<T, PeerError> {
+fn record_result<T>(link: &PeerLink, answer: Result<T, Status>) -> Result<T, PeerError> {
     match answer {
         Ok(answer) => {
             link.worked();
@@ -73,7 +73,7 @@ fn record_result<T>(link: &Link, answer: Result<T, Status>) -> Result<T, PeerErr
     }
 }
 
-fn failed(link: &Link, status: &Status) -> PeerError {
+fn failed(link: &PeerLink, status: &Status) -> PeerError {
     let node = link.peer();
     if is_refusal(status.code()) {
         link.worked();

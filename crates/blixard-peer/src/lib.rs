@@ -17,7 +17,7 @@ mod dialer;
 mod keepalive;
 mod server;
 
-pub use channels::{ChannelKind, Channels, Link};
+pub use channels::{ChannelKind, Channels, PeerLink};
 pub use client::GrpcPeers;
 pub use dialer::{DialError, Dialer, PlainDialer, configure};
 pub use keepalive::Keepalive;

@@ -8,7 +8,9 @@ use std::io;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
-use blixard_core::ports::members::{Member, MemberRole, Membership, MembershipError, Progress, StorageUse};
+use blixard_core::ports::members::{
+    Member, MemberProgress, MemberRole, Membership, MembershipError, StorageUse,
+};
 use blixard_types::NodeId;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -62,7 +64,7 @@ impl Membership for RaftNode {
         Box::pin(self.hand_over(to))
     }
 
-    fn progress(&self) -> Option<Vec<Progress>> {
+    fn progress(&self) -> Option<Vec<MemberProgress>> {
         self.leader_progress()
     }
 
@@ -236,7 +238,7 @@ impl RaftNode {
         Err(MembershipError::Stopped { reason: "the Raft task has stopped".to_owned() })
     }
 
-    fn leader_progress(&self) -> Option<Vec<Progress>> {
+    fn leader_progress(&self) -> Option<Vec<MemberProgress>> {
         let source = self.status_source();
         let metrics = source.metrics.borrow_watched().clone();
         let replication = metrics.replication.as_ref()?;
@@ -247,7 +249,7 @@ impl RaftNode {
             let matched =
                 if me { last } else { replication.get(&member.node.0).copied().flatten().map(|id| id.index) };
             let entries = |index: Option<u64>| index.map_or(0, |index| index + 1);
-            Progress {
+            MemberProgress {
                 member: member.clone(),
                 matched,
                 lag: entries(last).saturating_sub(entries(matched)),

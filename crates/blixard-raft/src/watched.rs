@@ -12,10 +12,10 @@ use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver,
 #[derive(Debug)]
 pub(crate) struct Watched;
 
-pub(crate) struct Sender<T>(Arc<Source<T>>);
+pub(crate) struct Sender<T>(Arc<SharedSender<T>>);
 
 /// What the senders share. It is dropped with the last sender, which closes the channel.
-struct Source<T> {
+struct SharedSender<T> {
     /// Every other reference belongs to a receiver.
     value: Arc<RwLock<T>>,
     notifier: ChangeNotifier,
@@ -48,7 +48,7 @@ impl Watch for Watched {
     type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: Send + Sync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let source = Source { value: Arc::new(RwLock::new(init)), notifier: ChangeNotifier::default() };
+        let source = SharedSender { value: Arc::new(RwLock::new(init)), notifier: ChangeNotifier::default() };
         let sender = Sender(Arc::new(source));
         let receiver = sender.subscribe();
         (sender, receiver)

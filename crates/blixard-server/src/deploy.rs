@@ -4,7 +4,7 @@
 //! Order ─ resolve ─▶ Resolved ─ evaluate ─▶ Evaluated ─ build ─▶ Built ─ commit ─▶ Committed
 //! ```
 //! Nothing changes before the commit, and dropping the future cancels the work until then. Afterwards the leader rolls
-//! the deployment out. The pipeline needs no gRPC call: its client passes an [`Order`] and an [`Observer`].
+//! the deployment out. The pipeline needs no gRPC call: its client passes an [`DeployOrder`] and an [`Observer`].
 
 mod build;
 mod cache;
@@ -51,7 +51,7 @@ use crate::{Builder, Server};
 
 /// What to deploy, and for whom.
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]
-pub(crate) struct Order {
+pub(crate) struct DeployOrder {
     /// Also the ID of the deployment, which makes a retry idempotent.
     pub(crate) request: RequestId,
     pub(crate) by: Option<Principal>,
@@ -72,7 +72,7 @@ pub(crate) struct Order {
 }
 
 /// A step of a deployment that its client may show.
-pub(crate) enum Progress {
+pub(crate) enum DeployProgress {
     Evaluating,
     /// The evaluation's result was in the cache.
     Cached,
@@ -91,7 +91,7 @@ pub(crate) enum Progress {
 /// The client of a deployment.
 pub(crate) trait Observer: Send + Sync + 'static {
     /// The deployment waits for this.
-    fn progress(&self, progress: Progress) -> BoxFuture<'_, ()>;
+    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()>;
 
     /// Must not block, and may drop the message.
     fn nix_progress(&self, progress: NixProgress);
@@ -109,7 +109,7 @@ pub(crate) struct Resolved {
     builder: Builder,
     builds: BuildsInFlight,
     hosts: Arc<dyn ConsoleAccess>,
-    pub(crate) order: Order,
+    pub(crate) order: DeployOrder,
     observer: Arc<dyn Observer>,
     log: Arc<Log>,
     _input_roots: Option<UploadGuard>,
@@ -139,7 +139,7 @@ pub(crate) async fn resolve(
     server: &Server,
     builds: &BuildsInFlight,
     hosts: &Arc<dyn ConsoleAccess>,
-    order: Order,
+    order: DeployOrder,
     observer: Arc<dyn Observer>,
 ) -> Result<Resolved, DeployError> {
     let builder = server.builder.clone().ok_or(DeployError::NotABuilder)?;
@@ -213,7 +213,7 @@ impl Resolved {
         let committed = committed
             .map_err(|_| DeployError::Internal("the deployment task ended unexpectedly".into()))??;
         let vms = committed.vms.clone();
-        this.observer.progress(Progress::Committed(committed)).await;
+        this.observer.progress(DeployProgress::Committed(committed)).await;
         // A report that has arrived meanwhile may concern this deployment's own result.
         let is_trusted = this.stale_evaluations().iter().all(|record| stale.contains(record));
         this.resolve_stale_evaluations(stale).await;

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use crate::deploy::failure::summary;
 use crate::deploy::prune::Fate;
-use crate::deploy::{DeployError, Observer, Order, Progress, resolve};
+use crate::deploy::{DeployError, DeployOrder, DeployProgress, Observer, resolve};
 use crate::gate::Caller;
 use crate::hosts::ConsoleAccess;
 use crate::proposer::ProposeFailure;
@@ -32,10 +32,10 @@ use crate::{Builder, Server, status};
 struct Unattended(OnceLock<u64>);
 
 impl Observer for Unattended {
-    fn progress(&self, progress: Progress) -> BoxFuture<'_, ()> {
+    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
         match progress {
-            Progress::Failed { build, .. } => drop(self.0.set(build)),
-            Progress::Committed(committed) => {
+            DeployProgress::Failed { build, .. } => drop(self.0.set(build)),
+            DeployProgress::Committed(committed) => {
                 for unlisted in committed.unlisted {
                     if let Fate::NotDeleted(reason) = unlisted.fate {
                         tracing::warn!(vm = %unlisted.vm, reason, "cannot prune VM");
@@ -179,7 +179,7 @@ async fn deploy(
 ) -> Result<(), Status> {
     let order = server.state.read(|state| {
         let tracker = state.gitops.get(&round.name)?;
-        Some(Order {
+        Some(DeployOrder {
             request: RequestId(server.entropy.id()),
             by: Some(tracker.principal()),
             grants: state.grants(tracker.principal()),

@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 use crate::disk::{failed, make_dir, names};
 use crate::program::Programs;
 use output::Summary;
-use session::{Call, FILES, Session};
+use session::{Call, FILES, ResticSession};
 
 /// How long a backup or a restore waits for a lock.
 const LOCK_WAIT: Duration = Duration::from_hours(2);
@@ -83,7 +83,7 @@ impl Restic {
         (name, bytes): (&str, &[u8]),
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
-        let session = Session::open(self, repository)?;
+        let session = ResticSession::open(self, repository)?;
         let progress: ProgressSink = Arc::new(|_, _| ());
         self.back_up(repository, host, &session.directory_with(name, bytes)?, upload, &progress).await
     }
@@ -97,7 +97,7 @@ impl Restic {
         upload: &Upload,
         progress: &ProgressSink,
     ) -> Result<PhaseResult, CopyError> {
-        let session = Session::open(self, repository)?;
+        let session = ResticSession::open(self, repository)?;
         let (tag, used) = (history::tags(upload), session.dir.join("used"));
         let time =
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
@@ -122,7 +122,7 @@ impl Restic {
         Ok(PhaseResult { uploaded: Some(uploaded), warning, ..PhaseResult::default() })
     }
 
-    async fn create(&self, session: &Session<'_>) -> Result<(), CopyError> {
+    async fn create(&self, session: &ResticSession<'_>) -> Result<(), CopyError> {
         let _alone = self.creating.lock().await;
         let Err(error) = session.run(&Call { creates: true, ..Call::of(&["init"]) }).await else {
             return Ok(());
@@ -146,7 +146,7 @@ impl Restic {
         id: &str,
         name: &str,
     ) -> Result<Vec<u8>, CopyError> {
-        let (session, path) = (Session::open(self, repository)?, format!("/{name}"));
+        let (session, path) = (ResticSession::open(self, repository)?, format!("/{name}"));
         let _turn = self.queries.acquire().await;
         Ok(session
             .run(&Call { reads_backup: true, ..Call::query(&["dump", "--no-lock", "--", id, &path]) })
@@ -165,7 +165,7 @@ impl Restic {
         let arguments = ["restore", "--json", "--sparse", "--target", FILES, "--", id];
         let files = Some(Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Write });
         let call = Call { files, progress: Some(progress), reads_backup: true, ..Call::of(&arguments) };
-        let session = Session::open(self, repository)?;
+        let session = ResticSession::open(self, repository)?;
         match session.run_locked(&call, LOCK_WAIT).await {
             // A full or read-only repository must still be restorable.
             Err(error) if session.refuses_locks() && !matches!(error, CopyError::Locked { .. }) => {}

@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 use zbus::{MessageStream, connection};
 
 use crate::error::CallError;
-pub(crate) use link::{Companion, JobEnd, JobPath, Link};
+pub(crate) use link::{BusLink, Companion, JobEnd, JobPath};
 use signal::Signal;
 
 /// Number of systemd unit changes buffered for each subscriber. A subscriber that lags by more changes gets one
@@ -51,7 +51,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A handle to the system bus, which may currently be disconnected.
 #[derive(Debug)]
 pub(crate) struct Bus {
-    link: watch::Receiver<Option<Link>>,
+    link: watch::Receiver<Option<BusLink>>,
     changes: broadcast::Sender<UnitChange>,
     /// The background task that keeps D-Bus connected. It is aborted on drop.
     _task: JoinSet<()>,
@@ -70,7 +70,7 @@ impl Bus {
     }
 
     /// Returns the current D-Bus connection to systemd.
-    pub(crate) fn link(&self) -> Result<Link, UnitError> {
+    pub(crate) fn link(&self) -> Result<BusLink, UnitError> {
         self.link
             .borrow()
             .clone()
@@ -79,7 +79,7 @@ impl Bus {
 
     /// Returns the current D-Bus connection, or waits up to the call timeout for one. A disconnected bus thus behaves
     /// like a hung one.
-    pub(crate) async fn link_soon(&self) -> Result<Link, UnitError> {
+    pub(crate) async fn link_soon(&self) -> Result<BusLink, UnitError> {
         let mut link = self.link.clone();
         // Ignore a timeout here: if there is still no D-Bus connection, `self.link()` below returns the error.
         let _ = tokio::time::timeout(CALL_TIMEOUT, link.wait_for(Option::is_some)).await;
@@ -94,7 +94,7 @@ impl Bus {
 
 /// A D-Bus connection on which systemd's signals arrive.
 struct Opened {
-    link: Link,
+    link: BusLink,
     messages: MessageStream,
     /// The unique D-Bus name of systemd's connection.
     systemd: Option<String>,
@@ -106,7 +106,7 @@ impl Opened {
         // Read all D-Bus messages from one stream, so that a change of systemd's bus name is seen in the right order
         // relative to systemd's signals.
         let mut messages = MessageStream::from(&connection);
-        let link = Link::new(connection).await?;
+        let link = BusLink::new(connection).await?;
         let systemd = reading(&mut messages, link.listen()).await?;
         Ok(Self { link, messages, systemd: Some(systemd) })
     }
@@ -127,7 +127,7 @@ async fn reading<T>(messages: &mut MessageStream, call: impl Future<Output = T>)
 
 /// The background task that reads D-Bus signals and reconnects when the connection is lost.
 struct Reconnector {
-    publish: watch::Sender<Option<Link>>,
+    publish: watch::Sender<Option<BusLink>>,
     changes: broadcast::Sender<UnitChange>,
 }
 
@@ -167,7 +167,7 @@ impl Reconnector {
         opened.link.jobs().close();
     }
 
-    fn dispatch(&self, link: &Link, signal: Signal) {
+    fn dispatch(&self, link: &BusLink, signal: Signal) {
         match signal {
             Signal::JobRemoved { job, unit, result } => {
                 link.jobs().ended(&unit, &job, &result);
@@ -203,7 +203,7 @@ async fn reopened() -> Opened {
 }
 
 /// Subscribes to systemd's signals again after it reappears under a new unique bus name.
-async fn subscribe_again(link: Link, changes: broadcast::Sender<UnitChange>) {
+async fn subscribe_again(link: BusLink, changes: broadcast::Sender<UnitChange>) {
     if let Err(error) = link.subscribe().await {
         tracing::warn!(?error, "cannot resubscribe after systemd was re-executed");
     }

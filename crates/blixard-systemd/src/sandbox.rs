@@ -25,7 +25,7 @@ use blixard_core::ports::sandbox::{
 };
 use tokio::time::timeout;
 
-use crate::bus::{Bus, Link};
+use crate::bus::{Bus, BusLink};
 use crate::error::CallError;
 use crate::manager::Systemd;
 use janitor::Janitor;
@@ -226,7 +226,7 @@ struct Outcome {
     status: i32,
 }
 
-async fn outcome(link: &Link, name: &str) -> Result<Outcome, CallError> {
+async fn outcome(link: &BusLink, name: &str) -> Result<Outcome, CallError> {
     let result = link.service_property(name, "Result").await?;
     let status = link.service_property(name, "ExecMainStatus").await?;
     Ok(Outcome { result, status })

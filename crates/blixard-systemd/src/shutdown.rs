@@ -21,7 +21,7 @@ use blixard_types::spec::ENV_AGENT;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::bus::{JobEnd, Link};
+use crate::bus::{BusLink, JobEnd};
 use crate::directory::ids;
 use crate::error::CallError;
 use crate::settings::{PATH, stop_settings};
@@ -31,7 +31,7 @@ use crate::{cgroup, stop};
 const ACTION: &str = "request a shutdown of";
 
 /// Requests a guest's shutdown and waits for its hypervisor to exit.
-pub(crate) async fn shutdown(link: &Link, request: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
+pub(crate) async fn shutdown(link: &BusLink, request: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
     let during = |error: CallError| error.during(ACTION, request.run.as_str());
     let Some(group) = group_of_hypervisor(link, request).await.map_err(during)? else {
         return Ok(ShutdownOutcome::Ended);
@@ -48,7 +48,7 @@ pub(crate) async fn shutdown(link: &Link, request: &GracefulStop) -> Result<Shut
 /// Like [`shutdown`], but runs the program as a child process, because systemd starts no units during host shutdown.
 /// The child inherits the sandbox of `blixard-drain.service`.
 pub(crate) async fn shutdown_without_unit(
-    link: &Link,
+    link: &BusLink,
     request: &GracefulStop,
 ) -> Result<ShutdownOutcome, UnitError> {
     let during = |error: CallError| error.during(ACTION, request.run.as_str());
@@ -71,13 +71,13 @@ fn timed_out(request: &GracefulStop) -> ShutdownOutcome {
 }
 
 /// Returns the hypervisor's cgroup, or `None` if it has exited.
-async fn group_of_hypervisor(link: &Link, request: &GracefulStop) -> Result<Option<PathBuf>, CallError> {
+async fn group_of_hypervisor(link: &BusLink, request: &GracefulStop) -> Result<Option<PathBuf>, CallError> {
     let unit = link.unit(request.run.as_str()).await?;
     let unit = unit.filter(|unit| unit.main_pid() == Some(request.main_pid));
     Ok(unit.and_then(|unit| unit.control_group()).map(|group| cgroup::directory(&group)))
 }
 
-async fn run(link: &Link, request: &GracefulStop, group: &Path) -> Result<ShutdownOutcome, CallError> {
+async fn run(link: &BusLink, request: &GracefulStop, group: &Path) -> Result<ShutdownOutcome, CallError> {
     tokio::select! {
         biased;
         () = cgroup::left(group, request.main_pid) => return Ok(ShutdownOutcome::Ended),
@@ -93,7 +93,7 @@ async fn run(link: &Link, request: &GracefulStop, group: &Path) -> Result<Shutdo
 }
 
 /// Runs the program that asks a guest to shut down. The inner error describes its failure.
-async fn order(link: &Link, request: &GracefulStop) -> Result<Result<(), String>, CallError> {
+async fn order(link: &BusLink, request: &GracefulStop) -> Result<Result<(), String>, CallError> {
     let name = request.name.as_str();
     let mut ticket = link.expect_job(name);
     let job = match make_job(link, name, &stop_settings(request), &[]).await {

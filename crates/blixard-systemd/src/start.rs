@@ -11,7 +11,7 @@ use std::time::Duration;
 use blixard_core::ports::units::{FilesUnit, TransientUnit, UnitError, UnitState};
 use tokio::time::timeout;
 
-use crate::bus::{Bus, Companion, JobEnd, JobPath, Link};
+use crate::bus::{Bus, BusLink, Companion, JobEnd, JobPath};
 use crate::cgroup;
 use crate::credentials;
 use crate::device_groups;
@@ -97,7 +97,7 @@ fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
 
 /// Whether a process remains from an earlier, unloaded systemd unit of this name. Such a process could still write to
 /// the VM's volumes after the VM starts again.
-async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool, CallError> {
+async fn has_leftover_process(link: &BusLink, unit: &TransientUnit) -> Result<bool, CallError> {
     for group in unit.name.control_groups() {
         if cgroup::is_populated(&cgroup::directory(&group)).await
             && !link.is_loaded(unit.name.as_str()).await?
@@ -109,14 +109,14 @@ async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool,
 }
 
 /// Whether no unit of that name is running or starting.
-pub(crate) async fn has_ended(link: &Link, name: &str) -> Result<bool, CallError> {
+pub(crate) async fn has_ended(link: &BusLink, name: &str) -> Result<bool, CallError> {
     let unit = link.unit(name).await?;
     Ok(unit.is_none_or(|unit| matches!(unit.state(), UnitState::Ended { .. })))
 }
 
 /// Creates the systemd job that starts the unit, and waits for its result.
 pub(crate) async fn run_job(
-    link: &Link,
+    link: &BusLink,
     name: &str,
     settings: &[Setting],
     auxiliary: &[Companion],
@@ -136,7 +136,7 @@ pub(crate) async fn run_job(
 
 /// Creates the systemd job that starts the unit, first unloading an ended unit of the same name if needed.
 pub(crate) async fn make_job(
-    link: &Link,
+    link: &BusLink,
     name: &str,
     settings: &[Setting],
     auxiliary: &[Companion],

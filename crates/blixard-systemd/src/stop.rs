@@ -14,7 +14,7 @@ use blixard_core::ports::units::UnitError;
 use blixard_types::unit::{FilesUnitName, RunUnitName};
 use tokio::time::timeout;
 
-use crate::bus::{JobEnd, Link};
+use crate::bus::{BusLink, JobEnd};
 use crate::cgroup;
 use crate::error::CallError;
 use crate::observed::UnitProperties;
@@ -27,7 +27,7 @@ const FORGET_LIMIT: Duration = Duration::from_secs(5);
 const FORGET_PAUSE: Duration = Duration::from_millis(5);
 
 /// Stops a unit, and waits until its processes have exited and it is unloaded.
-pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
+pub(crate) async fn stop(link: &BusLink, name: &str) -> Result<(), UnitError> {
     let during = |error: CallError| error.during(ACTION, name);
     let failed = |result: String| UnitError::Job { action: ACTION, unit: name.to_owned(), result };
     let Some(unit) = link.unit(name).await.map_err(during)? else {
@@ -52,7 +52,7 @@ pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
 
 /// Stops the systemd unit that runs a VM, and its auxiliary units. systemd unloads a unit even if a process survives
 /// the kill timeout, so this also waits for the cgroup to empty.
-pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), UnitError> {
+pub(crate) async fn stop_run(link: &BusLink, unit: &RunUnitName) -> Result<(), UnitError> {
     stop(link, unit.as_str()).await?;
     // systemd would stop the VM's auxiliary units automatically. Stop them explicitly, so that this function can wait
     // for them.
@@ -79,7 +79,7 @@ fn limit(unit: &UnitProperties) -> Duration {
 }
 
 /// Creates the systemd job that stops the unit, and waits for its result.
-async fn run_job(link: &Link, name: &str) -> Result<String, CallError> {
+async fn run_job(link: &BusLink, name: &str) -> Result<String, CallError> {
     let mut ticket = link.expect_job(name);
     let job = match link.stop(name).await {
         Ok(job) => job,
@@ -94,7 +94,7 @@ async fn run_job(link: &Link, name: &str) -> Result<String, CallError> {
 
 /// Resets a systemd unit that has ended and waits until it is unloaded, so that it affects neither the VM's reported
 /// state nor the next start.
-pub(crate) async fn forget(link: &Link, name: &str) -> Result<(), CallError> {
+pub(crate) async fn forget(link: &BusLink, name: &str) -> Result<(), CallError> {
     match link.reset_failed(name).await {
         Ok(()) => {}
         Err(CallError::NoSuchUnit) => return Ok(()),

@@ -13,7 +13,7 @@ use maud::html;
 use serde::Deserialize;
 use tonic::Status;
 
-use crate::session::{Secret, Session, cookie, posted_form};
+use crate::session::{BrowserSession, Secret, cookie, posted_form};
 use crate::view::{layout, widget};
 use crate::{Dashboard, PublicUrl, error};
 
@@ -91,7 +91,7 @@ pub(crate) async fn sign_in(dashboard: &Dashboard, is_signed_in: bool, request: 
     }
 }
 
-async fn with_token(dashboard: &Dashboard, token: &str) -> Result<Session, Status> {
+async fn with_token(dashboard: &Dashboard, token: &str) -> Result<BrowserSession, Status> {
     let api = dashboard.api.with_token(token)?;
     let user = api.access().who_am_i(WhoAmIRequest {}).await.map_err(|status| {
         // The API's own message describes an HTTP header.
@@ -109,7 +109,7 @@ pub(crate) fn redirect(url: &PublicUrl, page: &str) -> Redirect {
     Redirect::to(&format!("{}/{}", url.path(), page.trim_start_matches(['/', '\\'])))
 }
 
-pub(crate) async fn sign_out(dashboard: &Dashboard, session: &Session, request: Request) -> Response {
+pub(crate) async fn sign_out(dashboard: &Dashboard, session: &BrowserSession, request: Request) -> Response {
     if let Err(status) = session.check_form(request).await {
         return layout::standalone(
             &dashboard.url,

@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use crate::error::{self, PageError, within};
-use crate::session::Session;
+use crate::session::BrowserSession;
 use crate::view::layout;
 use crate::view::listing::Listing;
 use crate::{Api, Dashboard, Login, PublicUrl, login, terminal};
@@ -64,7 +64,7 @@ type PageResult = Result<Page, PageError>;
 /// One request of a signed-in user.
 pub(crate) struct Visit {
     pub(crate) url: PublicUrl,
-    pub(crate) session: Session,
+    pub(crate) session: BrowserSession,
     pub(crate) user: WhoAmIResponse,
     /// This call makes the server catch up with the log, or reports that it cannot. Pages then read its local state, so
     /// that they also work without a quorum.
@@ -126,7 +126,11 @@ pub(crate) fn routes() -> Router {
         .route("/actions/{*action}", get(confirm::ask).post(confirm::run))
 }
 
-pub(crate) async fn respond(dashboard: &Dashboard, session: Session, mut request: Request) -> Response {
+pub(crate) async fn respond(
+    dashboard: &Dashboard,
+    session: BrowserSession,
+    mut request: Request,
+) -> Response {
     let mut visit = Visit {
         url: dashboard.url.clone(),
         session,

@@ -44,7 +44,7 @@ impl Secret {
 }
 
 #[derive(Clone)]
-pub(crate) struct Session {
+pub(crate) struct BrowserSession {
     id: Secret,
     /// Makes calls as the session's user.
     pub(crate) api: Api,
@@ -54,7 +54,7 @@ pub(crate) struct Session {
     alive: watch::Receiver<()>,
 }
 
-impl Session {
+impl BrowserSession {
     /// Completes when the user signs out or the session expires.
     pub(crate) async fn ended(mut self) {
         let _ = tokio::time::timeout_at(self.expires, self.alive.changed()).await;
@@ -85,7 +85,7 @@ pub(crate) async fn posted_form<T: DeserializeOwned>(mut request: Request) -> Op
 
 struct Entry {
     user: String,
-    session: Session,
+    session: BrowserSession,
     _alive: watch::Sender<()>,
 }
 
@@ -100,10 +100,10 @@ impl Sessions {
         entries
     }
 
-    pub(crate) fn begin(&self, user: String, api: Api, lifetime: Duration) -> Result<Session, Status> {
+    pub(crate) fn begin(&self, user: String, api: Api, lifetime: Duration) -> Result<BrowserSession, Status> {
         let (sender, alive) = watch::channel(());
         let (id, csrf) = (Secret::generate()?, Secret::generate()?);
-        let session = Session { id, api, csrf, expires: Instant::now() + lifetime, alive };
+        let session = BrowserSession { id, api, csrf, expires: Instant::now() + lifetime, alive };
         let mut entries = self.current();
         let mut own = entries.iter().enumerate().filter(|(_, entry)| entry.user == user);
         if let Some((oldest, _)) = own.nth_back(SESSIONS_PER_USER - 1) {
@@ -113,7 +113,7 @@ impl Sessions {
         Ok(session)
     }
 
-    pub(crate) fn find(&self, headers: &HeaderMap) -> Option<Session> {
+    pub(crate) fn find(&self, headers: &HeaderMap) -> Option<BrowserSession> {
         // Other applications on the same host may have set cookies that are not ASCII.
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|all| all.as_bytes().split(|&byte| byte == b';'));
@@ -125,13 +125,13 @@ impl Sessions {
         found.map(|entry| entry.session.clone())
     }
 
-    pub(crate) fn end(&self, session: &Session) {
+    pub(crate) fn end(&self, session: &BrowserSession) {
         self.current().retain(|entry| entry.session.id.0 != session.id.0);
     }
 }
 
 /// The `Set-Cookie` value that stores a session's ID, or that removes it.
-pub(crate) fn cookie(url: &PublicUrl, session: Option<&Session>) -> String {
+pub(crate) fn cookie(url: &PublicUrl, session: Option<&BrowserSession>) -> String {
     let value = session.map_or("; Max-Age=0", |session| session.id.as_str());
     let path = if url.path().is_empty() { "/" } else { url.path() };
     let secure = if url.is_https() { "; Secure" } else { "" };

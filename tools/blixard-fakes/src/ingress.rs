@@ -7,7 +7,9 @@ use blixard_core::model::ingress::OrderFailure;
 use blixard_core::model::{PROXY_PORTS, ProxyReport};
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, Bundle, Order, Proxy, Responses};
+use blixard_core::ports::ingress::{
+    AcmeClient, AcmeClientMissing, Bundle, CertificateOrder, Proxy, Responses,
+};
 use blixard_types::Domain;
 
 /// A proxy that listens on both ports, and never has a certificate.
@@ -44,7 +46,7 @@ impl AcmeClient for HungAcmeClient {
         Ok(())
     }
 
-    fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>> {
+    fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(order.name);
         Box::pin(std::future::pending())
     }

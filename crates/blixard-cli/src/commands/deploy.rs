@@ -25,7 +25,7 @@ use crate::error::{ErrorKind, Failure, Result};
 use crate::flake::{
     FlakeReference, Input, LockOptions, LockedFlake, local_tree, missing_file_hint, position_text,
 };
-use crate::rollout::progress::Progress;
+use crate::rollout::progress::RolloutProgress;
 use crate::rollout::stopwatch::Stopwatch;
 use crate::rollout::wait::{self, Deadline};
 use crate::rollout::{INTERRUPT_WAIT, conclude, interrupted, lost, read_events, with_background_hint};
@@ -131,7 +131,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
             .reporter
             .line("hint: run `nix flake lock` to pin the inputs, so that deployments are reproducible");
     }
-    let mut progress = Progress::of_deployment(&locked.source.path, args.print_build_logs, args.no_wait);
+    let mut progress =
+        RolloutProgress::of_deployment(&locked.source.path, args.print_build_logs, args.no_wait);
     progress.stopwatch = Some(stopwatch);
     progress.until_promotion = args.until_promotion;
     progress.explains_evaluation = args.cache.explain_eval;
@@ -183,7 +184,7 @@ async fn deploy(
     flake: &LockedFlake,
     request: DeployRequest,
     args: &DeployArgs,
-    progress: &mut Progress,
+    progress: &mut RolloutProgress,
 ) -> Result<bool> {
     // The builder keeps uploaded sources for as long as their `Upload` calls are open.
     let mut held = vec![upload::upload_flake(session, flake).await?];
@@ -215,7 +216,7 @@ async fn follow(
     session: &mut Session<'_>,
     request: DeployRequest,
     args: &DeployArgs,
-    progress: &mut Progress,
+    progress: &mut RolloutProgress,
 ) -> Result<Option<bool>, Status> {
     progress.is_sent = true;
     let events = plan::start(session, request, args).await?;
@@ -224,7 +225,7 @@ async fn follow(
 
 /// Classifies an error of the `Deploy` call. Before `accepted`, `InvalidArgument` (a failed evaluation) and `Aborted`
 /// (a failed build) are errors of the flake.
-fn failed(status: Status, progress: &Progress, flake: &LockedFlake, prune: bool) -> Failure {
+fn failed(status: Status, progress: &RolloutProgress, flake: &LockedFlake, prune: bool) -> Failure {
     let of_flake = matches!(status.code(), Code::InvalidArgument | Code::Aborted);
     let position = position_of(&status);
     let hint = match status.code() {

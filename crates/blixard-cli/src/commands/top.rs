@@ -118,7 +118,7 @@ pub(crate) async fn live(
 ) -> Result {
     let channel = connect(target).await?;
     let top = read(channel.clone(), args).await?;
-    let link = Link { target: target.without_prompts(), channel: Some(channel) };
+    let link = Reconnecting { target: target.without_prompts(), channel: Some(channel) };
     let input = environment.take_input();
     let reporter = Reporter::new(&mut *environment.out, Some(terminal));
     let has_keys = environment.input_is_terminal;
@@ -134,7 +134,7 @@ pub(crate) async fn live(
 }
 
 async fn refresh(
-    mut link: Link,
+    mut link: Reconnecting,
     args: &TopArgs,
     mut top: Top,
     display: &mut Display<'_>,
@@ -160,12 +160,12 @@ async fn refresh(
 }
 
 /// A connection that is opened again after it has broken.
-struct Link {
+struct Reconnecting {
     target: Target,
     channel: Option<Channel>,
 }
 
-impl Link {
+impl Reconnecting {
     async fn read(&mut self, args: &TopArgs) -> Result<Top> {
         let channel = match self.channel.take() {
             Some(channel) => channel,

@@ -52,7 +52,7 @@ impl Operation {
 
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent flag")]
-pub(crate) struct Progress {
+pub(crate) struct RolloutProgress {
     pub(super) operation: Operation,
     source: String,
     build_logs: bool,
@@ -84,7 +84,7 @@ pub(crate) struct Progress {
     board: Option<(Board, Instant)>,
 }
 
-impl Progress {
+impl RolloutProgress {
     pub(crate) fn of_deployment(source: &str, build_logs: bool, no_wait: bool) -> Self {
         Self { source: source.to_owned(), build_logs, no_wait, ..Self::default() }
     }

@@ -35,12 +35,13 @@ fn promotion_in(wait: &str) -> Option<u64> {
 
 /// A prerequisite that is not in `vms` has just finished, or belongs to another deployment.
 fn follows_one_of(wait: &str, vms: &[Unfinished<'_>]) -> bool {
-    let unit = wait.split(' ').next().unwrap_or_default();
+    let workload = wait.split(' ').next().unwrap_or_default();
     let is_member = |other: &Unfinished<'_>| {
         let replica = other.vm.rsplit_once('-').filter(|(_, index)| index.parse::<u32>().is_ok());
-        other.vm == unit || replica.is_some_and(|(group, _)| group == unit)
+        other.vm == workload || replica.is_some_and(|(group, _)| group == workload)
     };
-    unit.parse().is_ok_and(|unit| Wait::Order(unit).to_string() == wait) && vms.iter().any(is_member)
+    workload.parse().is_ok_and(|workload| Wait::Order(workload).to_string() == wait)
+        && vms.iter().any(is_member)
 }
 
 pub(crate) fn hint(number: u64) -> String {
@@ -58,7 +59,7 @@ mod tests {
 
     #[test]
     fn every_other_vm_must_depend_on_the_promotion() {
-        let after = |unit: &str| Some(Wait::Order(unit.parse().unwrap()));
+        let after = |workload: &str| Some(Wait::Order(workload.parse().unwrap()));
         for (other, expected) in [
             (Some(Wait::Promotion(12)), Some(12)),
             (after("shop/web"), Some(12)),

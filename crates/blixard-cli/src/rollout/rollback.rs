@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use tonic::Status;
 
-use super::progress::{Operation, Progress};
+use super::progress::{Operation, RolloutProgress};
 use super::wait::{self, Deadline};
 use super::{
     INTERRUPT_WAIT, UNCONFIRMED_HINT, conclude, interrupted, lost, read_events, with_background_hint,
@@ -45,7 +45,7 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
         Scope::Flake { .. } | Scope::Vm { .. } => (Operation::Rollback, Feature::Rollouts),
         Scope::Scale { replicas, .. } => (Operation::Scale(replicas), Feature::Scaling),
     };
-    let mut progress = Progress::of(operation, no_wait);
+    let mut progress = RolloutProgress::of(operation, no_wait);
     let ended = tokio::select! {
         // A result that is already available wins over an interruption.
         biased;
@@ -75,7 +75,7 @@ async fn follow(
     session: &mut Session<'_>,
     request_id: Bytes,
     scope: Scope<'_>,
-    progress: &mut Progress,
+    progress: &mut RolloutProgress,
 ) -> Result<Option<bool>, Status> {
     let mut client = session.deployments();
     progress.is_sent = true;

@@ -6,7 +6,7 @@ use blixard_view::{count, duration};
 use tokio::time::Instant;
 
 use super::outcome::{Outcome, verb};
-use super::progress::{Operation, Progress};
+use super::progress::{Operation, RolloutProgress};
 use super::{RolloutError, UNCONFIRMED_HINT, excerpts, finish, unlisted};
 use crate::error::{ErrorKind, Failure, Result};
 use crate::session::Session;
@@ -70,7 +70,7 @@ impl Deadline {
 pub(crate) async fn timed_out(
     session: &mut Session<'_>,
     deadline: Deadline,
-    progress: Progress,
+    progress: RolloutProgress,
     dry_run: bool,
 ) -> Result {
     if dry_run || !progress.is_sent {

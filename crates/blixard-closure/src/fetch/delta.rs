@@ -22,12 +22,12 @@ use blixard_types::{NodeId, PathRecord, VmId};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
-use super::session::{Session, unexpected};
+use super::session::{FetchSession, unexpected};
 use crate::import::client::{FrameWriter, Import};
-use crate::import::{Answer, BLOCKS_STREAM, Order};
+use crate::import::{Answer, BLOCKS_STREAM, ImporterOrder};
 use crate::nar::parse::Piece;
 use base::Base;
-use pool::{Link, Pool};
+use pool::{ClosurePeers, Pool};
 use relay::Sources;
 
 /// A file's NAR is at most this many bytes larger than the file.
@@ -53,7 +53,7 @@ struct RemoteFile {
 }
 
 pub(super) struct Delta<'a> {
-    pub(super) session: &'a Session,
+    pub(super) session: &'a FetchSession,
     pub(super) store: &'a dyn NixStore,
     pub(super) vm: &'a VmId,
     pub(super) nodes: &'a [NodeId],
@@ -84,8 +84,8 @@ impl Delta<'_> {
     }
 
     async fn fetch_files(&self, import: &mut Import, paths: Vec<PathIndex>) -> Result<(), DeltaError> {
-        let Session { closure, access, throttle, limits, .. } = self.session;
-        let link = Link {
+        let FetchSession { closure, access, throttle, limits, .. } = self.session;
+        let link = ClosurePeers {
             closure: closure.clone(),
             access: Arc::clone(access),
             throttle: throttle.clone(),
@@ -120,14 +120,14 @@ impl Delta<'_> {
         let (parts, queue) = mpsc::channel(1);
         let (mut writer, source) = (FrameWriter::new(import.pipe.clone(), BLOCKS_STREAM), base.clone());
         let writing = tokio::task::spawn_blocking(move || {
-            writer.put(Order::Begin(file.path))?;
-            writer.put(Order::Piece(Piece::File {
+            writer.put(ImporterOrder::Begin(file.path))?;
+            writer.put(ImporterOrder::Piece(Piece::File {
                 name: b"",
                 executable: file.executable,
                 size: file.size,
             }))?;
             let written = rebuild::assemble(file.size, source.as_deref(), queue, |order| writer.put(order));
-            writer.put(if written.is_ok() { Order::End } else { Order::Abort })?;
+            writer.put(if written.is_ok() { ImporterOrder::End } else { ImporterOrder::Abort })?;
             writer.flush().and(written)
         });
         let before = sources.received_bytes();

@@ -15,13 +15,13 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::session::Session;
+use super::session::FetchSession;
 use super::stream::{self, StreamEnd};
 use crate::limits::{ANSWER_MAX, STALLED_AFTER};
 use crate::nar::parse::Chunk;
 
 /// Fetches store paths from one peer until the closure is complete or the peer is excluded for failing.
-pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
+pub(super) async fn run(session: Arc<FetchSession>, index: PeerIndex, node: NodeId) {
     loop {
         let Err(fault) = stream(&session, index, node).await else { return };
         let parting = session.transfer().parted(index, fault.clone());
@@ -48,7 +48,7 @@ struct Expected {
 }
 
 /// Fetches store paths over one gRPC stream from a peer, until all are imported.
-async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Result<(), PeerFault> {
+async fn stream(session: &Arc<FetchSession>, index: PeerIndex, node: NodeId) -> Result<(), PeerFault> {
     let mut changes = session.changes();
     wait_for_work(session, &mut changes).await;
     let channel = super::connect(session.access.as_ref(), node).await?;
@@ -77,7 +77,7 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
 }
 
 /// Waits until there is a store path to request, to avoid opening an idle stream to the peer.
-async fn wait_for_work(session: &Session, changes: &mut watch::Receiver<u64>) {
+async fn wait_for_work(session: &FetchSession, changes: &mut watch::Receiver<u64>) {
     while !session.transfer().has_work() {
         if changes.changed().await.is_err() {
             return;
@@ -86,7 +86,7 @@ async fn wait_for_work(session: &Session, changes: &mut watch::Receiver<u64>) {
 }
 
 async fn receive(
-    session: &Session,
+    session: &FetchSession,
     index: PeerIndex,
     mut parts: Streaming<NarPart>,
     wants: mpsc::Sender<FetchRequest>,
@@ -125,7 +125,7 @@ async fn receive(
 
 impl Expected {
     /// Accepts a part of a NAR from the peer if it belongs to the next expected store path.
-    fn take(&mut self, session: &Session, part: NarPart) -> Result<Chunk, PeerFault> {
+    fn take(&mut self, session: &FetchSession, part: NarPart) -> Result<Chunk, PeerFault> {
         let NarPart { path, data, last } = part;
         if self.paths.front() != Some(&path) {
             return Err(PeerFault::Lied(format!("received a part of path {path} out of order")));
@@ -149,7 +149,7 @@ impl Expected {
 
 /// Requests store paths from a peer, up to its limit of outstanding requests. Breaks once the closure is complete.
 fn request_paths(
-    session: &Session,
+    session: &FetchSession,
     index: PeerIndex,
     wants: &mpsc::Sender<FetchRequest>,
     expected: &mut Expected,
@@ -173,7 +173,7 @@ fn broken(status: &Status) -> PeerFault {
     PeerFault::Broken(status.message().to_owned())
 }
 
-fn lied(session: &Session, path: u32, reason: &str) -> PeerFault {
+fn lied(session: &FetchSession, path: u32, reason: &str) -> PeerFault {
     let name = session.record(path).map(|record| record.path.to_string()).unwrap_or_default();
     PeerFault::Lied(format!("{name}: {reason}"))
 }

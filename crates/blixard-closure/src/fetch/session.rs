@@ -12,11 +12,11 @@ use tokio::task::JoinSet;
 use super::delta::Delta;
 use super::{Fetcher, PeerAccess, peer};
 use crate::import::client::{FrameWriter, Import, Pipe};
-use crate::import::{Answer, Order};
+use crate::import::{Answer, ImporterOrder};
 use crate::limits::{FetchLimits, Throttle};
 
 /// State shared by the tasks of one closure fetch.
-pub(super) struct Session {
+pub(super) struct FetchSession {
     pub(super) closure: ClosureRef,
     pub(super) manifest: Arc<Manifest>,
     pub(super) access: Arc<dyn PeerAccess>,
@@ -30,7 +30,7 @@ pub(super) struct Session {
     changes: watch::Sender<u64>,
 }
 
-impl Session {
+impl FetchSession {
     pub(super) fn transfer(&self) -> MutexGuard<'_, Transfer> {
         self.transfer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -72,7 +72,7 @@ pub(super) async fn run(
     let transfer = Transfer::new(missing.iter().copied(), nodes.len());
     progress(transfer.progress());
     let download = fetcher.downloads.as_ref().map(|all| all.add(closure.clone(), Arc::clone(&manifest)));
-    let session = Arc::new(Session {
+    let session = Arc::new(FetchSession {
         closure,
         manifest,
         access: Arc::clone(&fetcher.peers),
@@ -112,7 +112,7 @@ async fn missing(import: &mut Import, manifest: &Manifest) -> Result<Vec<(u32, u
 
 /// Runs until all paths are imported or all peers have failed.
 async fn receive(
-    session: &Arc<Session>,
+    session: &Arc<FetchSession>,
     import: &mut Import,
     nodes: &[NodeId],
     progress: &FetchProgress,
@@ -154,7 +154,7 @@ async fn receive(
 async fn register(import: &mut Import) -> Result<(), FetchError> {
     let mut writer = FrameWriter::new(import.pipe.clone(), 0);
     // If the importer has exited, its last response has the cause.
-    let _ = writer.put(Order::Register).and_then(|()| writer.flush());
+    let _ = writer.put(ImporterOrder::Register).and_then(|()| writer.flush());
     drop(writer);
     loop {
         match import.answers.recv().await {

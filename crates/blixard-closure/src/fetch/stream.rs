@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::sync::mpsc;
 
-use crate::import::Order;
+use crate::import::ImporterOrder;
 use crate::import::client::{FrameWriter, Pipe};
 use crate::nar::parse::{Chunk, NarStream, PiecesError, read_pieces};
 
@@ -27,17 +27,17 @@ pub(super) fn run(pipe: Pipe, stream_id: u8, chunks: mpsc::Receiver<Chunk>) -> S
 
 fn pump(stream: &mut NarStream, writer: &mut FrameWriter) -> io::Result<StreamEnd> {
     while let Some(path) = stream.next_nar() {
-        writer.put(Order::Begin(path))?;
-        match read_pieces(stream, |piece| writer.put(Order::Piece(piece))) {
-            Ok(()) => writer.put(Order::End)?,
+        writer.put(ImporterOrder::Begin(path))?;
+        match read_pieces(stream, |piece| writer.put(ImporterOrder::Piece(piece))) {
+            Ok(()) => writer.put(ImporterOrder::End)?,
             Err(PiecesError::Sink(error)) => return Err(error),
             Err(PiecesError::Interrupted) => {
-                writer.put(Order::Abort)?;
+                writer.put(ImporterOrder::Abort)?;
                 writer.flush()?;
                 return Ok(StreamEnd::Drained);
             }
             Err(PiecesError::Malformed(error)) => {
-                writer.put(Order::Abort)?;
+                writer.put(ImporterOrder::Abort)?;
                 writer.flush()?;
                 return Ok(StreamEnd::Malformed { path, reason: error.to_string() });
             }

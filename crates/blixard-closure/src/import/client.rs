@@ -11,7 +11,7 @@ use blixard_types::{ClosureRef, Manifest};
 use tokio::sync::mpsc;
 
 use super::root::closure_line;
-use super::{Answer, Order, frame, record};
+use super::{Answer, ImporterOrder, frame, record};
 
 /// Capacity in bytes of the pipe to the importer process: the default maximum for unprivileged processes.
 const PIPE_BYTES: usize = 1 << 20;
@@ -99,11 +99,11 @@ fn read(stdout: ChildStdout, mut child: Child, answers: &mpsc::Sender<Answer>) {
 
 fn send_manifest(pipe: &Pipe, closure: &ClosureRef, manifest: &Manifest) -> io::Result<()> {
     let mut writer = FrameWriter::new(pipe.clone(), 0);
-    writer.put(Order::Closure(closure_line(closure).as_bytes()))?;
+    writer.put(ImporterOrder::Closure(closure_line(closure).as_bytes()))?;
     for path in manifest.records() {
-        writer.put(Order::Record(record::to_line(path).as_bytes()))?;
+        writer.put(ImporterOrder::Record(record::to_line(path).as_bytes()))?;
     }
-    writer.put(Order::Check)?;
+    writer.put(ImporterOrder::Check)?;
     writer.flush()
 }
 
@@ -113,10 +113,14 @@ impl FrameWriter {
     }
 
     /// Buffers a command, and writes the buffer when it is full. Blocks if the importer is behind.
-    pub(crate) fn put(&mut self, order: Order<'_>) -> io::Result<()> {
+    pub(crate) fn put(&mut self, order: ImporterOrder<'_>) -> io::Result<()> {
         frame::put(&mut self.waiting, self.stream_id, order);
         // A copy is a short frame, but much work for the importer.
-        if self.waiting.len() >= RUN || matches!(order, Order::Copy(_)) { self.flush() } else { Ok(()) }
+        if self.waiting.len() >= RUN || matches!(order, ImporterOrder::Copy(_)) {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn flush(&mut self) -> io::Result<()> {

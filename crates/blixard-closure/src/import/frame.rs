@@ -4,7 +4,7 @@
 
 use std::io::{self, Read};
 
-use super::{Extent, Order};
+use super::{Extent, ImporterOrder};
 use crate::nar::parse::Piece;
 
 /// Maximum size of one message to the importer. It fits the metadata of a store path that refers to 60,000 others.
@@ -12,28 +12,28 @@ const FRAME_MAX: usize = 4 << 20;
 const HEADER: usize = 6;
 
 /// Encodes a command for the importer process as a frame, and appends it to `out`.
-pub(crate) fn put(out: &mut Vec<u8>, stream_id: u8, order: Order<'_>) {
+pub(crate) fn put(out: &mut Vec<u8>, stream_id: u8, order: ImporterOrder<'_>) {
     match order {
-        Order::Closure(text) => frame(out, b'c', stream_id, &[text]),
-        Order::Record(text) => frame(out, b'r', stream_id, &[text]),
-        Order::Check => frame(out, b'q', stream_id, &[]),
-        Order::Begin(path) => frame(out, b'b', stream_id, &[&path.to_le_bytes()]),
-        Order::Piece(Piece::Directory { name }) => frame(out, b'd', stream_id, &[name]),
-        Order::Piece(Piece::Up) => frame(out, b'u', stream_id, &[]),
-        Order::Piece(Piece::File { name, executable, size }) => {
+        ImporterOrder::Closure(text) => frame(out, b'c', stream_id, &[text]),
+        ImporterOrder::Record(text) => frame(out, b'r', stream_id, &[text]),
+        ImporterOrder::Check => frame(out, b'q', stream_id, &[]),
+        ImporterOrder::Begin(path) => frame(out, b'b', stream_id, &[&path.to_le_bytes()]),
+        ImporterOrder::Piece(Piece::Directory { name }) => frame(out, b'd', stream_id, &[name]),
+        ImporterOrder::Piece(Piece::Up) => frame(out, b'u', stream_id, &[]),
+        ImporterOrder::Piece(Piece::File { name, executable, size }) => {
             frame(out, b'f', stream_id, &[&[u8::from(executable)], &size.to_le_bytes(), name]);
         }
-        Order::Piece(Piece::Data(bytes)) => frame(out, b'D', stream_id, &[bytes]),
-        Order::Piece(Piece::Symlink { name, target }) => {
+        ImporterOrder::Piece(Piece::Data(bytes)) => frame(out, b'D', stream_id, &[bytes]),
+        ImporterOrder::Piece(Piece::Symlink { name, target }) => {
             let length = u32::try_from(name.len()).unwrap_or(u32::MAX);
             frame(out, b'l', stream_id, &[&length.to_le_bytes(), name, target]);
         }
-        Order::Copy(Extent { basename, offset, length }) => {
+        ImporterOrder::Copy(Extent { basename, offset, length }) => {
             frame(out, b'C', stream_id, &[&offset.to_le_bytes(), &length.to_le_bytes(), basename]);
         }
-        Order::End => frame(out, b'e', stream_id, &[]),
-        Order::Abort => frame(out, b'a', stream_id, &[]),
-        Order::Register => frame(out, b'R', stream_id, &[]),
+        ImporterOrder::End => frame(out, b'e', stream_id, &[]),
+        ImporterOrder::Abort => frame(out, b'a', stream_id, &[]),
+        ImporterOrder::Register => frame(out, b'R', stream_id, &[]),
     }
 }
 
@@ -47,7 +47,10 @@ fn frame(out: &mut Vec<u8>, kind: u8, stream_id: u8, parts: &[&[u8]]) {
 }
 
 /// Reads a frame into the buffer, and returns its stream ID and command, or `None` at the end of the input.
-pub(crate) fn read<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<Option<(u8, Order<'a>)>> {
+pub(crate) fn read<'a>(
+    from: &mut impl Read,
+    buffer: &'a mut Vec<u8>,
+) -> io::Result<Option<(u8, ImporterOrder<'a>)>> {
     let mut header = [0; HEADER];
     let first = from.read(&mut header)?;
     if first == 0 {
@@ -64,15 +67,15 @@ pub(crate) fn read<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Res
     Ok(Some((stream_id, parse(kind, buffer).ok_or_else(invalid)?)))
 }
 
-fn parse(kind: u8, payload: &[u8]) -> Option<Order<'_>> {
+fn parse(kind: u8, payload: &[u8]) -> Option<ImporterOrder<'_>> {
     let nothing = |order| payload.is_empty().then_some(order);
     match kind {
-        b'c' => Some(Order::Closure(payload)),
-        b'r' => Some(Order::Record(payload)),
-        b'q' => nothing(Order::Check),
-        b'b' => Some(Order::Begin(u32::from_le_bytes(payload.try_into().ok()?))),
-        b'd' => Some(Order::Piece(Piece::Directory { name: payload })),
-        b'u' => nothing(Order::Piece(Piece::Up)),
+        b'c' => Some(ImporterOrder::Closure(payload)),
+        b'r' => Some(ImporterOrder::Record(payload)),
+        b'q' => nothing(ImporterOrder::Check),
+        b'b' => Some(ImporterOrder::Begin(u32::from_le_bytes(payload.try_into().ok()?))),
+        b'd' => Some(ImporterOrder::Piece(Piece::Directory { name: payload })),
+        b'u' => nothing(ImporterOrder::Piece(Piece::Up)),
         b'f' => {
             let (&[executable], rest) = payload.split_first_chunk::<1>()?;
             let (size, name) = rest.split_first_chunk::<8>()?;
@@ -81,26 +84,26 @@ fn parse(kind: u8, payload: &[u8]) -> Option<Order<'_>> {
                 1 => true,
                 _ => return None,
             };
-            Some(Order::Piece(Piece::File { name, executable, size: u64::from_le_bytes(*size) }))
+            Some(ImporterOrder::Piece(Piece::File { name, executable, size: u64::from_le_bytes(*size) }))
         }
-        b'D' => Some(Order::Piece(Piece::Data(payload))),
+        b'D' => Some(ImporterOrder::Piece(Piece::Data(payload))),
         b'l' => {
             let (length, rest) = payload.split_first_chunk::<4>()?;
             let (name, target) = rest.split_at_checked(u32::from_le_bytes(*length).try_into().ok()?)?;
-            Some(Order::Piece(Piece::Symlink { name, target }))
+            Some(ImporterOrder::Piece(Piece::Symlink { name, target }))
         }
         b'C' => {
             let (offset, rest) = payload.split_first_chunk()?;
             let (length, basename) = rest.split_first_chunk()?;
-            Some(Order::Copy(Extent {
+            Some(ImporterOrder::Copy(Extent {
                 basename,
                 offset: u64::from_le_bytes(*offset),
                 length: u64::from_le_bytes(*length),
             }))
         }
-        b'e' => nothing(Order::End),
-        b'a' => nothing(Order::Abort),
-        b'R' => nothing(Order::Register),
+        b'e' => nothing(ImporterOrder::End),
+        b'a' => nothing(ImporterOrder::Abort),
+        b'R' => nothing(ImporterOrder::Register),
         _ => None,
     }
 }

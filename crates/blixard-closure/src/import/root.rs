@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 use rustix::fs::Mode;
 
-use super::{Answer, Order, frame, record};
+use super::{Answer, ImporterOrder, frame, record};
 use locks::Locks;
 use place::{Landing, PlaceError, Places};
 use temp_roots::TempRoots;
@@ -123,18 +123,18 @@ fn receive(
     let mut buffer = Vec::new();
     while let Some((stream_id, order)) = frame::read(input, &mut buffer).map_err(ImporterError::Pipe)? {
         let landing = match order {
-            Order::Begin(path) => places.begin(stream_id, path),
-            Order::Piece(piece) => places.unpack(stream_id, |unpacker| unpacker.take(piece)),
-            Order::Copy(extent) => places.unpack(stream_id, |unpacker| unpacker.copy(extent)),
-            Order::End => places.end(stream_id),
-            Order::Abort => places.abort(stream_id),
-            Order::Register => {
+            ImporterOrder::Begin(path) => places.begin(stream_id, path),
+            ImporterOrder::Piece(piece) => places.unpack(stream_id, |unpacker| unpacker.take(piece)),
+            ImporterOrder::Copy(extent) => places.unpack(stream_id, |unpacker| unpacker.copy(extent)),
+            ImporterOrder::End => places.end(stream_id),
+            ImporterOrder::Abort => places.abort(stream_id),
+            ImporterOrder::Register => {
                 register(places, options)?;
                 *locks = Locks::default();
                 answer(output, &Answer::Registered)?;
                 continue;
             }
-            Order::Closure(_) | Order::Record(_) | Order::Check => {
+            ImporterOrder::Closure(_) | ImporterOrder::Record(_) | ImporterOrder::Check => {
                 Err(PlaceError::Order("more than one closure"))
             }
         };
@@ -173,14 +173,14 @@ fn read_manifest(input: &mut impl Read) -> Result<Option<Manifest>, ImporterErro
             return Ok(None);
         };
         match order {
-            Order::Closure(text) if closure.is_none() => {
+            ImporterOrder::Closure(text) if closure.is_none() => {
                 closure = Some(read_closure(text).ok_or_else(|| protocol("malformed closure reference"))?);
             }
-            Order::Record(text) if records.len() < PATHS_MAX => {
+            ImporterOrder::Record(text) if records.len() < PATHS_MAX => {
                 let text = std::str::from_utf8(text).map_err(|_| protocol("a path record is not UTF-8"))?;
                 records.push(record::from_line(text).ok_or_else(|| protocol("malformed path record"))?);
             }
-            Order::Check => break,
+            ImporterOrder::Check => break,
             _ => return Err(protocol("expected a path record")),
         }
     }

@@ -6,19 +6,19 @@ use super::*;
 #[test]
 fn frames_round_trip() {
     let orders = [
-        Order::Closure(b"root digest"),
-        Order::Record(b"record"),
-        Order::Check,
-        Order::Begin(70_000),
-        Order::Piece(Piece::Directory { name: b"" }),
-        Order::Piece(Piece::Up),
-        Order::Piece(Piece::File { name: b"a", executable: true, size: u64::MAX }),
-        Order::Piece(Piece::Data(b"bytes")),
-        Order::Piece(Piece::Symlink { name: b"n", target: b"target" }),
-        Order::Copy(Extent { basename: b"base", offset: 1 << 40, length: 3 }),
-        Order::End,
-        Order::Abort,
-        Order::Register,
+        ImporterOrder::Closure(b"root digest"),
+        ImporterOrder::Record(b"record"),
+        ImporterOrder::Check,
+        ImporterOrder::Begin(70_000),
+        ImporterOrder::Piece(Piece::Directory { name: b"" }),
+        ImporterOrder::Piece(Piece::Up),
+        ImporterOrder::Piece(Piece::File { name: b"a", executable: true, size: u64::MAX }),
+        ImporterOrder::Piece(Piece::Data(b"bytes")),
+        ImporterOrder::Piece(Piece::Symlink { name: b"n", target: b"target" }),
+        ImporterOrder::Copy(Extent { basename: b"base", offset: 1 << 40, length: 3 }),
+        ImporterOrder::End,
+        ImporterOrder::Abort,
+        ImporterOrder::Register,
     ];
     let mut bytes = Vec::new();
     for order in orders {

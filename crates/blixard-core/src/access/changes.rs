@@ -114,9 +114,9 @@ fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
     warnings.extend(unknown.map(|name| format!("`ingress.nodes` names the unknown node {name}")));
     let loses = |domain| state.ingress.served(domain).is_some() && new.ingress.source_of(domain).is_none();
     for site in state.ingress.sites() {
-        let (unit, resource) = (site.unit, HostResource::Domain(site.domain.clone()));
-        if new.tenants.get(unit.tenant()).is_some_and(|tenant| !tenant.allow.permits(&resource)) {
-            warnings.push(format!("VM {unit} keeps {resource}, which the policy does not allow"));
+        let (workload, resource) = (site.workload, HostResource::Domain(site.domain.clone()));
+        if new.tenants.get(workload.tenant()).is_some_and(|tenant| !tenant.allow.permits(&resource)) {
+            warnings.push(format!("VM {workload} keeps {resource}, which the policy does not allow"));
         }
         warnings.extend(
             loses(site.domain).then(|| format!("{resource} loses its certificate, and has only plain HTTP")),
@@ -215,11 +215,12 @@ fn list<T: Display>(name: &str, values: &BTreeSet<T>) -> Option<String> {
 fn renewal(limit_ms: Option<u64>) -> String {
     let Some(limit_ms) = limit_ms else { return "not set".to_owned() };
     let units = [(86_400_000, "day"), (3_600_000, "hour"), (1000, "second")];
-    let (size, unit) = units.into_iter().find(|(size, _)| limit_ms % size == 0).unwrap_or((1, "millisecond"));
+    let (size, workload) =
+        units.into_iter().find(|(size, _)| limit_ms % size == 0).unwrap_or((1, "millisecond"));
     if limit_ms == 0 {
         "off".to_owned()
     } else {
-        format!("up to {} after creation", count(limit_ms / size, unit))
+        format!("up to {} after creation", count(limit_ms / size, workload))
     }
 }
 

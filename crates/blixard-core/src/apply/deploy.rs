@@ -62,8 +62,8 @@ impl ClusterState {
         self.inherit_desired(&deploy.rollout.data, context);
         self.set_routes(deploy, context);
         for entry in &vms {
-            let unit = self.unit_of(&entry.vm).clone();
-            self.rollouts.scaled.remove(&unit);
+            let workload = self.workload_of(&entry.vm).clone();
+            self.rollouts.scaled.remove(&workload);
         }
         self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
@@ -229,7 +229,7 @@ impl ClusterState {
         let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
         let retired = self.retired_epoch;
         let is_rolled = self.is_rolled(&id);
-        let group = Some(self.future_unit(&id)).filter(|unit| **unit != id).cloned();
+        let group = Some(self.future_workload(&id)).filter(|workload| **workload != id).cloned();
         let queued = self.open_step(&id).filter(|step| self.is_pending(&id, step) && !step.reverts);
         let (queued, revert_point) = (queued.map(|step| step.after), self.revert_point(&id));
         // A deployment does not take back a change of secrets that the VM has yet to receive.

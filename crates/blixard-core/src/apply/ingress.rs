@@ -8,7 +8,7 @@ use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, IngressCommand, Outcome};
 use crate::model::ingress::{
-    CHAIN_MAX_BYTES, IngressChange, IngressPolicy, Issued, OrderFailure, Origin, Source, sites,
+    CHAIN_MAX_BYTES, CertificateSupply, IngressChange, IngressPolicy, Issued, OrderFailure, Origin, sites,
 };
 use crate::model::rejection::{IngressRejection as Refused, Rejection};
 use crate::model::{ClusterState, EventKind, Feature};
@@ -87,9 +87,9 @@ impl ClusterState {
             }
         };
         let uses = |domain| self.ingress.policy.source_of(domain).is_some_and(|(used, _)| used == name);
-        let unit = self.ingress.sites().find(|site| uses(site.domain)).map(|site| site.unit.clone());
-        if let Some((unit, change)) = unit.zip(change) {
-            self.note_ingress(&unit, change, context);
+        let workload = self.ingress.sites().find(|site| uses(site.domain)).map(|site| site.workload.clone());
+        if let Some((workload, change)) = workload.zip(change) {
+            self.note_ingress(&workload, change, context);
         }
         Ok(())
     }
@@ -97,12 +97,14 @@ impl ClusterState {
     fn request_renewal(&mut self, domain: &Domain, context: ApplyContext) -> Result<(), Rejection> {
         let site = self.ingress.sites().find(|site| site.domain == domain);
         let site = site.ok_or_else(|| Refused::UnknownDomain { domain: domain.clone() })?;
-        let Some((name, Source::Http(_) | Source::Dns(..))) = self.ingress.policy.source_of(domain) else {
+        let Some((name, CertificateSupply::Http(_) | CertificateSupply::Dns(..))) =
+            self.ingress.policy.source_of(domain)
+        else {
             return Err(Refused::NotOrdered { domain: domain.clone() }.into());
         };
         // A declared certificate may serve other tenants too.
         if name == domain {
-            self.check_deployer([site.unit], context.by)?;
+            self.check_deployer([site.workload], context.by)?;
         } else {
             self.check_admin(context.by)?;
         }
@@ -133,43 +135,47 @@ impl ClusterState {
     /// Stores the routes of a deployment whose VMs exist.
     pub(super) fn set_routes(&mut self, deploy: &Deploy, context: ApplyContext) {
         let after = self.routes_after(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout);
-        let served: BTreeMap<_, _> = self.ingress.sites().map(|site| (site.domain, site.unit)).collect();
+        let served: BTreeMap<_, _> = self.ingress.sites().map(|site| (site.domain, site.workload)).collect();
         let mut seen = BTreeSet::new();
         let twice = sites(&after).filter(|site| !seen.insert(site.domain));
-        let contested = twice
-            .map(|site| (site.domain.clone(), served.get(site.domain).copied().unwrap_or(site.unit).clone()));
+        let contested = twice.map(|site| {
+            (site.domain.clone(), served.get(site.domain).copied().unwrap_or(site.workload).clone())
+        });
         self.ingress.contested = contested.collect();
         let before = std::mem::replace(&mut self.ingress.routes, after);
-        let units: BTreeSet<&VmId> = before.keys().chain(deploy.rollout.routes.keys()).collect();
-        for unit in units {
-            if before.get(unit) != self.ingress.routes.get(unit) {
+        let workloads: BTreeSet<&VmId> = before.keys().chain(deploy.rollout.routes.keys()).collect();
+        for workload in workloads {
+            if before.get(workload) != self.ingress.routes.get(workload) {
                 self.ingress.revision = context.revision;
-                self.note_ingress(unit, IngressChange::RoutesSet, context);
+                self.note_ingress(workload, IngressChange::RoutesSet, context);
             }
         }
     }
 
-    /// Passes each contested domain on once its next unit serves, or its current one no longer runs.
+    /// Passes each contested domain on once its next workload serves, or its current one no longer runs.
     pub(super) fn settle_domains(&mut self, context: ApplyContext) {
         for (domain, current) in self.ingress.contested.clone() {
-            let units: Vec<&VmId> = sites(&self.ingress.routes)
+            let workloads: Vec<&VmId> = sites(&self.ingress.routes)
                 .filter(|site| *site.domain == domain)
-                .map(|site| site.unit)
+                .map(|site| site.workload)
                 .collect();
-            let serves = |unit| self.vms_of_unit(unit).any(|(id, vm)| self.serves(id, vm));
+            let serves = |workload| self.vms_of_workload(workload).any(|(id, vm)| self.serves(id, vm));
             let is_gone =
-                !units.contains(&&current) || self.vms_of_unit(&current).all(|(_, vm)| !vm.wanted());
-            let is_next = |unit| {
-                serves(unit) && (is_gone || self.is_unit_outgoing(&current) && !self.is_unit_outgoing(unit))
+                !workloads.contains(&&current) || self.vms_of_workload(&current).all(|(_, vm)| !vm.wanted());
+            let is_next = |workload| {
+                serves(workload)
+                    && (is_gone
+                        || self.is_workload_outgoing(&current) && !self.is_workload_outgoing(workload))
             };
-            let next = units.iter().copied().find(|unit| is_next(*unit));
-            let next =
-                next.or_else(|| units.first().copied().filter(|_| !units.contains(&&current))).cloned();
-            let is_decided = units.len() <= 1;
-            if let Some(unit) = next {
+            let next = workloads.iter().copied().find(|workload| is_next(*workload));
+            let next = next
+                .or_else(|| workloads.first().copied().filter(|_| !workloads.contains(&&current)))
+                .cloned();
+            let is_decided = workloads.len() <= 1;
+            if let Some(workload) = next {
                 self.ingress.revision = context.revision;
-                self.note_ingress(&unit, IngressChange::RoutesSet, context);
-                self.ingress.contested.insert(domain.clone(), unit);
+                self.note_ingress(&workload, IngressChange::RoutesSet, context);
+                self.ingress.contested.insert(domain.clone(), workload);
             }
             if is_decided {
                 self.ingress.contested.remove(&domain);
@@ -177,10 +183,10 @@ impl ClusterState {
         }
     }
 
-    /// Removes the routes of a unit whose last VM has just been removed.
-    pub(super) fn forget_routes(&mut self, unit: &VmId, context: ApplyContext) {
-        if self.ingress.routes.contains_key(unit) && self.vms_of_unit(unit).next().is_none() {
-            self.ingress.routes.remove(unit);
+    /// Removes the routes of a workload whose last VM has just been removed.
+    pub(super) fn forget_routes(&mut self, workload: &VmId, context: ApplyContext) {
+        if self.ingress.routes.contains_key(workload) && self.vms_of_workload(workload).next().is_none() {
+            self.ingress.routes.remove(workload);
             self.ingress.revision = context.revision;
         }
     }
@@ -207,8 +213,8 @@ impl ClusterState {
         }
     }
 
-    fn note_ingress(&mut self, unit: &VmId, change: IngressChange, context: ApplyContext) {
-        let vm = self.vms_of_unit(unit).next().map_or(unit, |(id, _)| id).clone();
+    fn note_ingress(&mut self, workload: &VmId, change: IngressChange, context: ApplyContext) {
+        let vm = self.vms_of_workload(workload).next().map_or(workload, |(id, _)| id).clone();
         self.note(context, EventKind::Ingress { vm, change });
     }
 }

@@ -10,8 +10,8 @@ use crate::model::signature::NodeKey;
 use crate::model::timings::RESTART_LEASE_MAX_MS;
 use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, DAEMONS_REMEMBERED, EventKind, Feature, Identity, Node, NodeFacts, Phase, Role, Roles, Run,
-    Session,
+    ClusterState, DAEMONS_REMEMBERED, EventKind, Feature, HostSession, Identity, Node, NodeFacts, Phase,
+    Role, Roles, Run,
 };
 
 impl ClusterState {
@@ -100,8 +100,9 @@ impl ClusterState {
             (facts.cpu, facts.has_ceph) = (String::new(), false);
         }
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
-        let same =
-            |session: &Session| session.daemon == daemon && session.boot == boot && session.facts == facts;
+        let same = |session: &HostSession| {
+            session.daemon == daemon && session.boot == boot && session.facts == facts
+        };
         if node.session.as_ref().is_some_and(same) {
             return Ok(Outcome::Unchanged);
         }
@@ -116,7 +117,7 @@ impl ClusterState {
                 node.replaced.pop_front();
             }
         }
-        let session = Session { daemon, boot: boot.to_owned(), facts, opened: context.revision };
+        let session = HostSession { daemon, boot: boot.to_owned(), facts, opened: context.revision };
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.reset_for_new_daemon(id);
             self.restart_health_periods(id, context);

@@ -181,7 +181,7 @@ impl ClusterState {
         }
         let waiting = rollout::waiting(self, context.at).into_iter();
         let ready = waiting.filter(|(_, wait)| *wait == Wait::Promotion(number));
-        let ready: Vec<VmId> = ready.map(|(id, _)| self.unit_of(&id).clone()).collect();
+        let ready: Vec<VmId> = ready.map(|(id, _)| self.workload_of(&id).clone()).collect();
         let Some(deployment) = self.rollouts.deployments.get_mut(&number) else {
             return Ok(Outcome::Unchanged);
         };

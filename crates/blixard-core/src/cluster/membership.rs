@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use blixard_types::{NodeAddress, NodeId, NodeName};
 
 use crate::model::{ClusterState, Departure, Node, Role};
-use crate::ports::members::{Change, MemberRole, Progress};
+use crate::ports::members::{Change, MemberProgress, MemberRole};
 
 /// Maximum number of voters. Five tolerate two failures, and more only slow down every write.
 pub const VOTERS_MAX: usize = 5;
@@ -32,7 +32,7 @@ pub struct Group {
     /// How long the Raft leader has been the leader. For a member that has never responded to this leader, that is the
     /// only known bound on the member's downtime.
     pub led_ms: u64,
-    pub members: Vec<Progress>,
+    pub members: Vec<MemberProgress>,
     /// Whether a membership change is in progress.
     pub change: Change,
 }
@@ -106,12 +106,12 @@ struct View<'a> {
     group: &'a Group,
 }
 
-fn is_voter(progress: &Progress) -> bool {
+fn is_voter(progress: &MemberProgress) -> bool {
     progress.member.role == MemberRole::Voter
 }
 
 impl View<'_> {
-    fn member(&self, node: NodeId) -> Option<&Progress> {
+    fn member(&self, node: NodeId) -> Option<&MemberProgress> {
         self.group.members.iter().find(|progress| progress.member.node == node)
     }
 
@@ -132,14 +132,14 @@ impl View<'_> {
             .is_none_or(|node| node.departure == Departure::Requested || !node.roles.contains(&Role::Server))
     }
 
-    fn silent_ms(&self, progress: &Progress) -> u64 {
+    fn silent_ms(&self, progress: &MemberProgress) -> u64 {
         if progress.member.node == self.group.leader {
             return 0;
         }
         progress.silent_ms.unwrap_or(self.group.led_ms.max(HEALTHY_WITHIN_MS))
     }
 
-    fn is_healthy(&self, progress: &Progress) -> bool {
+    fn is_healthy(&self, progress: &MemberProgress) -> bool {
         self.silent_ms(progress) < HEALTHY_WITHIN_MS
     }
 
@@ -179,7 +179,7 @@ impl View<'_> {
             .then_some(next)
     }
 
-    fn rank(&self, progress: &Progress) -> Option<u8> {
+    fn rank(&self, progress: &MemberProgress) -> Option<u8> {
         let node = progress.member.node;
         if self.must_leave(node) {
             return None;
@@ -193,14 +193,14 @@ impl View<'_> {
         }
     }
 
-    fn could_vote(&self, progress: &Progress) -> bool {
+    fn could_vote(&self, progress: &MemberProgress) -> bool {
         self.is_healthy(progress) && progress.matched.is_some() && progress.lag <= CAUGHT_UP_ENTRIES
     }
 
     /// The next Raft leader: the healthy voter with the smallest log lag that is not being removed.
     fn successor(&self) -> Option<NodeId> {
         let leader = self.group.leader;
-        let fit = |progress: &&Progress| {
+        let fit = |progress: &&MemberProgress| {
             let node = progress.member.node;
             node != leader && is_voter(progress) && !self.must_leave(node) && self.is_healthy(progress)
         };

@@ -258,8 +258,11 @@ fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
 
 /// A warning for the first replica of a group whose size differs from the flake's because of `vm scale`.
 fn undoes_scaling(before: &ClusterState, after: &ClusterState, id: &VmId) -> Option<String> {
-    let group =
-        before.rollouts.scaled.get(before.unit_of(id)).filter(|group| group.replica(0).as_ref() == Ok(id))?;
+    let group = before
+        .rollouts
+        .scaled
+        .get(before.workload_of(id))
+        .filter(|group| group.replica(0).as_ref() == Ok(id))?;
     let now = before.replicas_of(group).into_iter().filter(|(_, vm)| !vm.rollout.held).count();
     let declared = after.rollouts.settings.get(group)?.replicas? as usize;
     (now != declared).then(|| {

@@ -8,7 +8,7 @@ use crate::deploy::validate::ValidatedVm;
 use crate::model::ClusterState;
 use crate::model::command::DeployRollout;
 use crate::model::rejection::{Rejection, RenameObstacle};
-use crate::rules::groups::units_of;
+use crate::rules::groups::workloads_of;
 
 /// The old name of each VM that is renamed now. `absent` has the deployed VMs that the flake no longer defines, and is `None`
 /// if only a part of the flake is deployed.
@@ -18,24 +18,24 @@ pub fn plan(
     rollout: &DeployRollout,
     absent: Option<&BTreeSet<VmId>>,
 ) -> Result<BTreeMap<VmId, VmId>, Rejection> {
-    let units = units_of(vms.iter().map(|own| &own.vm), &rollout.settings);
+    let workloads = workloads_of(vms.iter().map(|own| &own.vm), &rollout.settings);
     let (mut renames, mut taken) = (BTreeMap::new(), BTreeSet::new());
     for ValidatedVm { vm: new, data, .. } in vms {
-        let unit = units.get(new).copied().unwrap_or(new);
+        let workload = workloads.get(new).copied().unwrap_or(new);
         let Some(from) = &data.renamed_from else {
-            renames.extend(undone_rename(state, new, unit, absent).map(|old| (new.clone(), old.clone())));
+            renames.extend(undone_rename(state, new, workload, absent).map(|old| (new.clone(), old.clone())));
             continue;
         };
-        let old = former_member(state, new, unit, from);
-        if units.contains_key(&old) || units.values().any(|unit| *unit == from) {
-            return Err(RenameObstacle::StillDeclared.between(from, unit));
+        let old = former_member(state, new, workload, from);
+        if workloads.contains_key(&old) || workloads.values().any(|workload| *workload == from) {
+            return Err(RenameObstacle::StillDeclared.between(from, workload));
         }
         if !taken.insert(old.clone()) {
-            return Err(RenameObstacle::Twice.between(from, unit));
+            return Err(RenameObstacle::Twice.between(from, workload));
         }
         if is_due(state, &old, new) {
             if absent.is_none() && state.vms.contains_key(&old) {
-                return Err(RenameObstacle::PartOfFlake.between(from, unit));
+                return Err(RenameObstacle::PartOfFlake.between(from, workload));
             }
             renames.insert(new.clone(), old);
         }
@@ -43,13 +43,13 @@ pub fn plan(
     Ok(renames)
 }
 
-/// The VM that has had the place of `new` in the unit `from`. A single VM corresponds to a group's first replica.
-fn former_member(state: &ClusterState, new: &VmId, unit: &VmId, from: &VmId) -> VmId {
+/// The VM that has had the place of `new` in the workload `from`. A single VM corresponds to a group's first replica.
+fn former_member(state: &ClusterState, new: &VmId, workload: &VmId, from: &VmId) -> VmId {
     let index = new
         .name()
         .as_str()
         .rsplit_once('-')
-        .filter(|_| new != unit)
+        .filter(|_| new != workload)
         .and_then(|(_, index)| index.parse().ok());
     let is_single = match index {
         None => state.replicas_of(from).is_empty(),
@@ -74,10 +74,10 @@ fn is_due(state: &ClusterState, old: &VmId, new: &VmId) -> bool {
 fn undone_rename<'a>(
     state: &'a ClusterState,
     id: &VmId,
-    unit: &VmId,
+    workload: &VmId,
     absent: Option<&BTreeSet<VmId>>,
 ) -> Option<&'a VmId> {
     let heir = state.renamed_to(id).filter(|_| !state.vms.contains_key(id) && !state.has_data(id))?;
-    (absent?.contains(heir) && state.data.settings.get(heir)?.renamed_from.as_ref() == Some(unit))
+    (absent?.contains(heir) && state.data.settings.get(heir)?.renamed_from.as_ref() == Some(workload))
         .then_some(heir)
 }

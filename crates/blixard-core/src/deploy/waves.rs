@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::VmId;
 
 use crate::model::{ClusterState, Deployment, StepPhase};
-use crate::rules::order::{Member, canaries, initial_canaries, sorted, units};
+use crate::rules::order::{Member, canaries, initial_canaries, sorted, workloads};
 
 /// A VM's expected position in a deployment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -46,7 +46,7 @@ pub fn recorded_positions(state: &ClusterState, deployment: &Deployment) -> BTre
     })
 }
 
-/// The VMs of one unit in the order of their updates.
+/// The VMs of one workload in the order of their updates.
 struct Queue<'a> {
     canaries: usize,
     turns: Vec<Turn<'a>>,
@@ -63,9 +63,9 @@ fn assign_waves<'a>(
     deployment: &'a Deployment,
     queue: impl Fn(&VmId, &[Member<'a>]) -> Queue<'a>,
 ) -> BTreeMap<VmId, Position> {
-    let (units, all_settings) = (units(state, deployment), &state.rollouts.settings);
+    let (workloads, all_settings) = (workloads(state, deployment), &state.rollouts.settings);
     let mut names = sorted(&all_settings.iter().collect()).unwrap_or_default();
-    // A rollback reverses the order of the units.
+    // A rollback reverses the order of the workloads.
     let goes_back = deployment.kind.is_rollback();
     if goes_back {
         names.reverse();
@@ -82,7 +82,7 @@ fn assign_waves<'a>(
         let max_parallel = all_settings.get(name).map_or(1, |settings| settings.max_parallel);
         let earlier = predecessors.get(name).into_iter().flatten();
         let mut wave = earlier.filter_map(|other| last_waves.get(other)).max().map_or(0, |last| *last);
-        let Queue { canaries, turns } = queue(name, units.get(name).map_or(&[], Vec::as_slice));
+        let Queue { canaries, turns } = queue(name, workloads.get(name).map_or(&[], Vec::as_slice));
         let mut size = 0;
         for (index, turn) in turns.iter().enumerate() {
             if index == 0 || index == canaries || (size >= max_parallel && turn.serves) {

@@ -316,7 +316,7 @@ fn name_contested_hosts(state: &ClusterState, id: &VmId, host: NodeId, spec: &mu
             .flat_map(|route| &route.domains)
             .any(|domain| state.ingress.contested.contains_key(domain))
     };
-    let routes = state.ingress.routes.get(state.unit_of(id)).filter(is_contested);
+    let routes = state.ingress.routes.get(state.workload_of(id)).filter(is_contested);
     let Some(routes) = routes.filter(|_| state.check_host_version(host).is_ok()) else { return };
     let own = spec.clone();
     for check in &mut spec.health.checks {

@@ -22,8 +22,8 @@ pub(crate) use identity::declares;
 pub use identity::{DataId, FoundVolume, Hold, Identities, Lineage, NameSpan};
 pub use moves::{Move, MoveMethod};
 pub use operation::{
-    Image, Images, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult, Progress, Rename,
-    Source,
+    CopyProgress, CopySource, Image, Images, Operation, OperationEnd, OperationKind, OperationPhase,
+    OperationResult, Rename,
 };
 pub use repository::{Backend, BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories, Repository};
 pub use snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotKey, SnapshotReason, Trial, TrialStage};

@@ -10,7 +10,7 @@ use blixard_types::{Domain, NodeId, Revision, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 pub use self::certificate::{CHAIN_MAX_BYTES, Certificate, Issued, OrderFailure, Origin};
-pub use self::policy::{Acme, CertificatePolicy, IngressPolicy, Source};
+pub use self::policy::{Acme, CertificatePolicy, CertificateSupply, IngressPolicy};
 use super::{ClusterState, Deletion, Presence, ProxyReport, Role, Vm};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct Ingress {
     pub thumbprint: Option<Sha256Hash>,
     /// The revision that last changed what the proxies serve.
     pub revision: Revision,
-    /// The unit that serves each domain that an outgoing unit shares with its successor. Set only from version 11.
+    /// The workload that serves each domain that an outgoing workload shares with its successor. Set only from version 11.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub contested: BTreeMap<Domain, VmId>,
 }
@@ -35,7 +35,7 @@ pub struct Ingress {
 pub struct Site<'a> {
     pub domain: &'a Domain,
     /// The VM or group.
-    pub unit: &'a VmId,
+    pub workload: &'a VmId,
     /// The name of the port.
     pub port: &'a str,
     pub route: &'a Route,
@@ -43,10 +43,11 @@ pub struct Site<'a> {
 
 /// The domains of these routes.
 pub fn sites(routes: &BTreeMap<VmId, Routes>) -> impl Iterator<Item = Site<'_>> {
-    let ports =
-        routes.iter().flat_map(|(unit, routes)| routes.iter().map(move |(port, route)| (unit, port, route)));
-    ports.flat_map(|(unit, port, route)| {
-        route.domains.iter().map(move |domain| Site { domain, unit, port, route })
+    let ports = routes
+        .iter()
+        .flat_map(|(workload, routes)| routes.iter().map(move |(port, route)| (workload, port, route)));
+    ports.flat_map(|(workload, port, route)| {
+        route.domains.iter().map(move |domain| Site { domain, workload, port, route })
     })
 }
 
@@ -57,11 +58,11 @@ impl Ingress {
 
     pub fn sites(&self) -> impl Iterator<Item = Site<'_>> {
         sites(&self.routes)
-            .filter(|site| self.contested.get(site.domain).is_none_or(|unit| unit == site.unit))
+            .filter(|site| self.contested.get(site.domain).is_none_or(|workload| workload == site.workload))
     }
 
     /// The names of the certificates that some domain needs, and where each comes from.
-    pub fn wanted(&self) -> BTreeMap<&Domain, Source<'_>> {
+    pub fn wanted(&self) -> BTreeMap<&Domain, CertificateSupply<'_>> {
         self.sites().filter_map(|site| self.policy.source_of(site.domain)).collect()
     }
 
@@ -97,17 +98,18 @@ pub enum IngressChange {
 }
 
 impl ClusterState {
-    /// Every VM of a unit, also those that are being replaced or deleted.
-    pub fn vms_of_unit<'a>(&'a self, unit: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a Vm)> {
-        let has_prefix =
-            |id: &VmId| id.tenant() == unit.tenant() && id.name().as_str().starts_with(unit.name().as_str());
-        let candidates = self.vms.range(unit..).take_while(move |(id, _)| has_prefix(id));
-        candidates.filter(move |(id, vm)| vm.rollout.group.as_ref().unwrap_or(id) == unit)
+    /// Every VM of a workload, also those that are being replaced or deleted.
+    pub fn vms_of_workload<'a>(&'a self, workload: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a Vm)> {
+        let has_prefix = |id: &VmId| {
+            id.tenant() == workload.tenant() && id.name().as_str().starts_with(workload.name().as_str())
+        };
+        let candidates = self.vms.range(workload..).take_while(move |(id, _)| has_prefix(id));
+        candidates.filter(move |(id, vm)| vm.rollout.group.as_ref().unwrap_or(id) == workload)
     }
 
-    /// Whether a unit keeps its domains from other VMs. A deleted one does not.
-    pub(crate) fn holds_domains(&self, unit: &VmId) -> bool {
-        self.vms_of_unit(unit).any(|(_, vm)| vm.deletion == Deletion::Keep)
+    /// Whether a workload keeps its domains from other VMs. A deleted one does not.
+    pub(crate) fn holds_domains(&self, workload: &VmId) -> bool {
+        self.vms_of_workload(workload).any(|(_, vm)| vm.deletion == Deletion::Keep)
     }
 
     /// The hosts that have the ingress enabled and are not lost.

@@ -40,7 +40,7 @@ pub struct Node {
     pub name: NodeName,
     pub roles: Roles,
     /// The session of the node's current daemon process. `None` until a daemon has connected.
-    pub session: Option<Session>,
+    pub session: Option<HostSession>,
     /// The node's previous daemons, oldest first. Their late commands are rejected.
     pub replaced: VecDeque<DaemonId>,
     #[serde(default)]
@@ -115,7 +115,7 @@ impl Node {
 /// One run of a node's daemon, as registered with the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Session {
+pub struct HostSession {
     pub daemon: DaemonId,
     /// The kernel's boot ID, which changes when the machine reboots.
     pub boot: String,

@@ -1,7 +1,7 @@
 //! Replica groups, their unavailability budget, and the index of deployment records.
 //!
-//! A replica is an ordinary VM that names its group. A *unit* is what one flake attribute defines: a group, or a VM
-//! that is in none. Rollout settings and `update.after` refer to units.
+//! A replica is an ordinary VM that names its group. A *workload* is what one flake attribute defines: a group, or a VM
+//! that is in none. Rollout settings and `update.after` refer to workloads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::time::UnixMillis;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Rollouts {
-    /// The settings of each unit that has any. They are outside the generations, so changing them restarts nothing.
+    /// The settings of each workload that has any. They are outside the generations, so changing them restarts nothing.
     pub settings: BTreeMap<VmId, Rollout>,
     /// The recent deployments by number. Numbers start at 1.
     pub deployments: BTreeMap<u64, Deployment>,
@@ -170,7 +170,7 @@ impl Budgets {
 impl ClusterState {
     /// The VM's group, or the VM itself if it is not a replica.
     #[must_use]
-    pub fn unit_of<'a>(&'a self, id: &'a VmId) -> &'a VmId {
+    pub fn workload_of<'a>(&'a self, id: &'a VmId) -> &'a VmId {
         self.vms.get(id).and_then(|vm| vm.rollout.group.as_ref()).unwrap_or(id)
     }
 
@@ -185,9 +185,9 @@ impl ClusterState {
 
     /// The replicas of the group with this name, or else the VM with this name.
     #[must_use]
-    pub fn members_of(&self, unit: &VmId) -> Vec<(&VmId, &Vm)> {
-        let replicas = self.replicas_of(unit);
-        if replicas.is_empty() { self.vms.get_key_value(unit).into_iter().collect() } else { replicas }
+    pub fn members_of(&self, workload: &VmId) -> Vec<(&VmId, &Vm)> {
+        let replicas = self.replicas_of(workload);
+        if replicas.is_empty() { self.vms.get_key_value(workload).into_iter().collect() } else { replicas }
     }
 
     /// Whether a replica may receive requests: it is healthy, and is not about to stop.
@@ -213,7 +213,7 @@ impl ClusterState {
 
     /// How long a new generation of the VM must stay healthy before it counts as updated.
     pub(crate) fn min_healthy(&self, id: &VmId) -> u64 {
-        self.rollouts.settings.get(self.unit_of(id)).map_or(0, Rollout::min_healthy)
+        self.rollouts.settings.get(self.workload_of(id)).map_or(0, Rollout::min_healthy)
     }
 
     /// Whether the VM is on a lost host, or has not found another one since.
@@ -240,8 +240,9 @@ impl ClusterState {
             }
         }
         // A retiring replica counts only while the cluster replaces it. One that has failed must not prevent its removal.
-        let retiring =
-            self.vms_of_unit(group).filter(|(_, vm)| vm.is_retiring() && vm.wanted() && !self.is_offline(vm));
+        let retiring = self
+            .vms_of_workload(group)
+            .filter(|(_, vm)| vm.is_retiring() && vm.wanted() && !self.is_offline(vm));
         let is_replaced = |id: &VmId, vm: &Vm| {
             let has_begun =
                 self.open_step(id).is_some_and(|step| matches!(step.phase, StepPhase::Started { .. }));
@@ -264,7 +265,7 @@ impl ClusterState {
     #[must_use]
     pub fn revert_point(&self, id: &VmId) -> Option<GenerationNumber> {
         let (_, deployment, step) = self.latest_step(id).filter(|(_, deployment, _)| deployment.is_open())?;
-        let is_rolled = self.rollouts.settings.contains_key(self.unit_of(id));
+        let is_rolled = self.rollouts.settings.contains_key(self.workload_of(id));
         step.before.filter(|_| is_rolled || deployment.on_failure == OnFailure::RevertAll)
     }
 

@@ -36,10 +36,10 @@ pub fn first_name(id: &VmId) -> Option<VmId> {
 }
 
 impl ClusterState {
-    /// Whether the VM's unit sets `update.strategy = "surge"`.
+    /// Whether the VM's workload sets `update.strategy = "surge"`.
     #[must_use]
     pub fn has_surge_strategy(&self, id: &VmId) -> bool {
-        let settings = self.rollouts.settings.get(self.future_unit(id));
+        let settings = self.rollouts.settings.get(self.future_workload(id));
         settings.is_some_and(|settings| settings.strategy == UpdateStrategy::Surge)
     }
 

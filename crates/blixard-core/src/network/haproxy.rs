@@ -54,13 +54,13 @@ fn digest(text: &str) -> String {
 /// The VM or group, and the port, that a backend's name stands for.
 #[must_use]
 pub fn parse_backend(name: &str) -> Option<(VmId, &str)> {
-    let (unit, port) = name.rsplit_once(':')?;
-    Some((unit.replace(':', "/").parse().ok()?, port))
+    let (workload, port) = name.rsplit_once(':')?;
+    Some((workload.replace(':', "/").parse().ok()?, port))
 }
 
 fn backend_name(site: &MapSite) -> Option<String> {
     let is_plain = site.port.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    is_plain.then(|| format!("{}:{}:{}", site.unit.tenant(), site.unit.name(), site.port))
+    is_plain.then(|| format!("{}:{}:{}", site.workload.tenant(), site.workload.name(), site.port))
 }
 
 impl ProxyConfig {
@@ -225,7 +225,7 @@ fn backends_of(map: &NetworkMap, backends: &BTreeMap<String, &MapSite>) -> (Stri
     let mut replicas: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (id, vm) in &map.vms {
         for (name, port) in &vm.served {
-            replicas.entry((vm.unit(id), name)).or_default().push((id.name(), vm, port));
+            replicas.entry((vm.workload(id), name)).or_default().push((id.name(), vm, port));
         }
     }
     let (mut text, mut servers) = (String::new(), BTreeMap::new());
@@ -234,7 +234,7 @@ fn backends_of(map: &NetworkMap, backends: &BTreeMap<String, &MapSite>) -> (Stri
         if !site.clients.is_empty() {
             text += &(acl("allowed", "src", &site.clients) + "  http-request deny unless allowed\n");
         }
-        for (name, vm, port) in replicas.get(&(&site.unit, &site.port)).into_iter().flatten() {
+        for (name, vm, port) in replicas.get(&(&site.workload, &site.port)).into_iter().flatten() {
             text += &format!(
                 "  server {name} {}:{port}{}\n",
                 vm.address,

@@ -236,14 +236,14 @@ impl MapVm {
         let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);
         let network = spec.and_then(|spec| spec.network.as_ref());
         let allow_from = network.map(|network| network.allow_from.clone()).unwrap_or_default();
-        let unit = group.as_ref().unwrap_or(owner);
-        let routes = state.ingress.routes.get(unit);
+        let workload = group.as_ref().unwrap_or(owner);
+        let routes = state.ingress.routes.get(workload);
         let published = spec.into_iter().flat_map(|spec| &spec.ports).filter_map(|(name, port)| {
             let prefer_local =
                 routes.and_then(|routes| routes.get(name)).is_some_and(|route| route.prefer_local);
             Some(Published { protocol: port.protocol, publish: port.publish?, port: port.port, prefer_local })
         });
-        let served = spec.map(|spec| served_ports(state, unit, spec)).unwrap_or_default();
+        let served = spec.map(|spec| served_ports(state, workload, spec)).unwrap_or_default();
         Some(Self {
             address,
             node,

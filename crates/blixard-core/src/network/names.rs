@@ -54,7 +54,7 @@ impl NetworkMap {
             return unknown;
         }
         // Replicas often need each other to become healthy, so a replica's own name resolves once it has a host.
-        let is_listed = |id: &VmId, vm: &MapVm| vm.healthy || *vm.unit(id) != wanted && vm.node.is_some();
+        let is_listed = |id: &VmId, vm: &MapVm| vm.healthy || *vm.workload(id) != wanted && vm.node.is_some();
         let addresses: Vec<_> =
             found.filter(|(id, vm)| is_listed(id, vm)).map(|(_, vm)| vm.address).collect();
         if addresses.is_empty() { Resolved::NoAddress } else { Resolved::Addresses(addresses) }

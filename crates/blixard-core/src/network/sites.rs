@@ -29,7 +29,8 @@ pub struct MapProxy {
 #[serde(rename_all = "camelCase")]
 pub struct MapSite {
     /// The VM or group.
-    pub unit: VmId,
+    #[serde(rename = "unit")]
+    pub workload: VmId,
     /// The name of the port.
     pub port: String,
     /// The position in the port's list of domains.
@@ -58,9 +59,9 @@ impl MapProxy {
 }
 
 pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
-    let entry = |Site { domain, unit, port, route }: Site<'_>| {
+    let entry = |Site { domain, workload, port, route }: Site<'_>| {
         let site = MapSite {
-            unit: unit.clone(),
+            workload: workload.clone(),
             port: port.to_owned(),
             position: route.domains.iter().position(|own| own == domain).unwrap_or_default(),
             clients: route.allow_clients.clone(),
@@ -73,13 +74,14 @@ pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
 
 /// The guest's port for each name that has domains. While a deployment renames a port, the generations that it replaces
 /// serve it under its number.
-pub(super) fn served_ports(state: &ClusterState, unit: &VmId, spec: &Spec) -> BTreeMap<String, u16> {
-    let routes = state.ingress.routes.get(unit).into_iter().flatten();
+pub(super) fn served_ports(state: &ClusterState, workload: &VmId, spec: &Spec) -> BTreeMap<String, u16> {
+    let routes = state.ingress.routes.get(workload).into_iter().flatten();
     let number = |spec: &Spec, name: &String| {
         spec.ports.get(name).filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port)
     };
     let renamed = |name: &String| {
-        let generations = state.vms_of_unit(unit).filter_map(|(_, vm)| vm.generations.values().next_back());
+        let generations =
+            state.vms_of_workload(workload).filter_map(|(_, vm)| vm.generations.values().next_back());
         let mut numbers = generations.filter_map(|newest| number(state.specs.get(&newest.spec)?, name));
         numbers.next().filter(|number| spec.ports.values().any(|port| port.port == *number))
     };
@@ -89,7 +91,7 @@ pub(super) fn served_ports(state: &ClusterState, unit: &VmId, spec: &Spec) -> BT
 
 impl MapVm {
     /// The VM's group, or the VM itself.
-    pub(super) fn unit<'a>(&'a self, id: &'a VmId) -> &'a VmId {
+    pub(super) fn workload<'a>(&'a self, id: &'a VmId) -> &'a VmId {
         self.group.as_ref().unwrap_or(id)
     }
 }
@@ -100,7 +102,7 @@ impl NetworkMap {
     pub fn host_name(&self, id: &VmId, port: u16) -> Option<&Domain> {
         let vm = self.vms.get(id).filter(|vm| !vm.served.is_empty())?;
         let leads_here =
-            |site: &MapSite| site.unit == *vm.unit(id) && vm.served.get(&site.port) == Some(&port);
+            |site: &MapSite| site.workload == *vm.workload(id) && vm.served.get(&site.port) == Some(&port);
         let found = self.sites.iter().filter(|(domain, site)| !domain.is_wildcard() && leads_here(site));
         found.min_by_key(|(_, site)| (&site.port, site.position)).map(|(domain, _)| domain)
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use blixard_types::{ClosureRef, NodeId, VmId};
 
 use super::BoxFuture;
-use crate::store::transfer::{InsufficientCapacity, PeerFault, Progress};
+use crate::store::transfer::{InsufficientCapacity, PeerFault, TransferProgress};
 
 /// Receives the progress of a closure fetch. It is called often and must not block.
-pub type FetchProgress = Arc<dyn Fn(Progress) + Send + Sync>;
+pub type FetchProgress = Arc<dyn Fn(TransferProgress) + Send + Sync>;
 
 /// Protects a closure in the store from garbage collection until dropped. Add a permanent GC root before dropping this
 /// guard.

@@ -15,7 +15,7 @@ pub type Bundle = (Sha256Hash, String);
 /// The responses for one port of a VM or group since the proxy's last reload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Responses {
-    pub unit: VmId,
+    pub workload: VmId,
     pub port: String,
     /// By status, from 1xx to 5xx.
     pub classes: [u64; 5],
@@ -39,7 +39,7 @@ pub trait Proxy: Send + Sync + 'static {
 
 /// An order for one certificate.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Order {
+pub struct CertificateOrder {
     pub name: Domain,
     pub acme: Acme,
     /// The private key of the account, in PEM.
@@ -56,7 +56,7 @@ pub trait AcmeClient: Send + Sync + 'static {
     fn check(&self) -> Result<(), AcmeClientMissing>;
 
     /// Returns the chain in PEM. Dropping the future ends the order.
-    fn order(&self, order: Order) -> BoxFuture<'_, Result<String, OrderFailure>>;
+    fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>>;
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -41,7 +41,7 @@ pub enum Change {
 
 /// A member's replication progress, as the leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Progress {
+pub struct MemberProgress {
     pub member: Member,
     /// The last entry of the member's Raft log that is known to match the leader's. `None` until the member has
     /// responded.
@@ -95,7 +95,7 @@ pub trait Membership: Send + Sync + 'static {
     fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
 
     /// The replication progress of each Raft member, or `None` unless this node leads.
-    fn progress(&self) -> Option<Vec<Progress>>;
+    fn progress(&self) -> Option<Vec<MemberProgress>>;
 
     /// The disk usage of this node's Raft storage.
     fn storage(&self) -> BoxFuture<'_, Result<StorageUse, std::io::Error>>;

@@ -91,7 +91,7 @@ fn network(view: &ClusterView<'_>, found: &mut Problems) {
         let Some(reason) = certificate_problem(state, site.domain, view.now) else { continue };
         let summary = format!("the certificate for {} has a problem: {reason}", site.domain);
         let problem = Problem::new(Kind::Certificate, Subject::Cluster, summary, "ingress list");
-        found.add(Problem { tenant: Some(site.unit.tenant().clone()), ..problem.about(site.domain) });
+        found.add(Problem { tenant: Some(site.workload.tenant().clone()), ..problem.about(site.domain) });
     }
 }
 

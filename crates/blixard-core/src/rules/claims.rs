@@ -29,7 +29,7 @@ impl ClusterState {
                 let owner = *owners.get(claim).filter(|owner| **owner != id)?;
                 // The replicas of a group share its published ports.
                 let is_shared = matches!(claim, Claim::Port(..))
-                    && (self.future_unit(self.owner_of(owner)) == self.future_unit(id)
+                    && (self.future_workload(self.owner_of(owner)) == self.future_workload(id)
                         || self.passes_port(owner, id, claim));
                 (!is_shared && !self.take_turns(owner, id)).then_some((claim, owner))
             }) {

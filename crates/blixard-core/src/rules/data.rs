@@ -15,8 +15,8 @@ use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, Volu
 use crate::model::access::QuotaResource;
 use crate::model::command::{DeployRollout, OperationRequest};
 use crate::model::data::{
-    Identities, Image, Images, Operation, OperationKind, OperationPhase, Progress, Repository, SNAPSHOTS_MAX,
-    Snapshot, Source,
+    CopyProgress, CopySource, Identities, Image, Images, Operation, OperationKind, OperationPhase,
+    Repository, SNAPSHOTS_MAX, Snapshot,
 };
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{AccessRejection, DataRejection as Refused, Rejection, VolumeRejection};
@@ -90,7 +90,7 @@ impl ClusterState {
     }
 
     /// A record in its first phase, without a host or volumes.
-    pub(crate) fn new_operation(&self, id: &VmId, kind: OperationKind, source: Source) -> Operation {
+    pub(crate) fn new_operation(&self, id: &VmId, kind: OperationKind, source: CopySource) -> Operation {
         Operation {
             id: self.data.last_operation.next(),
             vm: id.clone(),
@@ -104,7 +104,7 @@ impl ClusterState {
             by: None,
             started: UnixMillis(0),
             copied: None,
-            progress: Progress::default(),
+            progress: CopyProgress::default(),
             error: None,
             warning: None,
             end: None,
@@ -149,7 +149,7 @@ impl ClusterState {
         let (node, volumes) = self.created_images(id, select)?;
         self.data_host(id, node)?;
         let source = match self.vms.get(id).map(|vm| (vm, &vm.run)) {
-            None | Some((_, Run::Unplaced { .. })) => Source::Stopped,
+            None | Some((_, Run::Unplaced { .. })) => CopySource::Stopped,
             Some((vm, Run::Placed { epoch, phase: Phase::Running { generation, .. }, .. }))
                 if *generation == vm.target && vm.should_keep_placement() =>
             {
@@ -158,7 +158,7 @@ impl ClusterState {
                     let hypervisor = hypervisor.name().to_owned();
                     return Err(Refused::NotLive { vm: id.clone(), hypervisor }.into());
                 }
-                Source::Running { epoch: *epoch }
+                CopySource::Running { epoch: *epoch }
             }
             Some(_) => return Err(Refused::Changing { vm: id.clone() }.into()),
         };
@@ -184,7 +184,7 @@ impl ClusterState {
             phase: OperationPhase::Sending,
             node: Some(snapshot.node),
             volumes: [(volume.clone(), image.clone())].into(),
-            ..self.new_operation(id, OperationKind::Export, Source::Snapshot { name: name.clone() })
+            ..self.new_operation(id, OperationKind::Export, CopySource::Snapshot { name: name.clone() })
         })
     }
 

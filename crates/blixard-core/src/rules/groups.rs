@@ -11,13 +11,13 @@ use crate::rules::order;
 
 pub(crate) type Settings = BTreeMap<VmId, Rollout>;
 
-/// The unit of each VM in a deployment.
-pub fn units_of<'a>(
+/// The workload of each VM in a deployment.
+pub fn workloads_of<'a>(
     vms: impl IntoIterator<Item = &'a VmId>,
     settings: &'a Settings,
 ) -> BTreeMap<&'a VmId, &'a VmId> {
-    let unit = |id: &'a VmId| (id, group_in(settings, id).unwrap_or(id));
-    vms.into_iter().map(unit).collect()
+    let workload = |id: &'a VmId| (id, group_in(settings, id).unwrap_or(id));
+    vms.into_iter().map(workload).collect()
 }
 
 /// The group that has a replica with this name.
@@ -29,10 +29,10 @@ fn group_in<'a>(settings: &'a Settings, id: &VmId) -> Option<&'a VmId> {
 }
 
 impl ClusterState {
-    /// The VM's unit, also for a replica that is about to be added.
-    pub(crate) fn future_unit<'a>(&'a self, id: &'a VmId) -> &'a VmId {
+    /// The VM's workload, also for a replica that is about to be added.
+    pub(crate) fn future_workload<'a>(&'a self, id: &'a VmId) -> &'a VmId {
         if self.vms.contains_key(id) {
-            self.unit_of(id)
+            self.workload_of(id)
         } else {
             group_in(&self.rollouts.settings, id).unwrap_or(id)
         }
@@ -43,15 +43,16 @@ impl ClusterState {
         if settings.values().all(|own| own.after.is_empty()) {
             return Ok(());
         }
-        let units = units_of(vms.keys().copied(), settings);
-        let deployed: BTreeSet<&VmId> = units.values().copied().collect();
+        let workloads = workloads_of(vms.keys().copied(), settings);
+        let deployed: BTreeSet<&VmId> = workloads.values().copied().collect();
         for (vm, after) in
             settings.iter().flat_map(|(vm, own)| own.after.iter().map(move |after| (vm, after)))
         {
             let present = self.members_of(after).first().map(|&(_, vm)| vm);
             let present = present.filter(|vm| vm.deletion == Deletion::Keep && !deployed.contains(after));
             let spec = vms.get(after).copied().or_else(|| self.target_spec(present?));
-            let is_replica = units.get(after).copied().unwrap_or_else(|| self.unit_of(after)) != after;
+            let is_replica =
+                workloads.get(after).copied().unwrap_or_else(|| self.workload_of(after)) != after;
             let (vm, after_id) = (vm.clone(), after.clone());
             return Err(Rejection::from(if is_replica {
                 RolloutRejection::ReplicaAsPrerequisite { vm, after: after_id }
@@ -63,7 +64,7 @@ impl ClusterState {
                 continue;
             }));
         }
-        let others = self.rollouts.settings.iter().filter(|(unit, _)| !deployed.contains(unit));
+        let others = self.rollouts.settings.iter().filter(|(workload, _)| !deployed.contains(workload));
         let sorted = order::sorted(&others.chain(settings).collect());
         sorted.map(drop).map_err(|cycle| RolloutRejection::Cycle { cycle }.into())
     }
@@ -71,14 +72,14 @@ impl ClusterState {
     /// The VMs that deploying `vms` deletes: surplus replicas, and a VM or group that is replaced by the other.
     #[must_use]
     pub fn surplus<'a>(&self, vms: impl IntoIterator<Item = &'a VmId>, settings: &'a Settings) -> Vec<VmId> {
-        self.surplus_of(&units_of(vms, settings))
+        self.surplus_of(&workloads_of(vms, settings))
     }
 
-    pub(crate) fn surplus_of(&self, units: &BTreeMap<&VmId, &VmId>) -> Vec<VmId> {
-        let deployed: BTreeSet<&VmId> = units.values().copied().collect();
+    pub(crate) fn surplus_of(&self, workloads: &BTreeMap<&VmId, &VmId>) -> Vec<VmId> {
+        let deployed: BTreeSet<&VmId> = workloads.values().copied().collect();
         let surplus = self.vms.iter().filter(|&(id, vm)| {
-            let unit = vm.rollout.group.as_ref().unwrap_or(id);
-            vm.deletion == Deletion::Keep && deployed.contains(unit) && !units.contains_key(id)
+            let workload = vm.rollout.group.as_ref().unwrap_or(id);
+            vm.deletion == Deletion::Keep && deployed.contains(workload) && !workloads.contains_key(id)
         });
         surplus.map(|(id, _)| id.clone()).collect()
     }

@@ -7,14 +7,14 @@ use blixard_types::{Domain, SecretId, Spec, VmId};
 
 use crate::model::access::HostResource;
 use crate::model::command::DeployRollout;
-use crate::model::ingress::{Certificate, Origin, Site, Source, sites};
+use crate::model::ingress::{Certificate, CertificateSupply, Origin, Site, sites};
 use crate::model::rejection::{AccessRejection, IngressRejection as Refused, Rejection};
 use crate::model::{ClusterState, Deletion, Feature, PROXY_PORTS};
-use crate::rules::groups::units_of;
+use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
 
 impl ClusterState {
-    /// The routes of all units after a deployment of `vms`.
+    /// The routes of all workloads after a deployment of `vms`.
     pub fn routes_after<'a>(
         &self,
         vms: impl IntoIterator<Item = &'a VmId>,
@@ -23,15 +23,15 @@ impl ClusterState {
         if self.ingress.routes.is_empty() && rollout.routes.is_empty() {
             return BTreeMap::new();
         }
-        let units = units_of(vms, &rollout.settings);
-        let deployed: BTreeSet<&VmId> = units.into_iter().flat_map(<[_; 2]>::from).collect();
+        let workloads = workloads_of(vms, &rollout.settings);
+        let deployed: BTreeSet<&VmId> = workloads.into_iter().flat_map(<[_; 2]>::from).collect();
         let kept = self
             .ingress
             .routes
             .iter()
-            .filter(|(unit, _)| !deployed.contains(unit) && self.holds_domains(unit));
-        let new = rollout.routes.iter().filter(|(unit, _)| deployed.contains(unit));
-        kept.chain(new).map(|(unit, routes)| (unit.clone(), routes.clone())).collect()
+            .filter(|(workload, _)| !deployed.contains(workload) && self.holds_domains(workload));
+        let new = rollout.routes.iter().filter(|(workload, _)| deployed.contains(workload));
+        kept.chain(new).map(|(workload, routes)| (workload.clone(), routes.clone())).collect()
     }
 
     /// Checks the domains that a deployment adds.
@@ -51,16 +51,18 @@ impl ClusterState {
         if wanted > DOMAINS_MAX {
             return Err(Refused::TooMany { wanted }.into());
         }
-        let held: BTreeSet<_> = sites(&self.ingress.routes).map(|site| (site.domain, site.unit)).collect();
-        let staying = sites(&after).filter(|site| !self.is_unit_outgoing(site.unit));
+        let held: BTreeSet<_> =
+            sites(&self.ingress.routes).map(|site| (site.domain, site.workload)).collect();
+        let staying = sites(&after).filter(|site| !self.is_workload_outgoing(site.workload));
         let (old, new): (Vec<Site<'_>>, Vec<_>) =
-            staying.partition(|site| held.contains(&(site.domain, site.unit)));
-        let mut owners: BTreeMap<&Domain, &VmId> = old.iter().map(|site| (site.domain, site.unit)).collect();
+            staying.partition(|site| held.contains(&(site.domain, site.workload)));
+        let mut owners: BTreeMap<&Domain, &VmId> =
+            old.iter().map(|site| (site.domain, site.workload)).collect();
         // The tenants of the names that each wildcard matches.
         let mut below: BTreeSet<_> =
-            old.iter().map(|site| (site.domain.wildcard(), site.unit.tenant())).collect();
-        for Site { domain, unit, .. } in new {
-            let (vm, tenant) = (unit.clone(), unit.tenant());
+            old.iter().map(|site| (site.domain.wildcard(), site.workload.tenant())).collect();
+        for Site { domain, workload, .. } in new {
+            let (vm, tenant) = (workload.clone(), workload.tenant());
             if self.network.range.is_none() {
                 return Err(Refused::NeedsNetwork { vm }.into());
             }
@@ -73,7 +75,7 @@ impl ClusterState {
             let wildcard = domain.wildcard();
             let is_foreign = owners.get(&wildcard).is_some_and(|owner| owner.tenant() != tenant)
                 || below.iter().any(|(name, other)| name == domain && *other != tenant);
-            let owner = owners.insert(domain, unit);
+            let owner = owners.insert(domain, workload);
             if is_foreign || owner.is_some() {
                 let owner = owner.filter(|owner| owner.tenant() == tenant).cloned().map(Box::new);
                 return Err(Refused::Claimed { vm, domain: domain.clone(), owner }.into());
@@ -83,8 +85,9 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(crate) fn is_unit_outgoing(&self, unit: &VmId) -> bool {
-        let mut members = self.vms_of_unit(unit).filter(|(_, vm)| vm.deletion == Deletion::Keep).peekable();
+    pub(crate) fn is_workload_outgoing(&self, workload: &VmId) -> bool {
+        let mut members =
+            self.vms_of_workload(workload).filter(|(_, vm)| vm.deletion == Deletion::Keep).peekable();
         members.peek().is_some() && members.all(|(id, _)| self.is_outgoing(id))
     }
 
@@ -113,22 +116,21 @@ impl ClusterState {
     }
 
     /// When the next attempt to obtain a certificate is due. `None` while a supplied one is current.
-    pub fn certificate_due(&self, name: &Domain, source: Source<'_>) -> Option<UnixMillis> {
+    pub fn certificate_due(&self, name: &Domain, source: CertificateSupply<'_>) -> Option<UnixMillis> {
         let unknown = Certificate::default();
         let record = self.ingress.certificates.get(name).unwrap_or(&unknown);
         let issued = record.issued.as_ref().filter(|_| !record.is_requested);
         let wanted = match (source, issued.map(|issued| (issued, &issued.origin))) {
-            (Source::Secret(secret), Some((_, Origin::Secret { id, version })))
+            (CertificateSupply::Secret(secret), Some((_, Origin::Secret { id, version })))
                 if id == secret && self.secrets.values.get(id).is_some_and(|now| now.version == *version) =>
             {
                 return None;
             }
             // A rotation of the cluster key also replaces the keys that were derived from it.
-            (Source::Http(acme) | Source::Dns(acme, _), Some((issued, Origin::Acme { server, key, .. })))
-                if *server == acme.server && Some(*key) == self.secrets.key =>
-            {
-                issued.renewal_time()
-            }
+            (
+                CertificateSupply::Http(acme) | CertificateSupply::Dns(acme, _),
+                Some((issued, Origin::Acme { server, key, .. })),
+            ) if *server == acme.server && Some(*key) == self.secrets.key => issued.renewal_time(),
             _ => UnixMillis(0),
         };
         Some(wanted.max(record.earliest_attempt()))

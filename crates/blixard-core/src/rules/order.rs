@@ -15,33 +15,37 @@ pub(crate) struct Member<'a> {
     pub(crate) step: &'a Step,
 }
 
-/// A deployment's VMs by unit, in the order of their replica indexes.
-pub(crate) type Units<'a> = BTreeMap<&'a VmId, Vec<Member<'a>>>;
+/// A deployment's VMs by workload, in the order of their replica indexes.
+pub(crate) type Workloads<'a> = BTreeMap<&'a VmId, Vec<Member<'a>>>;
 
-pub(crate) fn units<'a>(state: &'a ClusterState, deployment: &'a Deployment) -> Units<'a> {
-    let mut units = Units::new();
+pub(crate) fn workloads<'a>(state: &'a ClusterState, deployment: &'a Deployment) -> Workloads<'a> {
+    let mut workloads = Workloads::new();
     for (id, step) in deployment.steps.iter().filter(|(_, step)| !step.deleted) {
         let Some(vm) = state.vms.get(id) else { continue };
-        units.entry(state.unit_of(id)).or_default().push(Member { id, vm, step });
+        workloads.entry(state.workload_of(id)).or_default().push(Member { id, vm, step });
     }
     // The names of replicas differ only in their index, so `web-10` follows `web-9` once the length decides.
-    for members in units.values_mut() {
+    for members in workloads.values_mut() {
         members.sort_by_key(|member| member.id.name().as_str().len());
     }
-    units
+    workloads
 }
 
-/// The units that some other unit is updated after.
+/// The workloads that some other workload is updated after.
 pub(crate) fn prerequisites(state: &ClusterState) -> BTreeSet<&VmId> {
     state.rollouts.settings.values().flat_map(|settings| &settings.after).collect()
 }
 
-/// The units that `name` is updated after. The search continues through those that the deployment does not change.
-pub(crate) fn earlier<'a>(state: &'a ClusterState, name: &'a VmId, units: &Units<'_>) -> BTreeSet<&'a VmId> {
+/// The workloads that `name` is updated after. The search continues through those that the deployment does not change.
+pub(crate) fn earlier<'a>(
+    state: &'a ClusterState,
+    name: &'a VmId,
+    workloads: &Workloads<'_>,
+) -> BTreeSet<&'a VmId> {
     let (mut found, mut next) = (BTreeSet::new(), vec![name]);
-    while let Some(unit) = next.pop() {
-        for other in state.rollouts.settings.get(unit).into_iter().flat_map(|settings| &settings.after) {
-            if found.insert(other) && !units.contains_key(other) {
+    while let Some(workload) = next.pop() {
+        for other in state.rollouts.settings.get(workload).into_iter().flat_map(|settings| &settings.after) {
+            if found.insert(other) && !workloads.contains_key(other) {
                 next.push(other);
             }
         }
@@ -72,23 +76,24 @@ pub(crate) fn initial_canaries(
     state.rollouts.settings.get(name).filter(|_| is_update).map_or(0, |settings| settings.canary as usize)
 }
 
-/// Sorts the units that have settings or are named in them, so that each follows its `after`.
-/// Returns a cycle, in which each unit is after the next one and the last is the first again.
+/// Sorts the workloads that have settings or are named in them, so that each follows its `after`.
+/// Returns a cycle, in which each workload is after the next one and the last is the first again.
 pub(crate) fn sorted<'a>(settings: &BTreeMap<&'a VmId, &'a Rollout>) -> Result<Vec<&'a VmId>, Vec<VmId>> {
     let (mut sorted, mut finished) = (Vec::new(), BTreeSet::new());
-    let after = |unit: &VmId| settings.get(unit).map_or(&[][..], |own| own.after.as_slice()).iter();
+    let after = |workload: &VmId| settings.get(workload).map_or(&[][..], |own| own.after.as_slice()).iter();
     for &start in settings.keys() {
         let (mut path, mut on_path) = (vec![(start, after(start))], BTreeSet::from([start]));
-        while let Some((unit, rest)) = path.last_mut() {
-            let unit = *unit;
+        while let Some((workload, rest)) = path.last_mut() {
+            let workload = *workload;
             let Some(next) = rest.find(|other| !finished.contains(other)) else {
-                sorted.extend(finished.insert(unit).then_some(unit));
-                on_path.remove(unit);
+                sorted.extend(finished.insert(workload).then_some(workload));
+                on_path.remove(workload);
                 path.pop();
                 continue;
             };
             if !on_path.insert(next) {
-                let cycle = path.iter().map(|(unit, _)| *unit).skip_while(|unit| *unit != next);
+                let cycle =
+                    path.iter().map(|(workload, _)| *workload).skip_while(|workload| *workload != next);
                 return Err(cycle.chain([next]).cloned().collect());
             }
             path.push((next, after(next)));

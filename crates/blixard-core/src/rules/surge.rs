@@ -77,7 +77,7 @@ impl ClusterState {
             .ok_or(RolloutRejection::SurgeCapacity { vm: id.clone(), memory_mib, vcpus }.into())
     }
 
-    /// Checks that a deployment leaves the names of second instances free, and that each unit has room for one.
+    /// Checks that a deployment leaves the names of second instances free, and that each workload has room for one.
     pub(crate) fn check_surges(&self, vms: &[VmDefinition]) -> Result<(), Rejection> {
         let mut checked = None;
         for VmDefinition { vm: id, system, closure, spec, .. } in vms {
@@ -93,10 +93,10 @@ impl ClusterState {
             let Some(vm) = self.vms.get(id).filter(|vm| self.may_surge(id, vm, spec)) else { continue };
             let is_same = vm.target_generation().is_some_and(|target| target.closure == *closure)
                 && self.target_spec(vm).is_some_and(|target| guest_sees_same(target, spec));
-            let unit = Some(self.unit_of(id));
-            if !is_same && checked != unit && !self.has_passing_instances() {
+            let workload = Some(self.workload_of(id));
+            if !is_same && checked != workload && !self.has_passing_instances() {
                 self.check_second_instance(id, system, spec)?;
-                checked = unit;
+                checked = workload;
             }
         }
         Ok(())

@@ -84,12 +84,12 @@ impl FreeCapacity {
 /// The eligible hosts for one set of VM requirements, sorted by free memory only. The few hosts with a score are
 /// compared separately.
 #[derive(Debug, Default)]
-pub(super) struct Order {
+pub(super) struct HostOrder {
     ranks: BTreeSet<Rank>,
     of: BTreeMap<NodeId, Rank>,
 }
 
-impl Order {
+impl HostOrder {
     /// Updates a host's position in this ranking, or removes the host if it is not eligible.
     pub(super) fn set(&mut self, node: NodeId, rank: Option<Rank>) {
         let before = match rank {

@@ -148,7 +148,7 @@ fn held_status(state: &ClusterState, id: &VmId, now: Option<UnixMillis>) -> (VmS
     match state.latest_step(id) {
         Some((_, record, _)) if record.kind == DeploymentKind::Scale => (
             VmStatus::Stopped,
-            format!("scaled to 0; run `blixard vm scale {} N`, or deploy", state.unit_of(id)),
+            format!("scaled to 0; run `blixard vm scale {} N`, or deploy", state.workload_of(id)),
         ),
         Some((number, _, step)) if !step.is_finished() && !step.reverts => {
             (VmStatus::Pending, format!("waiting for its turn in deployment {number}"))

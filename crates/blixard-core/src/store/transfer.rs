@@ -90,19 +90,19 @@ pub struct Transfer {
     open: BTreeSet<(Reverse<u64>, PathIndex)>,
     landed: BTreeSet<PathIndex>,
     peers: Vec<Peer>,
-    progress: Progress,
+    progress: TransferProgress,
 }
 
 /// The progress of fetching a closure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Progress {
+pub struct TransferProgress {
     /// Number of store paths received so far, and in total.
     pub paths: (u64, u64),
     /// Bytes of the closure's archives (NARs) received so far, and in total.
     pub bytes: (u64, u64),
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for TransferProgress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ((paths, of_paths), (bytes, of_bytes)) = (self.paths, self.bytes);
         write!(out, "{paths} of {of_paths} paths, {} of {} MiB", mib(bytes), mib(of_bytes))
@@ -123,11 +123,11 @@ impl Transfer {
     pub fn new(missing: impl IntoIterator<Item = (PathIndex, u64)>, peers: usize) -> Self {
         let sizes: BTreeMap<PathIndex, u64> = missing.into_iter().collect();
         let open = sizes.iter().map(|(&path, &size)| (Reverse(size), path)).collect();
-        let progress = Progress { paths: (0, sizes.len() as u64), bytes: (0, sizes.values().sum()) };
+        let progress = TransferProgress { paths: (0, sizes.len() as u64), bytes: (0, sizes.values().sum()) };
         Self { sizes, open, landed: BTreeSet::new(), peers: vec![Peer::default(); peers], progress }
     }
 
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> TransferProgress {
         self.progress
     }
 

@@ -64,7 +64,7 @@ struct Packer<'a, W: Write> {
     pending: Vec<(PathBuf, PathBuf)>,
 }
 
-enum Source {
+enum EntrySource {
     Directory(Vec<std::ffi::OsString>),
     Link(PathBuf),
     Small(Vec<u8>),
@@ -72,24 +72,24 @@ enum Source {
     Special,
 }
 
-fn open(path: &Path) -> io::Result<(Metadata, Source)> {
+fn open(path: &Path) -> io::Result<(Metadata, EntrySource)> {
     let metadata = path.symlink_metadata()?;
     if metadata.is_dir() {
         let names = fs::read_dir(path)?.map(|entry| Ok(entry?.file_name()));
-        return Ok((metadata, Source::Directory(names.collect::<io::Result<_>>()?)));
+        return Ok((metadata, EntrySource::Directory(names.collect::<io::Result<_>>()?)));
     } else if metadata.is_symlink() {
-        return Ok((metadata, Source::Link(path.read_link()?)));
+        return Ok((metadata, EntrySource::Link(path.read_link()?)));
     } else if !metadata.is_file() {
-        return Ok((metadata, Source::Special));
+        return Ok((metadata, EntrySource::Special));
     }
     // The path may have become a link or a pipe since.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = file.metadata()?;
     if !metadata.is_file() {
-        return Ok((metadata, Source::Special));
+        return Ok((metadata, EntrySource::Special));
     } else if metadata.len() > SMALL_MAX {
-        return Ok((metadata, Source::Large(file)));
+        return Ok((metadata, EntrySource::Large(file)));
     }
     let mut data = Vec::new();
     if file.take(BUFFERED_MAX + 1).read_to_end(&mut data)? as u64 > BUFFERED_MAX {
@@ -98,7 +98,7 @@ fn open(path: &Path) -> io::Result<(Metadata, Source)> {
             BUFFERED_MAX >> 20
         )));
     }
-    Ok((metadata, Source::Small(data)))
+    Ok((metadata, EntrySource::Small(data)))
 }
 
 impl<W: Write> Packer<'_, W> {
@@ -115,21 +115,21 @@ impl<W: Write> Packer<'_, W> {
         Ok(Err(io::Error::other("it changed and became shorter each time that it was read")))
     }
 
-    fn append(&mut self, path: &Path, name: &Path, metadata: &Metadata, source: Source) -> Added {
+    fn append(&mut self, path: &Path, name: &Path, metadata: &Metadata, source: EntrySource) -> Added {
         let mut header = Header::new_gnu();
         header.set_metadata(metadata);
         match source {
-            Source::Directory(mut entries) => {
+            EntrySource::Directory(mut entries) => {
                 self.builder.append_data(&mut header, name, io::empty())?;
                 entries.sort_unstable();
                 self.pending.extend(entries.iter().rev().map(|entry| (path.join(entry), name.join(entry))));
             }
-            Source::Link(target) => self.builder.append_link(&mut header, name, target)?,
-            Source::Small(data) => {
+            EntrySource::Link(target) => self.builder.append_link(&mut header, name, target)?,
+            EntrySource::Small(data) => {
                 header.set_size(data.len() as u64);
                 self.builder.append_data(&mut header, name, data.as_slice())?;
             }
-            Source::Large(file) => {
+            EntrySource::Large(file) => {
                 if let Err(error) = self.append_file(header, name, &file, metadata)? {
                     return Ok(Err(error));
                 }
@@ -142,7 +142,7 @@ impl<W: Write> Packer<'_, W> {
                     ));
                 }
             }
-            Source::Special => {
+            EntrySource::Special => {
                 self.note(format_args!("skipped {}: it is a device, a socket or a pipe", path.display()));
             }
         }

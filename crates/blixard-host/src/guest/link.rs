@@ -29,7 +29,7 @@ const JOURNAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The host reads at most this many journal entries per second. The rest wait in the guest's journal.
 const ENTRIES_PER_S: u32 = 500;
 
-pub(super) struct Link {
+pub(super) struct AgentLink {
     pub(super) vm: VmId,
     pub(super) generation: u64,
     pub(super) agent: Agent,
@@ -39,7 +39,7 @@ pub(super) struct Link {
     pub(super) usage: Arc<Usage>,
 }
 
-impl Link {
+impl AgentLink {
     /// Connects and reconnects until it is dropped.
     pub(super) async fn maintain(self, publish: watch::Sender<Option<Client>>) {
         self.journals.remove_expired().await;

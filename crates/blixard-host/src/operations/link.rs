@@ -68,7 +68,7 @@ impl MoveLinks {
 
     pub(super) fn open(&self, operation: OperationId, target: NodeId) -> Arc<dyn MoveTarget> {
         let client = MoveTargetServiceClient::new((self.dial)(target));
-        Arc::new(Link {
+        Arc::new(TargetLink {
             operation: operation.0,
             client,
             pace: Arc::clone(&self.uploads),
@@ -145,7 +145,7 @@ fn spawn(relays: &Mutex<JoinSet<()>>, relay: impl Future<Output = io::Result<()>
 }
 
 /// The source's view of its target.
-struct Link {
+struct TargetLink {
     operation: u64,
     client: MoveTargetServiceClient<Channel>,
     pace: Arc<dyn Pace>,
@@ -164,7 +164,7 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
     })
 }
 
-impl MoveTarget for Link {
+impl MoveTarget for TargetLink {
     fn call(&self, call: MoveCall, data: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>> {
         Box::pin(async move {
             self.pace.pace(data.len()).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::data::{OperationOrder, Transfer};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
-use blixard_core::model::data::{OperationPhase, Progress};
+use blixard_core::model::data::{CopyProgress, OperationPhase};
 use blixard_core::ports::copies::Job;
 use blixard_core::ports::moves::{self, Moves};
 use blixard_types::{VmId, chain};
@@ -80,7 +80,7 @@ impl Worker {
             if phases.last() == Some(&phase) {
                 self.end_source(
                     vm,
-                    report_of(order, phase, PhaseStatus::Running(Progress::default())),
+                    report_of(order, phase, PhaseStatus::Running(CopyProgress::default())),
                     part,
                     &mut *transfer,
                 )

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::data::{OperationOrder, Step};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
-use blixard_core::model::data::{OperationPhase, Progress, Rename};
+use blixard_core::model::data::{CopyProgress, OperationPhase, Rename};
 use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
 use blixard_proto::decode_repository;
 use blixard_proto::hint::hint_of;
@@ -118,7 +118,7 @@ impl Worker {
         progress: watch::Receiver<(u64, u64)>,
         report: impl Fn(PhaseStatus) -> DataReport,
     ) -> Infallible {
-        let (started, mut last) = (Instant::now(), Progress::default());
+        let (started, mut last) = (Instant::now(), CopyProgress::default());
         loop {
             let measured = Instant::now();
             let before = progress.borrow().0;
@@ -127,8 +127,11 @@ impl Worker {
             let (done_bytes, total_bytes) = *progress.borrow();
             let rate =
                 u128::from(done_bytes.saturating_sub(before)) * 1000 / measured.elapsed().as_millis().max(1);
-            let now =
-                Progress { done_bytes, total_bytes, bytes_per_second: rate.try_into().unwrap_or(u64::MAX) };
+            let now = CopyProgress {
+                done_bytes,
+                total_bytes,
+                bytes_per_second: rate.try_into().unwrap_or(u64::MAX),
+            };
             if now != last && self.try_report(&report(PhaseStatus::Running(now))).await.is_ok() {
                 last = now;
             }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::{Qmp, Session, Status};
+use super::{Qmp, QmpSession, Status};
 
 const SOCKET_NAME: &str = "blixard-memory";
 /// QEMU pauses the guest once it can send the rest in this time.
@@ -87,7 +87,7 @@ impl Migrations for Qmp {
     }
 
     fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress> {
-        Box::pin(self.call(guest, TIMEOUT, Session::migration_progress))
+        Box::pin(self.call(guest, TIMEOUT, QmpSession::migration_progress))
     }
 
     fn complete(&self, guest: RunningGuest) -> Pending<'_, u64> {
@@ -120,7 +120,7 @@ impl Migrations for Qmp {
     }
 }
 
-impl Session {
+impl QmpSession {
     pub(super) async fn status(&mut self) -> io::Result<String> {
         Ok(self.execute::<Status>("query-status").await?.status)
     }

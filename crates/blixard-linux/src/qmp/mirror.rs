@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use super::{Qmp, Session};
+use super::{Qmp, QmpSession};
 
 /// The name of a job, its target node and its file descriptor, before the number of the disk.
 const PREFIX: &str = "blixard-copy-";
@@ -91,7 +91,7 @@ impl Mirrors for QmpMirrors {
     }
 
     fn remove(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(self.qmp.call(guest, TIMEOUT, Session::remove_mirrors))
+        Box::pin(self.qmp.call(guest, TIMEOUT, QmpSession::remove_mirrors))
     }
 }
 
@@ -136,7 +136,7 @@ fn broken() -> io::Error {
     io::Error::other("a mirror has failed, or the VM has restarted")
 }
 
-impl Session {
+impl QmpSession {
     async fn start_mirrors(&mut self, directory: &str, targets: Vec<MirrorTarget>) -> io::Result<()> {
         self.remove_mirrors().await?;
         let disks: Vec<Disk> = self.execute("query-block").await?;

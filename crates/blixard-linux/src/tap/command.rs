@@ -10,7 +10,7 @@ use blixard_types::spec::Macvtap;
 use blixard_types::{STORE_DIR, VmId};
 
 use crate::tap::UNMARKED;
-use crate::tap::link::{self, Link};
+use crate::tap::link::{self, HostInterface};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Ip {
@@ -24,7 +24,7 @@ impl Ip {
 
     /// Lists the host's network interfaces. Returns an empty list if `ip` is not installed, because VMs without
     /// interfaces do not need it.
-    pub(crate) async fn links(&self) -> Result<Vec<Link>, NetworkError> {
+    pub(crate) async fn links(&self) -> Result<Vec<HostInterface>, NetworkError> {
         match self.run(&["-json", "-details", "link", "show"]).await {
             Ok(listed) => link::parse(&listed),
             Err(Failure::NoProgram(_)) => Ok(Vec::new()),

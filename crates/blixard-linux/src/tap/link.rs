@@ -9,7 +9,7 @@ const MARK: &str = "blixard:";
 
 /// A network interface of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct HostInterface {
     pub(crate) name: String,
     kind: String,
     vm: Option<VmId>,
@@ -27,7 +27,7 @@ struct Info {
     info_kind: Option<String>,
 }
 
-impl Link {
+impl HostInterface {
     /// The VM that owns the interface.
     pub(crate) fn vm(&self) -> Option<&VmId> {
         self.vm.as_ref()
@@ -49,14 +49,14 @@ pub(crate) fn owner(alias: &str) -> Option<VmId> {
 }
 
 /// Parses the interface list that `ip` prints. On a host without interfaces, `ip` prints nothing or empty objects.
-pub(crate) fn parse(json: &str) -> Result<Vec<Link>, NetworkError> {
+pub(crate) fn parse(json: &str) -> Result<Vec<HostInterface>, NetworkError> {
     let json = if json.trim().is_empty() { "[]" } else { json };
     let printed: Vec<Printed> =
         serde_json::from_str(json).map_err(|cause| NetworkError::List { reason: cause.to_string() })?;
     let link = |printed: Printed| {
         let vm = printed.ifalias.as_deref().and_then(owner);
         let kind = printed.linkinfo.and_then(|info| info.info_kind).unwrap_or_default();
-        Some(Link { name: printed.ifname?, kind, vm })
+        Some(HostInterface { name: printed.ifname?, kind, vm })
     };
     Ok(printed.into_iter().filter_map(link).collect())
 }

@@ -13,7 +13,7 @@ use crate::{ApiMetrics, Samples};
 
 struct Hung;
 
-impl Source for Hung {
+impl SampleSource for Hung {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(std::future::pending())
     }

@@ -1,7 +1,7 @@
 //! Reads the variables of a DNS provider, and explains lego's failures without them.
 
 use blixard_core::model::ingress::OrderFailure;
-use blixard_core::ports::ingress::Order;
+use blixard_core::ports::ingress::CertificateOrder;
 
 /// Shorter values are settings, and hiding them would garble the message.
 const SECRET_MIN: usize = 8;
@@ -31,7 +31,7 @@ pub(super) fn variables(secret: &[u8]) -> Result<Vec<(String, String)>, String> 
 }
 
 /// Makes one sentence of lego's last message, which may have several lines.
-pub(super) fn failure(order: &Order, log: &str, variables: &[(String, String)]) -> OrderFailure {
+pub(super) fn failure(order: &CertificateOrder, log: &str, variables: &[(String, String)]) -> OrderFailure {
     let is_stamped =
         |line: &str| line.get(..5).is_some_and(|start| start.ends_with('/') && start.starts_with('2'));
     let lines: Vec<&str> = log.lines().collect();
@@ -69,14 +69,14 @@ mod tests {
 
     use super::*;
 
-    fn order(dns: Option<(CertificatePolicy, Vec<u8>)>) -> Order {
+    fn order(dns: Option<(CertificatePolicy, Vec<u8>)>) -> CertificateOrder {
         let acme = Acme {
             email: "a@b.test".into(),
             accept_terms: true,
             server: String::new(),
             ca_certificate: None,
         };
-        Order {
+        CertificateOrder {
             name: "a.test".parse().unwrap(),
             acme,
             account_key: String::new(),

@@ -90,11 +90,11 @@ fn parse_responses(table: &str) -> Option<Vec<Responses>> {
     let first = lines.next()?.split(',').position(|column| column == "hrsp_1xx")?;
     let row = |line: &str| {
         let cells: Vec<&str> = line.split(',').collect();
-        let (unit, port) = parse_backend(cells.first()?)?;
+        let (workload, port) = parse_backend(cells.first()?)?;
         let classes = std::array::from_fn(|at| {
             cells.get(first + at).and_then(|cell| cell.parse().ok()).unwrap_or_default()
         });
-        Some(Responses { unit, port: port.to_owned(), classes })
+        Some(Responses { workload, port: port.to_owned(), classes })
     };
     Some(lines.filter_map(row).collect())
 }
@@ -107,8 +107,11 @@ mod tests {
     fn responses_are_read_by_column_name() {
         let table = "# pxname,svname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx,hrsp_other\n\
                      to_https,BACKEND,0,0,9,0,0,0\nshop:web:http,BACKEND,1,2,3,4,5,6\n\n";
-        let expected =
-            Responses { unit: "shop/web".parse().unwrap(), port: "http".into(), classes: [1, 2, 3, 4, 5] };
+        let expected = Responses {
+            workload: "shop/web".parse().unwrap(),
+            port: "http".into(),
+            classes: [1, 2, 3, 4, 5],
+        };
         assert_eq!(parse_responses(table), Some(vec![expected]));
         assert_eq!(parse_responses("Unknown command\n"), None);
     }

@@ -4,8 +4,8 @@ use blixard_core::deploy::notes;
 use blixard_core::fencing::assignment::data::DataOrders;
 use blixard_core::model::Quarantine;
 use blixard_core::model::data::{
-    BackupStatus, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Snapshot,
-    SnapshotReason, Source,
+    BackupStatus, CopySource, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
+    Snapshot, SnapshotReason,
 };
 use blixard_core::model::{ClusterState, DataChange};
 use blixard_core::ports::copies::RepositoryAccess;
@@ -95,11 +95,11 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         ..v1::Operation::default()
     };
     match &operation.source {
-        Source::Snapshot { name } => view.snapshot = name.to_string(),
-        Source::Backup(backup) => {
+        CopySource::Snapshot { name } => view.snapshot = name.to_string(),
+        CopySource::Backup(backup) => {
             (view.repository, view.backup) = (backup.repository.to_string(), backup.id.clone());
         }
-        Source::Running { .. } | Source::Stopped => {}
+        CopySource::Running { .. } | CopySource::Stopped => {}
     }
     let kind = match &operation.kind {
         OperationKind::Snapshot { name } => {

@@ -1,20 +1,20 @@
 //! Converts domains and the state of their certificates to their client API form.
 
-use blixard_core::model::ingress::{IngressChange, Site, Source};
+use blixard_core::model::ingress::{CertificateSupply, IngressChange, Site};
 use blixard_core::model::{ClusterState, Deletion, Vm};
 use blixard_core::network::map::MapVm;
 use blixard_core::status::ingress::certificate_problem;
 use blixard_core::time::UnixMillis;
-use blixard_types::Domain;
 
 use crate::v1::{self, CertificateSource};
 
 /// Converts a domain.
 #[must_use]
 pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1::IngressDomain {
-    let Site { domain, unit, port, route } = site;
+    let Site { domain, workload, port, route } = site;
     let source = state.ingress.policy.source_of(domain);
-    let replicas: Vec<_> = state.vms_of_unit(unit).filter(|(_, vm)| vm.deletion == Deletion::Keep).collect();
+    let replicas: Vec<_> =
+        state.vms_of_workload(workload).filter(|(_, vm)| vm.deletion == Deletion::Keep).collect();
     let serves = |id, vm: &Vm| {
         let served = MapVm::of(state, id)
             .filter(|entry| entry.healthy)
@@ -27,16 +27,16 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
     v1::IngressDomain {
         domain: domain.to_string(),
         url: state.ingress.url_of(domain),
-        vm: unit.to_string(),
+        vm: workload.to_string(),
         port: port.to_owned(),
         replicas: replicas.len() as u64,
         healthy_replicas: replicas.iter().filter(|(id, vm)| serves(id, vm)).count() as u64,
         allow_clients: route.allow_clients.iter().map(ToString::to_string).collect(),
         source: match source {
             None => CertificateSource::None,
-            Some((_, Source::Http(_))) => CertificateSource::Http01,
-            Some((_, Source::Dns(..))) => CertificateSource::Dns01,
-            Some((_, Source::Secret(_))) => CertificateSource::Secret,
+            Some((_, CertificateSupply::Http(_))) => CertificateSource::Http01,
+            Some((_, CertificateSupply::Dns(..))) => CertificateSource::Dns01,
+            Some((_, CertificateSupply::Secret(_))) => CertificateSource::Secret,
         }
         .into(),
         expires_at_ms: state.ingress.served(domain).map_or(0, |(_, issued)| issued.not_after.0),

@@ -165,7 +165,7 @@ pub(super) fn dns_name(id: &VmId) -> String {
 }
 
 pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Spec) -> Vec<v1::VmPort> {
-    let routes = state.ingress.routes.get(state.unit_of(id));
+    let routes = state.ingress.routes.get(state.workload_of(id));
     let domains =
         |name| routes.and_then(|routes| routes.get(name)).into_iter().flat_map(|route| &route.domains);
     let ports = spec.ports.iter().map(|(name, port)| v1::VmPort {

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::define::{Roots, define};
 use super::trace::Stage;
-use super::{DeployError, Evaluated, Flake, Progress, Resolved};
+use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved};
 use crate::roots::BuildGuard;
 
 /// VM definitions that are ready to be proposed.
@@ -86,7 +86,7 @@ impl Resolved {
         self.reserve_roots(deployment, vms).await?;
         // A runner may have been collected before it got its root.
         missing.extend(self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?);
-        self.observer.progress(Progress::Building { runners: missing.len() }).await;
+        self.observer.progress(DeployProgress::Building { runners: missing.len() }).await;
         let mut drvs: Vec<_> =
             vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.drv.clone()).collect();
         // The replicas of a group are adjacent, and have one derivation.

@@ -8,12 +8,12 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
-use blixard_core::rules::groups::units_of;
+use blixard_core::rules::groups::workloads_of;
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::spec::{Backup, Protection, Route};
 use blixard_types::{Domain, SecretId, Spec, VmId};
 
-use super::{DeployError, Evaluated, Flake, Progress, Resolved, prune, size};
+use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, size};
 
 impl Resolved {
     pub(super) fn announce_affected(&self, flake: &Flake) {
@@ -89,7 +89,7 @@ impl Resolved {
     /// Names the changed settings for backups and ports. They add no generation, so nothing else shows them.
     pub(super) async fn announce_settings(&self, flake: &Flake) {
         for change in self.server.state.read(|state| setting_changes(state, flake)) {
-            self.observer.progress(Progress::Message(change)).await;
+            self.observer.progress(DeployProgress::Message(change)).await;
         }
     }
 
@@ -103,19 +103,20 @@ impl Resolved {
             older_commit::warning(named, affected.filter_map(|(_, vm)| vm.named.as_ref()))
         });
         if let Some(warning) = warning {
-            self.observer.progress(Progress::Message(warning)).await;
+            self.observer.progress(DeployProgress::Message(warning)).await;
         }
     }
 }
 
 pub(crate) fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
     let mut changes = protection_changes(state, flake);
-    for unit in units_of(&flake.vms, &flake.rollout.settings).into_values().collect::<BTreeSet<_>>() {
+    for workload in workloads_of(&flake.vms, &flake.rollout.settings).into_values().collect::<BTreeSet<_>>() {
         let [old, new] = [&state.ingress.routes, &flake.rollout.routes]
-            .map(|all| all.get(unit).cloned().unwrap_or_default());
+            .map(|all| all.get(workload).cloned().unwrap_or_default());
         for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let [old, new] = [&old, &new].map(|routes| routes.get(name).cloned().unwrap_or_default());
-            changes.extend(route_changes(&old, &new).map(|change| format!("{unit}: port {name} {change}")));
+            changes
+                .extend(route_changes(&old, &new).map(|change| format!("{workload}: port {name} {change}")));
         }
     }
     changes
@@ -142,18 +143,18 @@ fn route_changes(old: &Route, new: &Route) -> impl Iterator<Item = String> {
 
 fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
     let (none, mut changes) = (Protection::default(), BTreeSet::new());
-    for (id, unit) in units_of(&flake.vms, &flake.rollout.settings) {
+    for (id, workload) in workloads_of(&flake.vms, &flake.rollout.settings) {
         let old = state.data.protected.get(id).map_or(&none, |own| &own.settings);
-        let new = flake.rollout.protection.get(unit).unwrap_or(&none);
+        let new = flake.rollout.protection.get(workload).unwrap_or(&none);
         if old.backup != new.backup {
             changes.insert(new.backup.as_ref().map_or_else(
-                || format!("warning: {unit} is no longer backed up"),
-                |backup| format!("{unit}: {}", describe(backup)),
+                || format!("warning: {workload} is no longer backed up"),
+                |backup| format!("{workload}: {}", describe(backup)),
             ));
         }
         if old.rollback_data != new.rollback_data {
             changes.insert(format!(
-                "{unit}: `update.rollbackData` is {}",
+                "{workload}: `update.rollbackData` is {}",
                 if new.rollback_data { "on" } else { "off" }
             ));
         }

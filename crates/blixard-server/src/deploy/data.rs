@@ -14,7 +14,7 @@ use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::nix::Selection;
-use blixard_core::rules::groups::units_of;
+use blixard_core::rules::groups::workloads_of;
 use blixard_proto::encode_repository;
 use blixard_types::{NodeId, RepositoryName, TenantName, VmId};
 use futures_util::StreamExt;
@@ -45,10 +45,10 @@ impl Resolved {
 
     /// Returns whether some server is too old for the VMs' settings, which are then left out.
     pub(super) fn plan_outgoing(&self, flake: &mut Flake, vms: &[ValidatedVm]) -> Result<bool, Rejection> {
-        let units = units_of(&flake.vms, &flake.rollout.settings);
+        let workloads = workloads_of(&flake.vms, &flake.rollout.settings);
         let own = vms.iter().filter(|own| !own.data.is_default());
         let settings: BTreeMap<_, _> =
-            own.filter_map(|own| Some(((*units.get(&own.vm)?).clone(), own.data.clone()))).collect();
+            own.filter_map(|own| Some(((*workloads.get(&own.vm)?).clone(), own.data.clone()))).collect();
         self.server.state.read(|state| {
             if !state.has(Feature::Handovers) {
                 return Ok(!settings.is_empty());

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use super::cache::{self, Validated};
 use super::early_build::Batches;
-use super::{DeployError, Flake, Progress, Resolved, size};
+use super::{DeployError, DeployProgress, Flake, Resolved, size};
 
 /// The VMs of a flake, which the cluster would accept as far as that is known before the build.
 pub(crate) struct Evaluated {
@@ -52,7 +52,7 @@ impl Resolved {
         let source = &self.order.source;
         let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
         let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
-            self.observer.progress(Progress::Cached).await;
+            self.observer.progress(DeployProgress::Cached).await;
             (found, None)
         } else {
             let has_warned = Arc::default();
@@ -97,7 +97,7 @@ impl Resolved {
             .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         for note in self.describe_data(&mut flake, &vms).await?.iter().filter(|_| is_first_attempt) {
-            self.observer.progress(Progress::Message(note.to_string())).await;
+            self.observer.progress(DeployProgress::Message(note.to_string())).await;
         }
         Ok(Evaluated {
             flake,
@@ -113,7 +113,7 @@ impl Resolved {
         progress: ProgressSink,
     ) -> Result<Validated, DeployError> {
         self.check_source().await?;
-        self.observer.progress(Progress::Evaluating).await;
+        self.observer.progress(DeployProgress::Evaluating).await;
         let (refuse, mut refusal) = mpsc::channel(1);
         let partial = |result| match (result, &batches) {
             (PartialResult::Counted(vms), _) => {
@@ -143,7 +143,7 @@ impl Resolved {
         if let Err(EvaluateError::Failed { trace, .. }) = &evaluated
             && self.order.show_trace
         {
-            self.observer.progress(Progress::Message(trace.clone())).await;
+            self.observer.progress(DeployProgress::Message(trace.clone())).await;
         }
         let nix::Evaluated { vms, configurations, name, on_failure } = evaluated?;
         if vms.is_empty() {

@@ -10,7 +10,7 @@ use blixard_core::ports::nix::{EvaluateError, NixProgress};
 use blixard_types::text::one_line;
 use blixard_types::{DeploymentId, chain};
 
-use super::{DeployError, Progress, Resolved};
+use super::{DeployError, DeployProgress, Resolved};
 
 const LOG_MAX_BYTES: usize = 1 << 20;
 const LINE_MAX_CHARS: usize = 4096;
@@ -124,7 +124,7 @@ impl Resolved {
         };
         if let Some(build) = server.state.read(|state| failed_build_at(state, revision)) {
             self.observer
-                .progress(Progress::Failed { build, has_more: matches!(error, DeployError::Build(_)) })
+                .progress(DeployProgress::Failed { build, has_more: matches!(error, DeployError::Build(_)) })
                 .await;
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_core::model::command::{Command, Deploy, DeployData, DeployRollout, Outcome, VmDefinition};
 use blixard_core::model::signature::{BuilderSignature, statement};
 use blixard_core::model::{ClusterState, Feature};
-use blixard_core::rules::groups::units_of;
+use blixard_core::rules::groups::workloads_of;
 use blixard_types::{DeploymentId, VmId};
 
 use super::{Built, DeployError, Resolved};
@@ -18,8 +18,8 @@ fn is_changed(state: &ClusterState, new: &VmDefinition) -> bool {
 }
 
 /// A rehearsal finds volumes by their current names, so it would boot such a VM on empty ones.
-fn renames_data(state: &ClusterState, data: &DeployData, id: &VmId, unit: &VmId) -> bool {
-    let mut old_names = data.settings.get(unit).into_iter().flat_map(|own| own.renamed_volumes.values());
+fn renames_data(state: &ClusterState, data: &DeployData, id: &VmId, workload: &VmId) -> bool {
+    let mut old_names = data.settings.get(workload).into_iter().flat_map(|own| own.renamed_volumes.values());
     data.renames.get(id).is_some_and(|old| state.volumes.contains_key(old))
         || old_names.any(|old| state.volumes_of(id).any(|(name, _)| name == old))
 }
@@ -32,15 +32,15 @@ impl Resolved {
         built: &'a Built,
     ) -> Result<Vec<&'a VmDefinition>, DeployError> {
         self.server.consensus.linearize().await?;
-        let units = units_of(built.vms.iter().map(|new| &new.vm), &built.flake.rollout.settings);
+        let workloads = workloads_of(built.vms.iter().map(|new| &new.vm), &built.flake.rollout.settings);
         self.server.state.read(|state| {
             state.require(Feature::Operations)?;
             let mut seen = BTreeSet::new();
             let changed =
-                built.vms.iter().filter(|new| is_changed(state, new) && seen.insert(units.get(&new.vm)));
+                built.vms.iter().filter(|new| is_changed(state, new) && seen.insert(workloads.get(&new.vm)));
             let check = |new: &'a VmDefinition| {
-                let unit = units.get(&new.vm).copied().unwrap_or(&new.vm);
-                if renames_data(state, &built.flake.rollout.data, &new.vm, unit) {
+                let workload = workloads.get(&new.vm).copied().unwrap_or(&new.vm);
+                if renames_data(state, &built.flake.rollout.data, &new.vm, workload) {
                     return Err(DeployError::RehearsesRename(new.vm.clone()));
                 }
                 Ok(state.check_rehearsal(new).map(|()| new)?)

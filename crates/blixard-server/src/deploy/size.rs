@@ -12,7 +12,7 @@ use blixard_core::ports::consensus::ProposeError;
 use blixard_core::time::UnixMillis;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
 
-use super::{DeployError, Flake, Order};
+use super::{DeployError, DeployOrder, Flake};
 use crate::proposer;
 use crate::proposer::ProposeFailure;
 
@@ -27,7 +27,7 @@ pub(super) fn check_count(count: usize) -> Result<(), DeployError> {
 /// Rejects a deployment whose command would exceed the size limit of a Raft log entry at the active state machine
 /// version.
 pub(super) fn check(
-    order: &Order,
+    order: &DeployOrder,
     flake: &Flake,
     vms: &[ValidatedVm],
     version: StateMachineVersion,
@@ -44,7 +44,7 @@ pub(super) fn check(
     }
 }
 
-fn largest_entry(order: &Order, flake: &Flake, vms: &[ValidatedVm]) -> Envelope {
+fn largest_entry(order: &DeployOrder, flake: &Flake, vms: &[ValidatedVm]) -> Envelope {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
         source: flake.location.clone(),
@@ -96,9 +96,9 @@ mod tests {
         format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
     }
 
-    fn order() -> Order {
+    fn order() -> DeployOrder {
         let by = Some(Principal::User { node: NodeId(3), uid: 1000 });
-        Order {
+        DeployOrder {
             request: RequestId([5; 16]),
             by,
             ..tests::order(FakeNix::new().add_flake("source", FakeFlake::NoMicrovms))
@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn deployment_of_5000_distinct_vms_is_applied() {
-        let (order, vms) = (Order { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
+        let (order, vms) =
+            (DeployOrder { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
         check(&order, &flake(), &vms, V9).unwrap();
         let mut entry = largest_entry(&order, &flake(), &vms);
         let estimate = proposer::encode(&entry, || V9).unwrap().len();

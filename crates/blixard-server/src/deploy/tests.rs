@@ -40,14 +40,14 @@ impl Signer for Key {
 struct Steps(Mutex<Vec<&'static str>>);
 
 impl Observer for Steps {
-    fn progress(&self, progress: Progress) -> BoxFuture<'_, ()> {
+    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
         self.0.lock().unwrap().push(match progress {
-            Progress::Evaluating => "evaluating",
-            Progress::Cached => "cached",
-            Progress::Building { .. } => "building",
-            Progress::Message(_) => "message",
-            Progress::Committed(_) => "committed",
-            Progress::Failed { .. } => "failed",
+            DeployProgress::Evaluating => "evaluating",
+            DeployProgress::Cached => "cached",
+            DeployProgress::Building { .. } => "building",
+            DeployProgress::Message(_) => "message",
+            DeployProgress::Committed(_) => "committed",
+            DeployProgress::Failed { .. } => "failed",
         });
         Box::pin(async {})
     }
@@ -55,8 +55,8 @@ impl Observer for Steps {
     fn nix_progress(&self, _: NixProgress) {}
 }
 
-pub(super) fn order(source: LockedSource) -> Order {
-    Order {
+pub(super) fn order(source: LockedSource) -> DeployOrder {
+    DeployOrder {
         request: RequestId(DEPLOYMENT.0),
         by: None,
         grants: Grants::admin(),
@@ -115,19 +115,19 @@ impl Scene {
         (source, vms.into_iter().map(|fake| fake.vm).collect())
     }
 
-    async fn resolve(&self, order: Order) -> Resolved {
+    async fn resolve(&self, order: DeployOrder) -> Resolved {
         let hosts: Arc<dyn ConsoleAccess> = Arc::new(crate::gate::tests::NoHosts);
         resolve(&self.server, &BuildsInFlight::default(), &hosts, order, self.steps.clone()).await.unwrap()
     }
 
-    async fn deploy(&self, order: Order) -> Result<Vec<DeployedVm>, DeployError> {
+    async fn deploy(&self, order: DeployOrder) -> Result<Vec<DeployedVm>, DeployError> {
         tokio::join!(self.resolve(order).await.deploy(None), self.bench.elsewhere.end_round(Ok(()))).0
     }
 
     /// Sends one batch per tenant, and returns the tenants whose VM was built and has survived a garbage collection.
     async fn built_early(&self, grants: Grants, tenants: &[&str]) -> Vec<String> {
         let (source, vms) = self.flake(tenants).await;
-        let resolved = self.resolve(Order { grants, ..order(source) }).await;
+        let resolved = self.resolve(DeployOrder { grants, ..order(source) }).await;
         let (sender, batches) = mpsc::unbounded_channel();
         let mut run = Box::pin(resolved.build_early(DEPLOYMENT, batches).fuse());
         for vm in &vms {
@@ -163,7 +163,7 @@ async fn pipeline_deploys_without_a_grpc_call() {
     let (source, _) = scene.flake(&["shop"]).await;
     let deployed = scene.deploy(order(source.clone())).await.unwrap();
     assert!(scene.server.state.read(|state| state.vms.contains_key(&deployed[0].vm)));
-    scene.deploy(Order { request: RequestId([2; 16]), ..order(source) }).await.unwrap();
+    scene.deploy(DeployOrder { request: RequestId([2; 16]), ..order(source) }).await.unwrap();
     assert_eq!(
         *scene.steps.0.lock().unwrap(),
         ["evaluating", "building", "committed", "cached", "committed"]
@@ -174,7 +174,7 @@ async fn pipeline_deploys_without_a_grpc_call() {
 async fn missing_role_names_every_vm_and_commits_nothing() {
     let scene = Scene::new();
     let (source, _) = scene.flake(&["blog", "shop", "wiki"]).await;
-    let refused = scene.deploy(Order { grants: deployer_of_shop(), ..order(source) }).await;
+    let refused = scene.deploy(DeployOrder { grants: deployer_of_shop(), ..order(source) }).await;
     let Err(DeployError::NotDeployer(vms)) = refused else { panic!("{refused:?}") };
     assert_eq!(vms.iter().map(ToString::to_string).collect::<Vec<_>>(), ["blog/blog", "wiki/wiki"]);
     assert_eq!(scene.bench.elsewhere.commands(), []);
@@ -224,7 +224,7 @@ fn every_missing_secret_is_named_once() {
     let fake = FakeVm::new("web", serde_json::Value::Null).vm;
     let vms = ["shop/web-0", "shop/web-1"].map(|name| validated(name, &fake, spec.clone()));
     let refused = checks::check_secrets(&blixard_core::model::ClusterState::default(), &vms).unwrap_err();
-    insta::assert_snapshot!(crate::crate::deploy::to_status(&refused, &crate::Caller::unrestricted()).message(), @"
+    insta::assert_snapshot!(crate::deploy::to_status(&refused, &crate::Caller::unrestricted()).message(), @"
     2 secrets do not exist
     VM shop/web-0 needs the secret shop/key, which does not exist
     VM shop/web-0 needs the secret shop/token, which does not exist
@@ -235,9 +235,9 @@ fn every_missing_secret_is_named_once() {
 async fn cache_is_bypassed_on_request_and_after_a_wrong_reuse() {
     let scene = Scene::new();
     let (source, _) = scene.flake(&["shop"]).await;
-    let again = |number| Order { request: RequestId([number; 16]), ..order(source.clone()) };
+    let again = |number| DeployOrder { request: RequestId([number; 16]), ..order(source.clone()) };
     scene.deploy(again(1)).await.unwrap();
-    scene.deploy(Order { uses_cache: false, ..again(2) }).await.unwrap();
+    scene.deploy(DeployOrder { uses_cache: false, ..again(2) }).await.unwrap();
     for (name, source) in [("shop", again(0).location), ("other", "path:/other".parse().unwrap())] {
         let stale = StaleEvaluation { source, name: name.to_owned(), at: scene.server.clock.wall() };
         scene.bench.elsewhere.append(Command::StaleEvaluation { stale, is_resolved: false });

@@ -10,7 +10,7 @@ use blixard_types::DeploymentId;
 use tracing::Span;
 use tracing::field::Empty;
 
-use super::{DeployError, Order};
+use super::{DeployError, DeployOrder};
 use crate::roots::BuildsInFlight;
 use crate::state_store::StateStore;
 
@@ -18,12 +18,12 @@ use crate::state_store::StateStore;
 pub(super) struct Stage(Span);
 
 impl Stage {
-    pub(super) fn root(order: &Order) -> Self {
+    pub(super) fn root(order: &DeployOrder) -> Self {
         Self::begin(order, ROOT_SPAN)
     }
 
     /// Dry runs and plans are not traced.
-    pub(super) fn begin(order: &Order, name: &'static str) -> Self {
+    pub(super) fn begin(order: &DeployOrder, name: &'static str) -> Self {
         if order.is_preview {
             return Self(Span::none());
         }

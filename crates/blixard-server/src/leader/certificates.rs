@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, IngressCommand};
-use blixard_core::model::ingress::{IngressPolicy, Issued, OrderFailure, Origin, Source};
+use blixard_core::model::ingress::{CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
 use blixard_core::model::{ClusterState, KeyPurpose};
-use blixard_core::ports::ingress::{AcmeClient, Order};
+use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{ClusterKey, WebCertificate};
 use blixard_proto::v1::InspectNetworkRequest;
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash};
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -37,13 +36,13 @@ struct Issuer {
     client: Arc<dyn AcmeClient>,
 }
 
-type Queue = fn(&Source<'_>) -> bool;
+type Queue = fn(&CertificateSupply<'_>) -> bool;
 
 pub(crate) fn duties(hosts: &Arc<dyn ConsoleAccess>, client: &Arc<dyn AcmeClient>) -> Vec<Duty> {
     let queues: [Queue; 3] = [
-        |source| matches!(source, Source::Http(_)),
-        |source| matches!(source, Source::Dns(..)),
-        |source| matches!(source, Source::Secret(_)),
+        |source| matches!(source, CertificateSupply::Http(_)),
+        |source| matches!(source, CertificateSupply::Dns(..)),
+        |source| matches!(source, CertificateSupply::Secret(_)),
     ];
     let duty = |queue| {
         let (hosts, client) = (Arc::clone(hosts), Arc::clone(client));
@@ -116,13 +115,13 @@ impl Issuer {
     ) -> Result<Issued, OrderFailure> {
         let (acme, dns) = match policy.source_of(name).map(|(_, source)| source) {
             None => return Err(before_contact("the policy has changed")),
-            Some(Source::Secret(id)) => {
+            Some(CertificateSupply::Secret(id)) => {
                 let (certificate, version) =
                     self.server.supplied_certificate(name, id).await.map_err(before_contact)?;
                 return Ok(certificate.issued(Origin::Secret { id: id.clone(), version }));
             }
-            Some(Source::Http(acme)) => (acme, None),
-            Some(Source::Dns(acme, settings)) => {
+            Some(CertificateSupply::Http(acme)) => (acme, None),
+            Some(CertificateSupply::Dns(acme, settings)) => {
                 let variables = match &settings.environment_secret {
                     Some(id) => self.server.secret_value(id).await.map_err(before_contact)?.0,
                     None => Vec::new(),
@@ -141,7 +140,7 @@ impl Issuer {
         let request = own.request(name).map_err(|error| failed(&error))?;
         let chain = self
             .client
-            .order(Order { name: name.clone(), acme: acme.clone(), account_key, request, dns })
+            .order(CertificateOrder { name: name.clone(), acme: acme.clone(), account_key, request, dns })
             .await?;
         let certificate = WebCertificate::parse(name, format!("{chain}\n{}", own.to_pem()).as_bytes())
             .map_err(|error| OrderFailure {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, OperationRequest, Outcome};
-use blixard_core::model::data::{Operation, OperationKind, Source};
+use blixard_core::model::data::{CopySource, Operation, OperationKind};
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_proto::operation_view;
 use blixard_proto::v1::operation_service_server::OperationService;
@@ -118,9 +118,9 @@ impl Server {
         let planned = self.state.read(|state| {
             let operation = state.plan_operation(vm, &request)?;
             let taken = match &operation.source {
-                Source::Snapshot { name } => state.known_snapshot(vm, name)?.taken,
-                Source::Backup(backup) => backup.taken,
-                Source::Running { .. } | Source::Stopped => now,
+                CopySource::Snapshot { name } => state.known_snapshot(vm, name)?.taken,
+                CopySource::Backup(backup) => backup.taken,
+                CopySource::Running { .. } | CopySource::Stopped => now,
             };
             let elsewhere = state
                 .volumes_of(vm)

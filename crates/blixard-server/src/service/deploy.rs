@@ -31,10 +31,10 @@ pub(super) use self::follow::follow;
 pub(super) use self::forward::{builder_lost, on_behalf_of};
 use super::{ResponseStream, answers};
 use crate::builders::LastBuilder;
-use crate::deploy::{Order, resolve};
+use crate::deploy::{DeployOrder, resolve};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
-use crate::{ConsoleAccess, Server, status, upload};
+use crate::{ConsoleAccess, Server, upload};
 
 /// Number of deployment progress events buffered for a slow caller. Only build logs are dropped when the buffer is
 /// full.
@@ -177,7 +177,7 @@ impl DeployApi {
 async fn run(
     call: Arc<Call>,
     DeployApi { builds, hosts, .. }: DeployApi,
-    order: Order,
+    order: DeployOrder,
     effect: Effect,
 ) -> Result<(), Status> {
     if matches!(effect, Effect::DryRun | Effect::Plan) {
@@ -196,7 +196,12 @@ async fn run(
     follow(&call.server, &*hosts, &deployed.map_err(failed)?, &call.events).await
 }
 
-fn order(server: &Server, request: DeployRequest, effect: &Effect, caller: &Caller) -> Result<Order, Status> {
+fn order(
+    server: &Server,
+    request: DeployRequest,
+    effect: &Effect,
+    caller: &Caller,
+) -> Result<DeployOrder, Status> {
     let source = request.source.ok_or_else(|| Status::invalid_argument("source is required"))?;
     let selection = match (request.attributes, request.configurations) {
         (named, configurations) if named.is_empty() && configurations.is_empty() => Selection::All,
@@ -207,7 +212,7 @@ fn order(server: &Server, request: DeployRequest, effect: &Effect, caller: &Call
     if request.prune && selection != Selection::All {
         return Err(Status::invalid_argument("prune requires deploying the whole flake"));
     }
-    Ok(Order {
+    Ok(DeployOrder {
         request: server.request_id(&request.request_id)?,
         by: caller.principal(),
         grants: caller.grants().clone(),

@@ -11,7 +11,7 @@ use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent};
 use blixard_core::model::command::Command;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature, Phase, Run, Session, VmReport};
+use blixard_core::model::{ClusterState, Feature, HostSession, Phase, Run, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{
@@ -230,7 +230,7 @@ fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello
 /// session was opened before the cluster could store them.
 fn lacks_version(state: &ClusterState, hello: &Hello) -> bool {
     let session = state.nodes.get(&hello.node).and_then(|node| node.session.as_ref());
-    let is_outdated = |open: &Session| {
+    let is_outdated = |open: &HostSession| {
         let lacks_cpu = state.has(Feature::Moves) && open.facts.cpu != hello.facts.cpu;
         open.daemon == hello.daemon
             && (open.facts.machine_version != hello.facts.machine_version || lacks_cpu)

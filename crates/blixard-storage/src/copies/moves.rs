@@ -37,7 +37,7 @@ fn failure(reason: impl Into<String>) -> CopyError {
 
 impl Moves for DiskCopies {
     fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {
-        Box::new(source::Source::new(self.clone(), job, target))
+        Box::new(source::SendingHost::new(self.clone(), job, target))
     }
 
     fn receive(&self, job: Job) -> (Arc<dyn MoveTarget>, BoxFuture<'static, CopyError>) {

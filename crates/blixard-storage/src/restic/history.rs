@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::Restic;
 use super::output::Summary;
-use super::session::{Call, RESTIC, Session};
+use super::session::{Call, RESTIC, ResticSession};
 use crate::disk::failed;
 
 const PINNED: &str = "pinned";
@@ -82,7 +82,7 @@ impl Restic {
         repository: &RepositoryAccess,
         query: &BackupQuery,
     ) -> Result<Vec<ListedBackup>, CopyError> {
-        let session = Session::open(self, repository)?;
+        let session = ResticSession::open(self, repository)?;
         let change = match query {
             BackupQuery::List(vms) => return self.list(&session, vms).await,
             BackupQuery::Unpin(id) => Call::of(&["tag", "--remove", PINNED, "--", id]),
@@ -93,7 +93,7 @@ impl Restic {
 
     async fn list(
         &self,
-        session: &Session<'_>,
+        session: &ResticSession<'_>,
         vms: &BTreeSet<VmId>,
     ) -> Result<Vec<ListedBackup>, CopyError> {
         let hosts: Vec<String> = vms.iter().map(|vm| format!("--host={vm}")).collect();
@@ -108,7 +108,11 @@ impl Restic {
 }
 
 /// Applies `keep`. restic decides which backups have expired, and [`backups::removable`] which of those must stay.
-pub(super) async fn expire(session: &Session<'_>, host: &str, upload: &Upload) -> Result<(), CopyError> {
+pub(super) async fn expire(
+    session: &ResticSession<'_>,
+    host: &str,
+    upload: &Upload,
+) -> Result<(), CopyError> {
     #[derive(Deserialize)]
     struct Group {
         keep: Option<Vec<Listed>>,

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::Restic;
 use super::output::Summary;
-use super::session::{Call, Session};
+use super::session::{Call, ResticSession};
 use crate::disk::{failed, make_dir, names};
 
 /// A file among a session's secrets that names its repository while restic may hold a lock.
@@ -34,7 +34,7 @@ pub(super) fn left_in(secrets_dir: &Path) -> Vec<RepositoryAccess> {
 }
 
 /// Removes the lock of a call that was cancelled or killed, when it is dropped.
-struct Unlocker<'a>(Option<&'a Session<'a>>);
+struct Unlocker<'a>(Option<&'a ResticSession<'a>>);
 
 impl Drop for Unlocker<'_> {
     fn drop(&mut self) {
@@ -76,7 +76,7 @@ impl Restic {
         let unlock = async move {
             for delay in UNLOCK_DELAYS {
                 tokio::time::sleep(delay).await;
-                if let Err(error) = async { Session::open(&restic, &access)?.unlock().await }.await {
+                if let Err(error) = async { ResticSession::open(&restic, &access)?.unlock().await }.await {
                     tracing::debug!(error = chain(&error), "cannot remove the lock of an interrupted restic");
                 }
             }
@@ -94,7 +94,7 @@ fn mark(dir: &Path, access: &RepositoryAccess) -> Result<(), CopyError> {
         .map_err(failed("write", &path))
 }
 
-impl Session<'_> {
+impl ResticSession<'_> {
     async fn unlock(&self) -> Result<(), CopyError> {
         if self.restic.wrapper.is_empty() {
             Ok(())

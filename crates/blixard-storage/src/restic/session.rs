@@ -1,6 +1,5 @@
 //! The command line, the secrets and the mounts with which restic reaches one repository.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,7 +64,7 @@ pub(super) struct Finished {
 }
 
 /// A repository, with a directory in memory that is deleted with this value.
-pub(super) struct Session<'a> {
+pub(super) struct ResticSession<'a> {
     pub(super) restic: &'a Restic,
     pub(super) access: &'a RepositoryAccess,
     /// This node's files for the repository.
@@ -76,7 +75,7 @@ pub(super) struct Session<'a> {
     files: Vec<SecretFile>,
 }
 
-impl Drop for Session<'_> {
+impl Drop for ResticSession<'_> {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.secrets) {
             tracing::warn!(%error, dir = %self.secrets.display(), "cannot remove the secrets of a repository");
@@ -103,7 +102,7 @@ fn s3_credentials(access: &RepositoryAccess) -> Result<String, CopyError> {
     Ok(format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {key}\n"))
 }
 
-impl<'a> Session<'a> {
+impl<'a> ResticSession<'a> {
     pub(super) fn open(restic: &'a Restic, access: &'a RepositoryAccess) -> Result<Self, CopyError> {
         let repository = &access.repository;
         let mut values = vec![("RESTIC_PASSWORD_FILE", access.password.clone())];

@@ -62,14 +62,14 @@ const CALLS_AT_ONCE: usize = 64;
 
 /// A D-Bus connection to systemd, with the tasks that wait for its jobs.
 #[derive(Debug, Clone)]
-pub(crate) struct Link {
+pub(crate) struct BusLink {
     connection: Connection,
     manager: ManagerProxy<'static>,
     calls: Arc<Semaphore>,
     jobs: Arc<Jobs>,
 }
 
-impl Link {
+impl BusLink {
     pub(super) async fn new(connection: Connection) -> Result<Self, CallError> {
         let manager =
             ManagerProxy::builder(&connection).cache_properties(CacheProperties::No).build().await?;

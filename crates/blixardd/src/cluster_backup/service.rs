@@ -22,6 +22,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 type Chunks = tokio_stream::Iter<std::vec::IntoIter<Result<CreateBackupResponse, Status>>>;
 
+#[derive(Clone)]
 pub(crate) struct BackupApi {
     pub(crate) server: Server,
     pub(crate) last_backup: LastBackup,

@@ -10,7 +10,8 @@ use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{Image, Images, MoveMethod, OperationPhase, SnapshotKey};
+use blixard_core::model::data::FoundVolume;
+use blixard_core::model::data::{Images, MoveMethod, OperationPhase, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{
     BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,
@@ -19,7 +20,7 @@ use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, Runnin
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Moves, Pace, Transfer};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_fakes::volumes::contract::Fixture as _;
-use blixard_types::{Epoch, NodeId, Sha256Hash, VmId, VolumeId};
+use blixard_types::{Epoch, NodeId, Sha256Hash, VmId};
 
 use super::SimMachine;
 use crate::profile::BrokenRule;
@@ -111,7 +112,7 @@ impl Copies for Mover {
         unused()
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Vec<(VolumeId, Image)>> {
+    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>> {
         Box::pin(async { Vec::new() })
     }
 

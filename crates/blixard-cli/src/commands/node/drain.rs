@@ -131,8 +131,12 @@ pub(super) async fn drain(session: &mut Session<'_>, request: SetAdmissionReques
     for staying in &started.staying {
         session.reporter.line(format_args!("{} stays for now: {}", staying.vm, cell(&staying.reason)));
     }
-    let mut progress =
-        Progress { node: &name, has_deadline: deadline.is_some(), lines: BTreeMap::new(), blocked_polls: 0 };
+    let mut progress = DrainProgress {
+        node: &name,
+        has_deadline: deadline.is_some(),
+        lines: BTreeMap::new(),
+        blocked_polls: 0,
+    };
     let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
     let result = match end {
         End::Empty => {
@@ -175,7 +179,7 @@ async fn await_copies(
     Ok(Drained { result, is_blocked: false })
 }
 
-struct Progress<'a> {
+struct DrainProgress<'a> {
     node: &'a str,
     has_deadline: bool,
     /// The last status line of each VM that was on the draining node.
@@ -183,7 +187,7 @@ struct Progress<'a> {
     blocked_polls: u32,
 }
 
-impl Progress<'_> {
+impl DrainProgress<'_> {
     async fn follow(&mut self, session: &mut Session<'_>) -> Result<End> {
         loop {
             match self.poll(session).await {

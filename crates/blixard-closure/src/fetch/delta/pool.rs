@@ -34,7 +34,7 @@ const RELAY_OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How to reach the closure on its peers.
 #[derive(Clone)]
-pub(super) struct Link {
+pub(super) struct ClosurePeers {
     pub(super) closure: ClosureRef,
     pub(super) access: Arc<dyn PeerAccess>,
     pub(super) throttle: Throttle,
@@ -48,7 +48,7 @@ struct Call {
 }
 
 struct Shared {
-    link: Link,
+    link: ClosurePeers,
     calls: mpsc::UnboundedSender<Call>,
     queue: tokio::sync::Mutex<mpsc::UnboundedReceiver<Call>>,
     usable_peers: watch::Sender<usize>,
@@ -83,7 +83,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn start(link: Link, nodes: &[NodeId], per_peer: usize) -> Self {
+    pub(super) fn start(link: ClosurePeers, nodes: &[NodeId], per_peer: usize) -> Self {
         let (calls, queue) = mpsc::unbounded_channel();
         let usable_peers = watch::Sender::new(nodes.len());
         let shared = Arc::new(Shared {
@@ -106,7 +106,7 @@ impl Pool {
     }
 
     pub(super) fn for_relay(&self, node: NodeId) -> Self {
-        Self::start(Link { is_relay: true, ..self.shared.link.clone() }, &[node], self.per_peer)
+        Self::start(ClosurePeers { is_relay: true, ..self.shared.link.clone() }, &[node], self.per_peer)
     }
 
     /// Fails all unanswered and later calls.

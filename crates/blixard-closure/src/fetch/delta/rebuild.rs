@@ -14,7 +14,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;
 
 use super::{Base, DeltaError, Pool, RemoteFile, Sources};
-use crate::import::{Extent, Order};
+use crate::import::{Extent, ImporterOrder};
 use crate::nar::parse::Piece;
 
 /// Requests for hashes that are in flight at once.
@@ -88,7 +88,7 @@ pub(super) fn assemble(
     size: u64,
     base: Option<&Base>,
     mut parts: mpsc::Receiver<Part>,
-    mut sink: impl FnMut(Order<'_>) -> io::Result<()>,
+    mut sink: impl FnMut(ImporterOrder<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut left, mut buffer) = (size, Vec::new());
     while left > 0 {
@@ -97,7 +97,7 @@ pub(super) fn assemble(
         for run in sources.chunk_by(|one, next| one.map(|number| number + 1) == *next) {
             let length = left.min((run.len() * BLOCK_BYTES) as u64);
             if let Some(extent) = base.and_then(|base| extent(base, run, length)) {
-                sink(Order::Copy(extent))?;
+                sink(ImporterOrder::Copy(extent))?;
                 left -= length;
                 continue;
             }
@@ -112,7 +112,7 @@ pub(super) fn assemble(
                     fetched.split_off(..run.len() * BLOCK_BYTES).ok_or(io::ErrorKind::UnexpectedEof)?
                 };
                 let unpadded = usize::try_from(left).ok().and_then(|left| data.get(..left)).unwrap_or(data);
-                sink(Order::Piece(Piece::Data(unpadded)))?;
+                sink(ImporterOrder::Piece(Piece::Data(unpadded)))?;
                 left -= unpadded.len() as u64;
             }
         }

@@ -108,7 +108,7 @@ async fn transfer_with_relay(
         servers.spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
     }
     let nodes: Vec<_> = (0..).map(NodeId).take(peers.len()).collect();
-    let link = Link {
+    let link = ClosurePeers {
         closure: closure(1, 1).closure_ref().unwrap(),
         access: Arc::new(channels),
         throttle: Throttle::new(None, Arc::new(Monotonic)),
@@ -122,8 +122,8 @@ async fn transfer_with_relay(
         let mut unpacker = Unpacker::new(&store, "rebuilt", u64::MAX);
         unpacker.take(Piece::File { name: b"", executable: false, size: file.size }).unwrap();
         rebuild::assemble(file.size, source.as_deref(), queue, |order| match order {
-            Order::Copy(extent) => unpacker.copy(extent).map_err(io::Error::other),
-            Order::Piece(piece) => unpacker.take(piece).map_err(io::Error::other),
+            ImporterOrder::Copy(extent) => unpacker.copy(extent).map_err(io::Error::other),
+            ImporterOrder::Piece(piece) => unpacker.take(piece).map_err(io::Error::other),
             other => panic!("{other:?}"),
         })
     });

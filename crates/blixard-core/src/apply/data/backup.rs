@@ -7,7 +7,7 @@ use super::ApplyContext;
 use crate::model::command::Deploy;
 use crate::model::data::{BackupFailure, BackupPolicy, BackupStatus, Operation, OperationKind, Protected};
 use crate::model::{ClusterState, DataChange, EventKind, Feature};
-use crate::rules::groups::units_of;
+use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
 
 impl ClusterState {
@@ -17,10 +17,10 @@ impl ClusterState {
         if deploy.rollout.protection.is_empty() && self.data.protected.is_empty() {
             return;
         }
-        for (id, unit) in
-            units_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings)
+        for (id, workload) in
+            workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings)
         {
-            let settings = deploy.rollout.protection.get(unit);
+            let settings = deploy.rollout.protection.get(workload);
             let before = self.data.protected.get(id);
             if settings == before.map(|before| &before.settings) {
                 continue;

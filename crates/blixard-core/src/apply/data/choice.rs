@@ -9,7 +9,7 @@ use crate::model::command::{DataChoice, Deploy, VmDefinition};
 use crate::model::data::{DataId, Hold, Images, declares};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
 use crate::model::{ClusterState, DataChange, Volume, VolumeDisposition};
-use crate::rules::groups::units_of;
+use crate::rules::groups::workloads_of;
 
 impl ClusterState {
     /// Runs once, when version 11 becomes active.
@@ -36,9 +36,10 @@ impl ClusterState {
     /// Stores what a deployment says about the data of its VMs.
     pub(in crate::apply) fn set_data_settings(&mut self, deploy: &Deploy, context: ApplyContext) {
         let data = &deploy.rollout.data;
-        let units = units_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
+        let workloads =
+            workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
         for VmDefinition { vm: id, spec, .. } in &deploy.vms {
-            match units.get(id).and_then(|unit| data.settings.get(*unit)) {
+            match workloads.get(id).and_then(|workload| data.settings.get(*workload)) {
                 Some(settings) => self.data.settings.insert(id.clone(), settings.clone()),
                 None => self.data.settings.remove(id),
             };

@@ -5,7 +5,7 @@ use blixard_types::{Epoch, NodeId, VmId, VolumeName};
 use super::{ApplyContext, cut};
 use crate::model::command::Outcome;
 use crate::model::data::{
-    Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Source,
+    CopySource, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
 };
 use crate::model::{
     Budgets, ClusterState, Creation, EventKind, HealthStatus, Phase, Run, Surge, VmReport, Volume,
@@ -238,7 +238,7 @@ impl ClusterState {
             && spec
                 .is_some_and(|spec| self.volumes_on(id, spec).or_else(|| self.share_pin(id, spec)).is_none())
         {
-            let operation = self.new_operation(id, OperationKind::Relocation { from }, Source::Stopped);
+            let operation = self.new_operation(id, OperationKind::Relocation { from }, CopySource::Stopped);
             let surges = self.rollouts.surges.contains_key(id);
             let phase = if surges { OperationPhase::Booting } else { OperationPhase::Stopping };
             self.begin_operation(Operation { phase, ..operation }, context);

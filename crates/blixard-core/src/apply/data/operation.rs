@@ -5,7 +5,7 @@ use blixard_types::VmId;
 use super::{ApplyContext, cut};
 use crate::model::command::{Outcome, PhaseResult, PhaseStatus};
 use crate::model::data::{
-    OPERATIONS_KEPT, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult, Progress,
+    CopyProgress, OPERATIONS_KEPT, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult,
     StoredBackup,
 };
 use crate::model::rejection::DataRejection as Refused;
@@ -24,7 +24,7 @@ impl ClusterState {
 
     pub(super) fn enter_phase(&mut self, id: &VmId, phase: OperationPhase, context: ApplyContext) {
         let Some(operation) = self.data.operations.get_mut(id) else { return };
-        (operation.phase, operation.progress) = (phase, Progress::default());
+        (operation.phase, operation.progress) = (phase, CopyProgress::default());
         let change = DataChange::OperationPhase { operation: operation.id, phase };
         self.note(context, EventKind::Data { vm: id.clone(), change });
     }

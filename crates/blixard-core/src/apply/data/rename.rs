@@ -6,7 +6,7 @@ use blixard_types::{VmId, VolumeName};
 
 use crate::apply::ApplyContext;
 use crate::model::data::{
-    Image, Images, Operation, OperationKind, OperationPhase, OperationResult, Protected, Rename, Source,
+    CopySource, Image, Images, Operation, OperationKind, OperationPhase, OperationResult, Protected, Rename,
 };
 use crate::model::{ClusterState, DataChange, VolumeDisposition, managed};
 
@@ -132,7 +132,7 @@ impl ClusterState {
             }
         }
         if node.is_some() {
-            let operation = self.new_operation(to, OperationKind::Rename(rename), Source::Stopped);
+            let operation = self.new_operation(to, OperationKind::Rename(rename), CopySource::Stopped);
             self.begin_operation(
                 Operation { phase: OperationPhase::Installing, node, volumes, ..operation },
                 context,

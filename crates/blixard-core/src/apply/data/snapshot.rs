@@ -5,7 +5,7 @@ use blixard_types::{NodeId, SnapshotName, VmId};
 use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::data::{
-    Images, Operation, OperationKind, OperationPhase, Snapshot, SnapshotKey, SnapshotReason, Source,
+    CopySource, Images, Operation, OperationKind, OperationPhase, Snapshot, SnapshotKey, SnapshotReason,
     TrialStage,
 };
 use crate::model::rejection::{DataRejection as Refused, Rejection};
@@ -62,7 +62,7 @@ impl ClusterState {
         }
         let snapshot = self.known_snapshot(id, name)?;
         let is_used = |open: &Operation| {
-            open.id == snapshot.operation || open.source == Source::Snapshot { name: name.clone() }
+            open.id == snapshot.operation || open.source == CopySource::Snapshot { name: name.clone() }
         };
         if self.data.operations.get(id).is_some_and(is_used)
             || self.data.trials.get(id).is_some_and(|trial| {

@@ -23,7 +23,7 @@ use crate::fixture::{
 use crate::model::command::{
     Command, DataCommand, DataReport, OperationRequest, Outcome, PhaseResult, PhaseStatus, SecretCommand,
 };
-use crate::model::data::{Operation, OperationPhase, OperationResult, Progress};
+use crate::model::data::{CopyProgress, Operation, OperationPhase, OperationResult};
 use crate::model::{Desired, HealthStatus, NodeFacts, VmReport};
 use crate::problems::Kind;
 use crate::scheduler;
@@ -220,7 +220,9 @@ fn operation_continues_under_a_new_daemon_only() {
     let mut cluster = cluster();
     cluster.ok(snapshot("a"));
     let (orders, events) = (cluster.orders(1), cluster.state.events.clone());
-    cluster.ok(cluster.phase_report(PhaseStatus::Running(Progress { done_bytes: 5, ..Progress::default() })));
+    cluster
+        .ok(cluster
+            .phase_report(PhaseStatus::Running(CopyProgress { done_bytes: 5, ..CopyProgress::default() })));
     assert_eq!((cluster.operation().progress.done_bytes, &cluster.state.events), (5, &events));
     cluster.ok(session(1, 2, facts(1024)));
     assert_eq!(cluster.orders(1), orders);

@@ -6,8 +6,8 @@ use blixard_types::{GenerationNumber, SnapshotName, VmId};
 
 use super::ApplyContext;
 use crate::model::data::{
-    Hold, Operation, OperationKind, OperationPhase, OperationResult, Snapshot, SnapshotReason, Source, Trial,
-    TrialStage,
+    CopySource, Hold, Operation, OperationKind, OperationPhase, OperationResult, Snapshot, SnapshotReason,
+    Trial, TrialStage,
 };
 use crate::model::rejection::Rejection;
 use crate::model::{
@@ -130,7 +130,7 @@ impl ClusterState {
             identities: self.identities_of(id, &volumes),
             volumes,
             generation,
-            ..self.new_operation(id, kind, Source::Stopped)
+            ..self.new_operation(id, kind, CopySource::Stopped)
         };
         let earlier = self
             .data
@@ -146,7 +146,7 @@ impl ClusterState {
 
         let (kind, source) = (
             OperationKind::Restore { kept: None, generation: None },
-            Source::Snapshot { name: name.clone() },
+            CopySource::Snapshot { name: name.clone() },
         );
         let operation = self.reading(
             self.new_operation(id, kind, source),

@@ -8,7 +8,7 @@ use super::ApplyContext;
 use crate::model::command::{Deploy, TakeOver};
 use crate::model::rejection::{AccessRejection, Rejection, RolloutRejection};
 use crate::model::{ClusterState, Deletion, EventKind, Feature, Files, RolloutChange, Vm};
-use crate::rules::groups::{Settings, units_of};
+use crate::rules::groups::{Settings, workloads_of};
 
 impl ClusterState {
     /// Like [`Self::check_tenant_limits`], but without the VMs that the deployment removes by scaling.
@@ -20,7 +20,7 @@ impl ClusterState {
     ) -> Result<(), AccessRejection> {
         self.check_tenant_limits(vms).or_else(|_| {
             let mut scaled = self.clone();
-            scaled.regroup(&units_of(vms.keys().copied(), settings), settings);
+            scaled.regroup(&workloads_of(vms.keys().copied(), settings), settings);
             scaled.check_tenant_limits(vms)
         })
     }
@@ -40,20 +40,22 @@ impl ClusterState {
             &deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect(),
             settings,
         )?;
-        let units = units_of(deploy.vms.iter().map(|definition| &definition.vm), settings);
+        let workloads = workloads_of(deploy.vms.iter().map(|definition| &definition.vm), settings);
         let is_retiring = |id: &VmId| self.vms.get(id).is_some_and(Vm::is_retiring);
-        let mut surplus = self.surplus_of(&units);
+        let mut surplus = self.surplus_of(&workloads);
         surplus.retain(|id| !is_retiring(id));
         surplus.iter().try_for_each(|id| self.check_removal(id, deploy))?;
-        let joins = |(id, unit): &(&&VmId, &&VmId)| self.vms.contains_key(id) && self.unit_of(id) != **unit;
-        let joining: Vec<&VmId> = units.iter().filter(joins).map(|(&id, _)| id).collect();
-        let is_same = |unit: &&VmId| self.rollouts.settings.get(*unit) == settings.get(*unit);
-        let returns = units.keys().copied().any(is_retiring);
-        if surplus.is_empty() && joining.is_empty() && !returns && units.values().all(is_same) {
+        let joins = |(id, workload): &(&&VmId, &&VmId)| {
+            self.vms.contains_key(id) && self.workload_of(id) != **workload
+        };
+        let joining: Vec<&VmId> = workloads.iter().filter(joins).map(|(&id, _)| id).collect();
+        let is_same = |workload: &&VmId| self.rollouts.settings.get(*workload) == settings.get(*workload);
+        let returns = workloads.keys().copied().any(is_retiring);
+        if surplus.is_empty() && joining.is_empty() && !returns && workloads.values().all(is_same) {
             return Ok(None);
         }
         let mut next = self.clone();
-        next.regroup(&units, settings);
+        next.regroup(&workloads, settings);
         for id in joining {
             next.note_rollout(id, RolloutChange::GroupChanged, context);
         }
@@ -80,7 +82,7 @@ impl ClusterState {
         self.check_seen(id, deploy.base_revision)?;
         self.check_no_lost_writer(id)?;
         let stays_group =
-            deploy.rollout.settings.get(self.unit_of(id)).is_some_and(|own| own.replicas.is_some());
+            deploy.rollout.settings.get(self.workload_of(id)).is_some_and(|own| own.replicas.is_some());
         let is_renamed = vm.rollout.group.is_none() || !stays_group;
         if is_renamed && self.volumes_of(id).next().is_some() {
             return Err(RolloutRejection::RenamesVolume { vm: id.clone() }.into());
@@ -88,8 +90,8 @@ impl ClusterState {
         Ok(())
     }
 
-    fn regroup(&mut self, units: &BTreeMap<&VmId, &VmId>, settings: &Settings) {
-        for id in self.surplus_of(units) {
+    fn regroup(&mut self, workloads: &BTreeMap<&VmId, &VmId>, settings: &Settings) {
+        for id in self.surplus_of(workloads) {
             if let Some(vm) = self.vms.get_mut(&id) {
                 vm.rollout.surplus = true;
                 if !self.machine_version.has(Feature::DeferredScaleDown) {
@@ -97,27 +99,27 @@ impl ClusterState {
                 }
             }
         }
-        for (&id, &unit) in units {
-            match settings.get(unit) {
-                Some(own) => self.rollouts.settings.insert(unit.clone(), own.clone()),
-                None => self.rollouts.settings.remove(unit),
+        for (&id, &workload) in workloads {
+            match settings.get(workload) {
+                Some(own) => self.rollouts.settings.insert(workload.clone(), own.clone()),
+                None => self.rollouts.settings.remove(workload),
             };
-            if id != unit {
+            if id != workload {
                 self.rollouts.settings.remove(id);
             }
             if let Some(vm) = self.vms.get_mut(id) {
-                vm.rollout.group = (id != unit).then(|| unit.clone());
+                vm.rollout.group = (id != workload).then(|| workload.clone());
                 vm.rollout.surplus &= !vm.is_retiring();
             }
         }
     }
 
     /// Removes the traces of a VM whose record has just been removed.
-    pub(in crate::apply) fn forget_rollout(&mut self, id: &VmId, unit: &VmId) {
+    pub(in crate::apply) fn forget_rollout(&mut self, id: &VmId, workload: &VmId) {
         self.rollouts.withdrawn.remove(id);
-        if self.members_of(unit).is_empty() {
-            self.rollouts.settings.remove(unit);
-            self.rollouts.scaled.remove(unit);
+        if self.members_of(workload).is_empty() {
+            self.rollouts.settings.remove(workload);
+            self.rollouts.scaled.remove(workload);
         }
         for step in self.rollouts.deployments.values_mut().filter_map(|record| record.steps.get_mut(id)) {
             step.deleted = true;

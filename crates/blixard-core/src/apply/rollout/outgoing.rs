@@ -12,7 +12,7 @@ use crate::model::rejection::{Rejection, RenameObstacle};
 use crate::model::{
     ClusterState, Deletion, Desired, Files, FlakeIdentity, Handover, HandoverStage, HealthHistory, Vm,
 };
-use crate::rules::groups::units_of;
+use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
 
 type Defined<'a> = BTreeMap<&'a VmId, &'a Spec>;
@@ -116,8 +116,8 @@ impl ClusterState {
                 }
             }
         }
-        for (id, unit) in units_of(defined.keys().copied(), &rollout.settings) {
-            for (new, old) in data.settings.get(unit).into_iter().flat_map(|own| &own.renamed_volumes) {
+        for (id, workload) in workloads_of(defined.keys().copied(), &rollout.settings) {
+            for (new, old) in data.settings.get(workload).into_iter().flat_map(|own| &own.renamed_volumes) {
                 self.record_volume_name(id, old, new)?;
             }
         }

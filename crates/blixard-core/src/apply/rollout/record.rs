@@ -52,7 +52,7 @@ impl ClusterState {
     /// The generation that each VM of a deployment would be reverted to. A deployment that replaces an unfinished one
     /// inherits its starting point, so that it never reverts to a generation that had not succeeded.
     pub(in crate::apply) fn starting_points(&self, deploy: &Deploy) -> Vec<Option<GenerationNumber>> {
-        let unfinished = self.unfinished_units();
+        let unfinished = self.unfinished_workloads();
         deploy.vms.iter().map(|definition| self.starting_point(&definition.vm, &unfinished)).collect()
     }
 
@@ -62,19 +62,19 @@ impl ClusterState {
         unfinished: &impl Deref<Target = BTreeSet<&'a VmId>>,
     ) -> Option<GenerationNumber> {
         let vm = self.vms.get(id).filter(|vm| !vm.rollout.held)?;
-        self.revert_point(id).filter(|_| unfinished.contains(self.unit_of(id))).or(Some(vm.target))
+        self.revert_point(id).filter(|_| unfinished.contains(self.workload_of(id))).or(Some(vm.target))
     }
 
-    /// The units that a deployment in progress may still update or revert. The set is computed on first use, because
+    /// The workloads that a deployment in progress may still update or revert. The set is computed on first use, because
     /// that visits every open step, and only VMs that have an open step need it.
-    pub(super) fn unfinished_units(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
+    pub(super) fn unfinished_workloads(&self) -> impl Deref<Target = BTreeSet<&VmId>> {
         LazyCell::new(|| {
             let open = self.rollouts.deployments.values().filter(|record| record.is_open());
             let steps =
                 open.flat_map(|record| record.steps.iter().map(|(id, step)| (id, step, record.on_failure)));
             let unfinished = steps
                 .filter(|(_, step, on_failure)| !step.is_finished() || *on_failure == OnFailure::RevertAll);
-            unfinished.map(|(id, ..)| self.unit_of(id)).collect()
+            unfinished.map(|(id, ..)| self.workload_of(id)).collect()
         })
     }
 
@@ -87,11 +87,11 @@ impl ClusterState {
         mut removed: Vec<VmId>,
         context: ApplyContext,
     ) {
-        let (needed, unfinished) = (order::prerequisites(self), self.unfinished_units());
+        let (needed, unfinished) = (order::prerequisites(self), self.unfinished_workloads());
         let outgoing = self.newly_outgoing(&deploy.rollout.data);
         let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty() || !outgoing.is_empty());
         for (DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
-            let open = self.open_step(id).filter(|_| unfinished.contains(self.unit_of(id)));
+            let open = self.open_step(id).filter(|_| unfinished.contains(self.workload_of(id)));
             let same = open.filter(|step| step.after == *generation && !step.reverts);
             let same = same.filter(|step| !matches!(step.phase, StepPhase::Failed | StepPhase::Skipped));
             let is_held = self.vms.get(id).is_some_and(|vm| vm.rollout.held);
@@ -137,9 +137,9 @@ impl ClusterState {
         }
     }
 
-    /// Whether a VM's unit has rollout settings, so that the VM waits for its turn.
+    /// Whether a VM's workload has rollout settings, so that the VM waits for its turn.
     pub(in crate::apply) fn is_rolled(&self, id: &VmId) -> bool {
-        self.rollouts.settings.contains_key(self.future_unit(id))
+        self.rollouts.settings.contains_key(self.future_workload(id))
     }
 
     pub(super) fn next_deployment(&self) -> u64 {

@@ -16,19 +16,19 @@ impl ClusterState {
         }
     }
 
-    /// Decides about the retiring VMs of each unit that no deployment is changing. Deployment `ended` has just ended.
+    /// Decides about the retiring VMs of each workload that no deployment is changing. Deployment `ended` has just ended.
     pub(super) fn settle_retiring(&mut self, ended: u64, context: ApplyContext) {
-        let mut units: BTreeMap<VmId, Vec<VmId>> = BTreeMap::new();
+        let mut workloads: BTreeMap<VmId, Vec<VmId>> = BTreeMap::new();
         for (id, _) in self.vms.iter().filter(|(_, vm)| vm.is_retiring()) {
-            units.entry(self.unit_of(id).clone()).or_default().push(id.clone());
+            workloads.entry(self.workload_of(id).clone()).or_default().push(id.clone());
         }
         let mut has_kept = false;
-        for (unit, retiring) in units {
-            match self.has_replacement(&unit, &retiring) {
+        for (workload, retiring) in workloads {
+            match self.has_replacement(&workload, &retiring) {
                 None => {}
                 Some(true) => retiring.iter().for_each(|id| self.delete_surplus(id, context)),
                 Some(false) => {
-                    self.keep(&unit, &retiring, context);
+                    self.keep(&workload, &retiring, context);
                     has_kept = true;
                 }
             }
@@ -44,19 +44,19 @@ impl ClusterState {
         }
     }
 
-    /// Whether the unit's members have taken over from its retiring VMs. `None` while that is not decided.
-    fn has_replacement(&self, unit: &VmId, retiring: &[VmId]) -> Option<bool> {
+    /// Whether the workload's members have taken over from its retiring VMs. `None` while that is not decided.
+    fn has_replacement(&self, workload: &VmId, retiring: &[VmId]) -> Option<bool> {
         let origin =
             |id| self.rollouts.deployments.iter().rev().find(|(_, record)| record.removed.contains(id));
         let origins: BTreeMap<&u64, &Deployment> = retiring.iter().filter_map(origin).collect();
-        let mut members = self.members_of(unit);
+        let mut members = self.members_of(workload);
         members.retain(|(_, vm)| vm.deletion == Deletion::Keep && !vm.rollout.surplus);
         if origins.values().any(|record| record.is_open())
             || members.iter().any(|(id, _)| self.open_step(id).is_some())
         {
             return None;
         }
-        // The failure of another unit does not matter, unless the deployment as a whole was reverted.
+        // The failure of another workload does not matter, unless the deployment as a whole was reverted.
         let stands = |record: &Deployment| {
             record.failure.is_none()
                 || record.on_failure == OnFailure::RevertVm
@@ -82,20 +82,23 @@ impl ClusterState {
         }
     }
 
-    /// Makes the retiring VMs members of their unit again.
-    fn keep(&mut self, unit: &VmId, retiring: &[VmId], context: ApplyContext) {
+    /// Makes the retiring VMs members of their workload again.
+    fn keep(&mut self, workload: &VmId, retiring: &[VmId], context: ApplyContext) {
         let index = |id: &VmId| id.name().as_str().rsplit_once('-')?.1.parse::<u32>().ok();
-        let replicas = retiring.iter().filter(|id| *id != unit).filter_map(index).max().map(|last| last + 1);
+        let replicas =
+            retiring.iter().filter(|id| *id != workload).filter_map(index).max().map(|last| last + 1);
         // Two changes in a row can leave both a VM and replicas of its name retiring. The VM then stays alone.
-        let replicas = replicas.filter(|_| !retiring.contains(unit));
-        let of_unit =
-            self.vms.iter().filter(|(id, vm)| self.unit_of(id) == unit && vm.deletion == Deletion::Keep);
+        let replicas = replicas.filter(|_| !retiring.contains(workload));
+        let of_workload = self
+            .vms
+            .iter()
+            .filter(|(id, vm)| self.workload_of(id) == workload && vm.deletion == Deletion::Keep);
         let (others, kept): (Vec<VmId>, Vec<VmId>) =
-            of_unit.map(|(id, _)| id.clone()).partition(|id| (id == unit) == replicas.is_some());
-        let settings = self.rollouts.settings.entry(unit.clone()).or_default();
+            of_workload.map(|(id, _)| id.clone()).partition(|id| (id == workload) == replicas.is_some());
+        let settings = self.rollouts.settings.entry(workload.clone()).or_default();
         settings.replicas = replicas;
         if settings.is_default() {
-            self.rollouts.settings.remove(unit);
+            self.rollouts.settings.remove(workload);
         }
         for id in kept.iter().filter(|id| retiring.contains(id)) {
             if let Some(vm) = self.vms.get_mut(id) {

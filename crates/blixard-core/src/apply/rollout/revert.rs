@@ -9,7 +9,7 @@ use crate::model::{Cause, ClusterState, Failure, HealthHistory, Step, StepPhase,
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
     /// The group or VM that has failed.
-    Unit,
+    Workload,
     Deployment,
 }
 
@@ -17,7 +17,8 @@ impl ClusterState {
     /// Whether a failure of this VM can change other steps of its deployment.
     pub(super) fn affects_others(&self, number: u64, id: &VmId) -> bool {
         let deployment = self.rollouts.deployments.get(&number);
-        self.unit_of(id) != id || deployment.is_some_and(|record| record.on_failure == OnFailure::RevertAll)
+        self.workload_of(id) != id
+            || deployment.is_some_and(|record| record.on_failure == OnFailure::RevertAll)
     }
 
     /// Fails the VM's step, if it is in progress.
@@ -30,8 +31,8 @@ impl ClusterState {
     }
 
     pub(super) fn fail_step(&mut self, number: u64, id: &VmId, cause: Cause) {
-        let unit =
-            self.members_of(self.unit_of(id)).into_iter().map(|(id, _)| id.clone()).collect::<Vec<_>>();
+        let workload =
+            self.members_of(self.workload_of(id)).into_iter().map(|(id, _)| id.clone()).collect::<Vec<_>>();
         let Some(deployment) = self.rollouts.deployments.get_mut(&number) else { return };
         let Some(step) = deployment.steps.get_mut(id) else { return };
         deployment.failure.get_or_insert_with(|| Failure::Vm { vm: id.clone(), cause: cause.clone() });
@@ -40,7 +41,7 @@ impl ClusterState {
         step.cause = Some(cause);
         if was_reverting {
             // The earlier generation does not work either, so leave the other replicas as they are.
-            for other in &unit {
+            for other in &workload {
                 if let Some(step) =
                     deployment.steps.get_mut(other).filter(|step| step.phase == StepPhase::Waiting)
                 {
@@ -51,7 +52,7 @@ impl ClusterState {
             let all: Vec<VmId> = deployment.steps.keys().cloned().collect();
             self.revert(number, &all, Scope::Deployment);
         } else {
-            self.revert(number, &unit, Scope::Unit);
+            self.revert(number, &workload, Scope::Workload);
         }
     }
 

@@ -59,7 +59,7 @@ impl ClusterState {
 
     /// The generation to which each VM would be reverted. A VM that does not work with its present values has none.
     fn proven_points<'a>(&self, vms: impl Iterator<Item = &'a VmId>) -> BTreeMap<VmId, GenerationNumber> {
-        let unfinished = self.unfinished_units();
+        let unfinished = self.unfinished_workloads();
         let point = |id: &VmId| {
             let vm = self.vms.get(id).filter(|vm| !self.is_task(vm) && vm.failure().is_none())?;
             let point = self.starting_point(id, &unfinished).filter(|_| self.owner_of(id) == id)?;

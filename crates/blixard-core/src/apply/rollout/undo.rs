@@ -46,7 +46,7 @@ impl ClusterState {
         let point = |id: &VmId, vm: &Vm| points.get(id).copied().unwrap_or(Some(vm.target));
         let goal = |id: &VmId| {
             let vm = self.vms.get(id).filter(|vm| is_included(id, vm))?;
-            let siblings = || self.members_of(self.unit_of(id));
+            let siblings = || self.members_of(self.workload_of(id));
             let own = point(id, vm).map(|generation| (id.clone(), generation));
             let goal = own
                 .or_else(|| siblings().into_iter().find_map(|(id, vm)| Some((id.clone(), point(id, vm)?))));

@@ -15,24 +15,24 @@ fn cluster(servers: &[u64]) -> Cluster {
     cluster
 }
 
-fn member(id: u64, role: MemberRole, silent_ms: Option<u64>) -> Progress {
+fn member(id: u64, role: MemberRole, silent_ms: Option<u64>) -> MemberProgress {
     let member = Member { node: NodeId(id), name: format!("n{id}"), address: format!("n{id}:7440"), role };
-    Progress { member, matched: silent_ms.map(|_| 100), lag: 0, silent_ms }
+    MemberProgress { member, matched: silent_ms.map(|_| 100), lag: 0, silent_ms }
 }
 
-fn voter(id: u64) -> Progress {
+fn voter(id: u64) -> MemberProgress {
     member(id, MemberRole::Voter, Some(10))
 }
 
-fn learner(id: u64) -> Progress {
+fn learner(id: u64) -> MemberProgress {
     member(id, MemberRole::Learner, Some(10))
 }
 
-fn silent(progress: Progress, silent_ms: u64) -> Progress {
-    Progress { silent_ms: Some(silent_ms), ..progress }
+fn silent(progress: MemberProgress, silent_ms: u64) -> MemberProgress {
+    MemberProgress { silent_ms: Some(silent_ms), ..progress }
 }
 
-fn group(leader: u64, members: Vec<Progress>) -> Group {
+fn group(leader: u64, members: Vec<MemberProgress>) -> Group {
     Group { leader: NodeId(leader), led_ms: 60_000, members, change: Change::Settled }
 }
 
@@ -59,7 +59,7 @@ fn voter_count_is_odd_and_at_most_five() {
         [(2, None), (3, voters(&[1, 2, 3])), (4, voters(&[1, 2, 3])), (6, voters(&[1, 2, 3, 4, 5]))]
     {
         let ids: Vec<u64> = (1..=servers).collect();
-        let mut members: Vec<Progress> = ids.iter().map(|&id| learner(id)).collect();
+        let mut members: Vec<MemberProgress> = ids.iter().map(|&id| learner(id)).collect();
         members[0] = voter(1);
         assert_eq!(plan(&cluster(&ids).state, &group(1, members)), expected, "{servers}");
     }
@@ -68,7 +68,7 @@ fn voter_count_is_odd_and_at_most_five() {
 #[test]
 fn only_healthy_caught_up_learner_is_promoted() {
     let cluster = cluster(&[1, 2, 3]);
-    let behind = Progress { lag: CAUGHT_UP_ENTRIES + 1, ..learner(3) };
+    let behind = MemberProgress { lag: CAUGHT_UP_ENTRIES + 1, ..learner(3) };
     let never = member(3, MemberRole::Learner, None);
     for third in [behind, never, silent(learner(3), HEALTHY_WITHIN_MS)] {
         assert_eq!(plan(&cluster.state, &group(1, vec![voter(1), learner(2), third])), None);
@@ -113,7 +113,7 @@ fn every_removal_step_keeps_majority() {
 fn departing_leader_transfers_to_least_lagging_voter() {
     let mut cluster = cluster(&[1, 2, 3]);
     remove(&mut cluster, 1);
-    let behind = Progress { lag: 5, ..voter(2) };
+    let behind = MemberProgress { lag: 5, ..voter(2) };
     let step = plan(&cluster.state, &group(1, vec![voter(1), behind.clone(), voter(3)]));
     assert_eq!(step, Some(MembershipStep::HandOver { to: NodeId(3) }));
     let gone = silent(voter(3), HEALTHY_WITHIN_MS);
@@ -141,7 +141,7 @@ fn departing_leader_of_two_promotes_learner_first() {
 fn leader_without_successor_reports_obstacle_and_adds_learners() {
     let mut two = cluster(&[1, 2]);
     remove(&mut two, 1);
-    let behind = Progress { lag: CAUGHT_UP_ENTRIES + 1, ..learner(2) };
+    let behind = MemberProgress { lag: CAUGHT_UP_ENTRIES + 1, ..learner(2) };
     for second in [silent(learner(2), HEALTHY_WITHIN_MS), behind] {
         let stuck = group(1, vec![voter(1), second]);
         assert_eq!(plan(&two.state, &stuck), None);

@@ -8,8 +8,8 @@ use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, V
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{
-    Identities, Image, Images, Move, MoveMethod, NameSpan, Operation, OperationKind, OperationPhase, Rename,
-    SnapshotKey, Source,
+    CopySource, Identities, Image, Images, Move, MoveMethod, NameSpan, Operation, OperationKind,
+    OperationPhase, Rename, SnapshotKey,
 };
 use crate::model::{ClusterState, Feature, VolumeDisposition};
 use crate::time::UnixMillis;
@@ -214,7 +214,7 @@ fn move_order(
     host: NodeId,
 ) -> Option<OperationOrder> {
     let spec = state.vms.get(&operation.vm).and_then(|vm| state.target_spec(vm));
-    let epoch = if let Source::Running { epoch } = operation.source { Some(epoch) } else { None };
+    let epoch = if let CopySource::Running { epoch } = operation.source { Some(epoch) } else { None };
     let running = spec.filter(|_| epoch.is_some());
     let mut volumes = operation.volumes.clone();
     if let Some((spec, instance)) = running.zip(epoch).filter(|_| moved.method == MoveMethod::Live) {
@@ -259,12 +259,12 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
     let snapshot = |name: &SnapshotName| state.data.snapshots.get(id)?.get(name);
     let key = |name: &SnapshotName| Some(snapshot(name)?.key(name));
     Some(match (operation.phase, &operation.kind, &operation.source) {
-        (OperationPhase::Copying, _, Source::Running { .. } | Source::Stopped) => Step::Capture {
+        (OperationPhase::Copying, _, CopySource::Running { .. } | CopySource::Stopped) => Step::Capture {
             attached: operation.volumes.keys().filter(|name| state.uses(id, name)).cloned().collect(),
         },
-        (OperationPhase::Copying, _, Source::Snapshot { name }) => Step::CopySnapshot(key(name)?),
-        (OperationPhase::Copying, _, Source::Backup(backup)) => Step::Download(backup.id.clone()),
-        (OperationPhase::Sending, _, Source::Snapshot { name }) => Step::Send(Some(key(name)?)),
+        (OperationPhase::Copying, _, CopySource::Snapshot { name }) => Step::CopySnapshot(key(name)?),
+        (OperationPhase::Copying, _, CopySource::Backup(backup)) => Step::Download(backup.id.clone()),
+        (OperationPhase::Sending, _, CopySource::Snapshot { name }) => Step::Send(Some(key(name)?)),
         (OperationPhase::Sending, ..) => Step::Send(None),
         (OperationPhase::Uploading, OperationKind::Backup { repository, initializes, is_pinned, .. }, _) => {
             let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());

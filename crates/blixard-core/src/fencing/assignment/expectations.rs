@@ -50,7 +50,7 @@ fn public_ports(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeSet<u16> {
     if !spec.uses_cluster_network() || !state.network.addresses.contains_key(id) {
         return BTreeSet::new();
     }
-    let routes = state.ingress.routes.get(state.unit_of(state.owner_of(id)));
+    let routes = state.ingress.routes.get(state.workload_of(state.owner_of(id)));
     let has_domain =
         |name| routes.and_then(|routes| routes.get(name)).is_some_and(|route| !route.domains.is_empty());
     let tcp = spec.ports.iter().filter(|(_, port)| port.protocol == Protocol::Tcp);

@@ -14,7 +14,7 @@ use crate::rules::order;
 use crate::rules::order::Member;
 
 /// The steps of one group or VM in one deployment.
-struct Unit<'a, 'm> {
+struct Workload<'a, 'm> {
     number: u64,
     deployment: &'a Deployment,
     name: &'a VmId,
@@ -31,7 +31,7 @@ enum Readiness {
 
 /// How far the replicas of a group have got, without those that are stopped or unreachable.
 #[derive(Default)]
-struct Progress {
+struct WaveProgress {
     active: usize,
     done: usize,
 }
@@ -41,42 +41,43 @@ impl<'a> Planner<'a> {
         if deployment.steps.values().all(|step| step.phase != StepPhase::Waiting) {
             return;
         }
-        let units = order::units(self.state, deployment);
+        let workloads = order::workloads(self.state, deployment);
         let goes_back = |members: &[Member<'_>]| {
             deployment.kind.is_rollback() || members.iter().any(|member| member.step.reverts)
         };
         // On the way back the order is reversed: an application returns before its database.
         let mut blocked_by = BTreeMap::new();
-        for (&name, members) in units.iter().filter(|(_, members)| goes_back(members)) {
+        for (&name, members) in workloads.iter().filter(|(_, members)| goes_back(members)) {
             if members
                 .iter()
                 .any(|member| !member.step.is_finished() && !self.is_unreachable(member.vm, member.step))
             {
-                blocked_by
-                    .extend(order::earlier(self.state, name, &units).into_iter().map(|first| (first, name)));
+                blocked_by.extend(
+                    order::earlier(self.state, name, &workloads).into_iter().map(|first| (first, name)),
+                );
             }
         }
         let mut known = BTreeMap::new();
-        for (&name, members) in &units {
-            let unit = Unit { number, deployment, name, members };
-            let Some(first) = unit.waiting().next() else { continue };
+        for (&name, members) in &workloads {
+            let workload = Workload { number, deployment, name, members };
+            let Some(first) = workload.waiting().next() else { continue };
             let has_begun = members.iter().any(|member| member.step.phase != StepPhase::Waiting);
             let blocker = match goes_back(members) {
                 true => blocked_by.get(name).map(|&other| (other, Readiness::NotYet)),
                 false if has_begun => None,
-                false => self.first_blocker(&unit, &units, &mut known),
+                false => self.first_blocker(&workload, &workloads, &mut known),
             };
             match blocker {
-                _ if deployment.paused && !first.step.reverts => self.hold(&unit, &Wait::Paused(number)),
+                _ if deployment.paused && !first.step.reverts => self.hold(&workload, &Wait::Paused(number)),
                 Some((other, Readiness::Never)) => {
                     let cause = Cause::Dependency(other.clone());
                     self.plan.actions.push(Action::Fail(number, first.id.clone(), cause));
                 }
-                Some((other, _)) => self.hold(&unit, &Wait::Order(other.clone())),
+                Some((other, _)) => self.hold(&workload, &Wait::Order(other.clone())),
                 None if first.vm.rollout.group.is_none() => {
                     self.start(number, first, None);
                 }
-                None => self.roll(&unit),
+                None => self.roll(&workload),
             }
         }
     }
@@ -103,34 +104,34 @@ impl<'a> Planner<'a> {
             || step.goal().is_some_and(|goal| self.state.updates_in_place(id, vm, goal))
     }
 
-    fn hold(&mut self, unit: &Unit<'a, '_>, wait: &Wait) {
-        self.plan.waiting.extend(unit.waiting().map(|member| (member.id.clone(), wait.clone())));
+    fn hold(&mut self, workload: &Workload<'a, '_>, wait: &Wait) {
+        self.plan.waiting.extend(workload.waiting().map(|member| (member.id.clone(), wait.clone())));
     }
 
-    /// `known` caches the readiness of the units in this plan.
+    /// `known` caches the readiness of the workloads in this plan.
     fn first_blocker(
         &mut self,
-        unit: &Unit<'a, '_>,
-        units: &order::Units<'a>,
+        workload: &Workload<'a, '_>,
+        workloads: &order::Workloads<'a>,
         known: &mut BTreeMap<&'a VmId, Readiness>,
     ) -> Option<(&'a VmId, Readiness)> {
         // A change of secrets alone needs no migration, and no prerequisite outside its deployment.
-        let is_free = matches!(unit.deployment.kind, DeploymentKind::Secret { .. })
-            && unit.members.iter().all(has_same_definition);
-        let earlier = order::earlier(self.state, unit.name, units).into_iter();
-        let blockers = earlier.filter(|other| !is_free || units.contains_key(other)).map(|other| {
+        let is_free = matches!(workload.deployment.kind, DeploymentKind::Secret { .. })
+            && workload.members.iter().all(has_same_definition);
+        let earlier = order::earlier(self.state, workload.name, workloads).into_iter();
+        let blockers = earlier.filter(|other| !is_free || workloads.contains_key(other)).map(|other| {
             (
                 other,
                 *known
                     .entry(other)
-                    .or_insert_with(|| self.readiness(other, unit.deployment, units.get(other))),
+                    .or_insert_with(|| self.readiness(other, workload.deployment, workloads.get(other))),
             )
         });
         let blockers = blockers.filter(|(_, readiness)| *readiness != Readiness::Ready);
         blockers.min_by_key(|(_, readiness)| *readiness != Readiness::Never)
     }
 
-    /// `steps` are the unit's steps in the same deployment, if it has any.
+    /// `steps` are the workload's steps in the same deployment, if it has any.
     fn readiness(
         &mut self,
         name: &VmId,
@@ -174,21 +175,21 @@ impl<'a> Planner<'a> {
 
     /// Withdraws and replaces the next replicas of a group. A replica is withdrawn during the last moments of its
     /// predecessor's `minHealthyMs`, so that the withdrawal adds no time.
-    fn roll(&mut self, unit: &Unit<'a, '_>) {
+    fn roll(&mut self, workload: &Workload<'a, '_>) {
         let state = self.state;
-        let (now, soon) = (self.turns(unit, 0), self.turns(unit, WITHDRAW_MS));
-        let blocked = unit.waiting().find(|member| now.get(member.id) == Some(&Wait::Budget));
+        let (now, soon) = (self.turns(workload, 0), self.turns(workload, WITHDRAW_MS));
+        let blocked = workload.waiting().find(|member| now.get(member.id) == Some(&Wait::Budget));
         if let Some((member, failed)) =
-            blocked.and_then(|member| Some((member, self.failed_replica(unit.name)?)))
+            blocked.and_then(|member| Some((member, self.failed_replica(workload.name)?)))
         {
             self.plan.actions.push(Action::Fail(
-                unit.number,
+                workload.number,
                 member.id.clone(),
                 Cause::Replica(failed.clone()),
             ));
             return;
         }
-        for member in unit.waiting() {
+        for member in workload.waiting() {
             let turn = |turns: &BTreeMap<&VmId, Wait>| turns.get(member.id).cloned();
             let must_withdraw = member.step.goal() != Some(member.vm.target)
                 && state.has_clients(member.id, member.vm)
@@ -205,7 +206,7 @@ impl<'a> Planner<'a> {
                 }
                 None => turn(&now),
             };
-            self.start(unit.number, member, wait);
+            self.start(workload.number, member, wait);
         }
     }
 
@@ -221,23 +222,23 @@ impl<'a> Planner<'a> {
     }
 
     /// The replicas that must still wait in `ahead_ms`, if nothing but the time changes.
-    fn turns(&mut self, unit: &Unit<'a, '_>, ahead_ms: u64) -> BTreeMap<&'a VmId, Wait> {
+    fn turns(&mut self, workload: &Workload<'a, '_>, ahead_ms: u64) -> BTreeMap<&'a VmId, Wait> {
         let state = self.state;
-        let (Progress { mut active, done }, mut budget) = self.progress(unit, ahead_ms);
+        let (WaveProgress { mut active, done }, mut budget) = self.progress(workload, ahead_ms);
         let is_absent =
             |member: &Member<'_>| state.is_offline(member.vm) || member.vm.desired == Desired::Stopped;
-        let candidates = unit.waiting().filter(|member| !is_absent(member)).count();
-        let canaries = order::canaries(state, unit.deployment, unit.name, unit.members);
+        let candidates = workload.waiting().filter(|member| !is_absent(member)).count();
+        let canaries = order::canaries(state, workload.deployment, workload.name, workload.members);
         let canaries = canaries.min(active + done + candidates);
         let is_manual =
-            state.rollouts.settings.get(unit.name).is_some_and(|own| own.promote == Promote::Manual);
-        let is_approved = !is_manual || canaries == 0 || unit.deployment.promoted.contains(unit.name);
+            state.rollouts.settings.get(workload.name).is_some_and(|own| own.promote == Promote::Manual);
+        let is_approved = !is_manual || canaries == 0 || workload.deployment.promoted.contains(workload.name);
         let gate = match (done >= canaries, is_approved) {
             (true, true) => None,
-            (true, false) => Some(Wait::Promotion(unit.number)),
+            (true, false) => Some(Wait::Promotion(workload.number)),
             (false, _) => Some(Wait::Canary),
         };
-        let mut queue: Vec<_> = unit.waiting().collect();
+        let mut queue: Vec<_> = workload.waiting().collect();
         queue.sort_by_key(|member| {
             (state.runs_healthy(member.vm), !state.rollouts.withdrawn.contains_key(member.id))
         });
@@ -262,10 +263,10 @@ impl<'a> Planner<'a> {
     }
 
     /// Also returns the group's budget, as it would be if this deployment had withdrawn no replica.
-    fn progress(&mut self, unit: &Unit<'a, '_>, ahead_ms: u64) -> (Progress, Budget) {
-        let (state, mut progress) = (self.state, Progress::default());
-        let mut budget = state.budget(unit.name);
-        for &Member { id, vm, step } in unit.members.iter().filter(|member| member.vm.wanted()) {
+    fn progress(&mut self, workload: &Workload<'a, '_>, ahead_ms: u64) -> (WaveProgress, Budget) {
+        let (state, mut progress) = (self.state, WaveProgress::default());
+        let mut budget = state.budget(workload.name);
+        for &Member { id, vm, step } in workload.members.iter().filter(|member| member.vm.wanted()) {
             match step.phase {
                 _ if state.is_offline(vm) => {}
                 _ if self.is_unreachable(vm, step) => {
@@ -307,7 +308,7 @@ fn is_recovering(Member { vm, step, .. }: &Member<'_>) -> bool {
         && matches!(&vm.run, Run::Placed { phase, .. } if *phase == pending)
 }
 
-impl<'a, 'm> Unit<'a, 'm> {
+impl<'a, 'm> Workload<'a, 'm> {
     fn waiting(&self) -> impl Iterator<Item = &'m Member<'a>> + use<'a, 'm> {
         self.members.iter().filter(|member| member.step.phase == StepPhase::Waiting)
     }

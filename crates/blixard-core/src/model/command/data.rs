@@ -8,7 +8,7 @@ use blixard_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{
-    FoundVolume, Images, OperationPhase, Progress, SnapshotKey, StoredBackup, Uploaded,
+    CopyProgress, FoundVolume, Images, OperationPhase, SnapshotKey, StoredBackup, Uploaded,
 };
 use crate::time::UnixMillis;
 
@@ -166,7 +166,7 @@ pub enum DataReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum PhaseStatus {
-    Running(Progress),
+    Running(CopyProgress),
     Done(PhaseResult),
     Failed(String),
 }

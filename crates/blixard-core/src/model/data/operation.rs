@@ -43,7 +43,7 @@ pub struct Operation {
     pub id: OperationId,
     pub vm: VmId,
     pub kind: OperationKind,
-    pub source: Source,
+    pub source: CopySource,
     pub phase: OperationPhase,
     /// The host that does the work. The rehearsal of a VM without volumes has none.
     pub node: Option<NodeId>,
@@ -57,7 +57,7 @@ pub struct Operation {
     /// When the copy was complete.
     pub copied: Option<UnixMillis>,
     /// The progress of the current phase.
-    pub progress: Progress,
+    pub progress: CopyProgress,
     /// Why a committed phase is being repeated, or why the rehearsed VM has failed.
     pub error: Option<String>,
     /// A limit of the result that the user should know.
@@ -118,7 +118,7 @@ pub enum OperationKind {
 /// Where an operation's data comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Source {
+pub enum CopySource {
     /// The volumes of a VM that keeps running in this placement.
     Running {
         epoch: Epoch,
@@ -163,7 +163,7 @@ pub enum OperationPhase {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Progress {
+pub struct CopyProgress {
     pub done_bytes: u64,
     /// 0 while unknown.
     pub total_bytes: u64,
@@ -211,7 +211,7 @@ impl Operation {
             (OperationKind::Export, _) => "export",
             (OperationKind::Backup { .. }, _) => "backup",
             (OperationKind::Restore { .. }, _) => "restore",
-            (OperationKind::Rehearsal { .. }, Source::Backup(_)) => "verification",
+            (OperationKind::Rehearsal { .. }, CopySource::Backup(_)) => "verification",
             (OperationKind::Rehearsal { .. }, _) => "rehearsal",
             (OperationKind::Move(_) | OperationKind::Relocation { .. }, _) => "move",
         }
@@ -249,14 +249,14 @@ impl Operation {
     pub const fn repository_in_use(&self) -> Option<&RepositoryName> {
         match (self.phase, &self.kind, &self.source) {
             (OperationPhase::Uploading, OperationKind::Backup { repository, .. }, _) => Some(repository),
-            (OperationPhase::Copying, _, Source::Backup(backup)) => Some(&backup.repository),
+            (OperationPhase::Copying, _, CopySource::Backup(backup)) => Some(&backup.repository),
             _ => None,
         }
     }
 
     /// Whether the operation still has to read the VM's own images.
     pub const fn reads_volumes(&self) -> bool {
-        matches!(self.source, Source::Running { .. } | Source::Stopped)
+        matches!(self.source, CopySource::Running { .. } | CopySource::Stopped)
             && matches!(self.phase, OperationPhase::Stopping | OperationPhase::Copying)
     }
 
@@ -280,7 +280,7 @@ impl Operation {
         // A VM that is deployed during the restore of its volumes must not start with empty ones.
         let replaces =
             self.is_restore() && (self.phase != OperationPhase::Copying || self.generation.is_none());
-        self.vm == *vm && (replaces || self.source == Source::Stopped && self.reads_volumes())
+        self.vm == *vm && (replaces || self.source == CopySource::Stopped && self.reads_volumes())
     }
 
     /// The host and the size in MiB of a copy that will be kept, but has no record of its own yet.

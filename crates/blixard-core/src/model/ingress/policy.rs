@@ -57,7 +57,7 @@ pub struct CertificatePolicy {
 
 /// Where a certificate comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source<'a> {
+pub enum CertificateSupply<'a> {
     Http(&'a Acme),
     Dns(&'a Acme, &'a CertificatePolicy),
     Secret(&'a SecretId),
@@ -69,15 +69,15 @@ impl IngressPolicy {
     }
 
     /// The name and the source of a domain's certificate. `None` if the domain has only plain HTTP.
-    pub fn source_of<'a>(&'a self, domain: &'a Domain) -> Option<(&'a Domain, Source<'a>)> {
+    pub fn source_of<'a>(&'a self, domain: &'a Domain) -> Option<(&'a Domain, CertificateSupply<'a>)> {
         let declared = self.certificates.get_key_value(domain);
         match declared.or_else(|| self.certificates.get_key_value(&domain.wildcard())) {
             Some((name, CertificatePolicy { secret: Some(secret), .. })) => {
-                Some((name, Source::Secret(secret)))
+                Some((name, CertificateSupply::Secret(secret)))
             }
-            Some((name, declared)) => Some((name, Source::Dns(self.acme.as_ref()?, declared))),
+            Some((name, declared)) => Some((name, CertificateSupply::Dns(self.acme.as_ref()?, declared))),
             None if domain.is_wildcard() => None,
-            None => Some((domain, Source::Http(self.acme.as_ref()?))),
+            None => Some((domain, CertificateSupply::Http(self.acme.as_ref()?))),
         }
     }
 

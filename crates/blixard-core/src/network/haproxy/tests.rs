@@ -13,7 +13,7 @@ fn map() -> NetworkMap {
     let name: Domain = "shop.test".parse().unwrap();
     let certificate = Some((name.clone(), ID));
     let public = MapSite {
-        unit: "shop/web".parse().unwrap(),
+        workload: "shop/web".parse().unwrap(),
         port: "http".into(),
         position: 0,
         clients: [].into(),

@@ -5,12 +5,12 @@ use blixard_types::{NodeId, Spec, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{
-    Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Source,
+    CopySource, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
 };
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{DataRejection as Refused, Rejection, Unmovable};
 use crate::model::{
-    ClusterState, Creation, Deletion, Feature, Node, NodeFacts, Phase, Presence, Restart, Run, Session,
+    ClusterState, Creation, Deletion, Feature, HostSession, Node, NodeFacts, Phase, Presence, Restart, Run,
     Usage, Vm, VolumeDisposition,
 };
 use crate::rules::host::{self, Gate};
@@ -95,7 +95,7 @@ impl ClusterState {
             downtime_ms: None,
         };
         let epoch = vm.and_then(running_epoch).filter(|_| method != MoveMethod::Offline);
-        let source = epoch.map_or(Source::Stopped, |epoch| Source::Running { epoch });
+        let source = epoch.map_or(CopySource::Stopped, |epoch| CopySource::Running { epoch });
         let operation = self.new_operation(id, OperationKind::Move(Box::new(moved)), source);
         Ok(Operation { phase: OperationPhase::Preparing, node: Some(from), volumes, ..operation })
     }
@@ -106,7 +106,7 @@ impl ClusterState {
         to: NodeId,
         target: &'a Node,
         reserved: Usage,
-    ) -> Result<&'a Session, RefusalReason> {
+    ) -> Result<&'a HostSession, RefusalReason> {
         host::admits(target)?;
         let session = target.session.as_ref().ok_or(RefusalReason::NoSession)?;
         let facts = &session.facts;
@@ -192,7 +192,7 @@ impl ClusterState {
         if Some(vm.target) != operation.generation || self.rollouts.surges.contains_key(&operation.vm) {
             return cancelled("a deployment changed the VM");
         }
-        let Source::Running { epoch } = operation.source else {
+        let CopySource::Running { epoch } = operation.source else {
             let has_left = vm.run.host().is_some_and(|host| host != moved.from);
             return has_left
                 .then(|| OperationResult::Cancelled("the VM has started on another host".to_owned()));

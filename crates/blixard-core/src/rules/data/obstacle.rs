@@ -1,6 +1,6 @@
 //! What ends an operation early. A stop, a deployment, a drain and a failover never wait for an uncommitted one.
 
-use crate::model::data::{Operation, OperationKind, OperationPhase, OperationResult, Source};
+use crate::model::data::{CopySource, Operation, OperationKind, OperationPhase, OperationResult};
 use crate::model::{ClusterState, Deletion, Desired, Feature, Presence, Run, Vm, VolumeDisposition};
 
 impl ClusterState {
@@ -47,7 +47,7 @@ impl ClusterState {
         if operation.is_trial && !self.data.trials.contains_key(id) {
             return Some("its update has ended");
         }
-        if let Source::Snapshot { name } = &operation.source
+        if let CopySource::Snapshot { name } = &operation.source
             && self.data.snapshot(id, name).is_none()
         {
             return Some("its snapshot is being deleted");
@@ -59,7 +59,7 @@ impl ClusterState {
         };
         match operation.source {
             _ if vm.target != generation && !operation.is_trial => Some("a deployment changed the VM"),
-            Source::Running { epoch } => {
+            CopySource::Running { epoch } => {
                 let is_placed = matches!(vm.run, Run::Placed { epoch: current, .. } if current == epoch);
                 (!is_placed || !vm.should_keep_placement()).then(|| why_ending(vm))
             }

@@ -4,7 +4,7 @@ use blixard_types::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind}
 use blixard_types::{NodeId, Spec, VmId};
 
 use crate::model::command::{Download, VmDefinition};
-use crate::model::data::{Operation, OperationKind, OperationPhase, Source};
+use crate::model::data::{CopySource, Operation, OperationKind, OperationPhase};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
 use crate::model::{ClusterState, Usage};
 use crate::rules::host::{self, HostRequirement};
@@ -31,9 +31,10 @@ impl ClusterState {
             definition.spec.volumes_of(VolumeKind::Local).any(|(used, _)| used == *name)
         };
         let operation = match self.plan_capture(id, kind.clone(), is_used) {
-            Err(Rejection::UnknownVm { .. } | Rejection::Data(Refused::NoVolumes { .. })) => {
-                Operation { phase: OperationPhase::Booting, ..self.new_operation(id, kind, Source::Stopped) }
-            }
+            Err(Rejection::UnknownVm { .. } | Rejection::Data(Refused::NoVolumes { .. })) => Operation {
+                phase: OperationPhase::Booting,
+                ..self.new_operation(id, kind, CopySource::Stopped)
+            },
             planned => planned?,
         };
         self.with_clone(operation, definition)
@@ -44,7 +45,7 @@ impl ClusterState {
         self.check_download(id, download)?;
         self.data_host(id, download.node)?;
         let (kind, source) =
-            (OperationKind::Rehearsal { clone: None }, Source::Backup(download.backup.clone()));
+            (OperationKind::Rehearsal { clone: None }, CopySource::Backup(download.backup.clone()));
         let operation = self.reading(
             self.new_operation(id, kind, source),
             download.node,
@@ -79,7 +80,7 @@ impl ClusterState {
         let mut spec = isolate(id, &definition.spec)
             .map_err(|resource| Refused::NotIsolable { vm: id.clone(), resource: resource.to_owned() })?;
         // The temporary VM has no domains, but its application may expect one.
-        if let Some(routes) = self.ingress.routes.get(self.unit_of(id)) {
+        if let Some(routes) = self.ingress.routes.get(self.workload_of(id)) {
             for check in &mut spec.health.checks {
                 check.default_host(|port| Self::host_name_of(routes, &definition.spec, port));
             }

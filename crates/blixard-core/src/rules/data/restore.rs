@@ -5,7 +5,7 @@ use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId
 
 use crate::model::command::Download;
 use crate::model::data::{
-    Identities, Image, Images, Operation, OperationKind, SnapshotReason, Source, StoredBackup, declares,
+    CopySource, Identities, Image, Images, Operation, OperationKind, SnapshotReason, StoredBackup, declares,
 };
 use crate::model::rejection::{DataRejection as Refused, Rejection, VolumeRejection};
 use crate::model::{ClusterState, Creation, Feature, VolumeDisposition, managed};
@@ -19,7 +19,7 @@ impl ClusterState {
         id: &VmId,
         wanted: Option<GenerationNumber>,
     ) -> Result<(SnapshotName, GenerationNumber), Rejection> {
-        if !self.replicas_of(self.unit_of(id)).is_empty() {
+        if !self.replicas_of(self.workload_of(id)).is_empty() {
             return Err(Refused::Replica { vm: id.clone() }.into());
         }
         let vm = self.existing_vm(id)?;
@@ -45,7 +45,7 @@ impl ClusterState {
     ) -> Result<Operation, Rejection> {
         let snapshot = self.known_snapshot(id, name)?;
         let kind = OperationKind::Restore { kept: None, generation };
-        let operation = self.new_operation(id, kind, Source::Snapshot { name: name.clone() });
+        let operation = self.new_operation(id, kind, CopySource::Snapshot { name: name.clone() });
         self.plan_restore(
             self.reading(operation, snapshot.node, &snapshot.volumes, &snapshot.identities)?,
             snapshot.node,
@@ -55,7 +55,7 @@ impl ClusterState {
     pub(super) fn plan_backup_restore(&self, id: &VmId, download: &Download) -> Result<Operation, Rejection> {
         self.check_download(id, download)?;
         let kind = OperationKind::Restore { kept: None, generation: None };
-        let operation = self.new_operation(id, kind, Source::Backup(download.backup.clone()));
+        let operation = self.new_operation(id, kind, CopySource::Backup(download.backup.clone()));
         self.plan_restore(
             self.reading(operation, download.node, &download.volumes, &download.backup.identities)?,
             download.node,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::scheduler::choose::Order;
+use crate::scheduler::choose::HostOrder;
 use crate::scheduler::requirements::Requirement;
 
 /// Number of cached host rankings. Each is updated whenever a host's usage changes, and rebuilding one scans every
@@ -11,17 +11,17 @@ const ORDERS_KEPT: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Orders {
-    orders: BTreeMap<Requirement, (Order, u64)>,
+    orders: BTreeMap<Requirement, (HostOrder, u64)>,
     lookups: u64,
 }
 
 impl Orders {
     /// The host ranking for a set of VM requirements. `fill` builds it if it is not cached.
-    pub(super) fn get(&mut self, requirement: &Requirement, fill: impl FnOnce(&mut Order)) -> &Order {
+    pub(super) fn get(&mut self, requirement: &Requirement, fill: impl FnOnce(&mut HostOrder)) -> &HostOrder {
         self.lookups += 1;
         if !self.orders.contains_key(requirement) {
             self.make_room();
-            let mut order = Order::default();
+            let mut order = HostOrder::default();
             fill(&mut order);
             self.orders.insert(requirement.clone(), (order, self.lookups));
         }
@@ -41,7 +41,7 @@ impl Orders {
         }
     }
 
-    pub(super) fn update(&mut self, mut change: impl FnMut(&Requirement, &mut Order)) {
+    pub(super) fn update(&mut self, mut change: impl FnMut(&Requirement, &mut HostOrder)) {
         self.orders.iter_mut().for_each(|(requirement, (order, _))| change(requirement, order));
     }
 }

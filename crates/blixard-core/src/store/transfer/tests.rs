@@ -56,7 +56,7 @@ fn paths_of_failed_peer_go_to_another() {
     assert_eq!(transfer.ask(B), NextRequest::Path(1));
     transfer.landed(B, 1);
     assert_eq!(transfer.ask(A), NextRequest::Done);
-    assert_eq!(transfer.progress(), Progress { paths: (2, 2), bytes: (40, 40) });
+    assert_eq!(transfer.progress(), TransferProgress { paths: (2, 2), bytes: (40, 40) });
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn received_path_counts_once() {
     transfer.landed(A, 0);
     transfer.landed(B, 0);
     transfer.landed(B, 7);
-    assert_eq!(transfer.progress(), Progress { paths: (1, 2), bytes: (10, 15) });
+    assert_eq!(transfer.progress(), TransferProgress { paths: (1, 2), bytes: (10, 15) });
     transfer.landed(A, 1);
     assert_eq!((transfer.ask(A), transfer.ask(B)), (NextRequest::Done, NextRequest::Done));
 }

@@ -237,9 +237,7 @@ mod tests {
         let (outgoing, _heard) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(seen), incarnation: 1, ..WatchRequest::default() };
         let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
-        assert!(
-            tokio::time::timeout(2 * crate::service::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err()
-        );
+        assert!(tokio::time::timeout(2 * crate::quorum::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err());
         bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
         assert_eq!(watching.await.unwrap_err().code(), tonic::Code::Unavailable);
     }

@@ -19,11 +19,11 @@ const WARNINGS_MAX: usize = 10;
 /// Waits for the first order of each new certificate, and then warns of every problem. None of them fails the deployment.
 pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events) {
     let domains: Vec<Domain> = server.state.read(|state| {
-        let units: BTreeSet<_> = vms.iter().map(|deployed| state.unit_of(&deployed.vm)).collect();
+        let workloads: BTreeSet<_> = vms.iter().map(|deployed| state.workload_of(&deployed.vm)).collect();
         state
             .ingress
             .sites()
-            .filter(|site| units.contains(site.unit))
+            .filter(|site| workloads.contains(site.workload))
             .map(|site| site.domain.clone())
             .collect()
     });

@@ -12,7 +12,7 @@ use blixard_types::{Spec, VmId};
 use tokio::sync::mpsc;
 
 use crate::deploy::prune::{Fate, Unlisted};
-use crate::deploy::{Committed, Observer, Progress};
+use crate::deploy::{Committed, DeployProgress, Observer};
 use crate::{Caller, Server};
 
 /// Maximum number of VMs that an audit entry names. A larger deployment is recorded by its tenants.
@@ -68,19 +68,19 @@ impl Call {
 }
 
 impl Observer for Call {
-    fn progress(&self, progress: Progress) -> BoxFuture<'_, ()> {
+    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
         let event = match progress {
-            Progress::Evaluating => Event::Evaluating(deploy_event::Evaluating {}),
-            Progress::Cached => Event::Recalled(deploy_event::Recalled {}),
-            Progress::Building { runners } => {
+            DeployProgress::Evaluating => Event::Evaluating(deploy_event::Evaluating {}),
+            DeployProgress::Cached => Event::Recalled(deploy_event::Recalled {}),
+            DeployProgress::Building { runners } => {
                 Event::Building(deploy_event::Building { done: 0, expected: runners as u64 })
             }
-            Progress::Message(text) => Event::Message(Message { text }),
-            Progress::Failed { has_more: false, .. } => return Box::pin(async {}),
-            Progress::Failed { build, .. } => {
+            DeployProgress::Message(text) => Event::Message(Message { text }),
+            DeployProgress::Failed { has_more: false, .. } => return Box::pin(async {}),
+            DeployProgress::Failed { build, .. } => {
                 Event::Message(Message { text: format!("the log is kept: `blixard build log {build}`") })
             }
-            Progress::Committed(committed) => return Box::pin(self.emit_committed(committed)),
+            DeployProgress::Committed(committed) => return Box::pin(self.emit_committed(committed)),
         };
         Box::pin(emit(&self.events, event))
     }

@@ -8,15 +8,13 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::Origin;
 use blixard_core::model::rejection::IngressRejection;
-use blixard_pki::WebCertificate;
 use blixard_proto::v1::fetch_certificates_response::Bundle;
 use blixard_proto::v1::{ListDomainsResponse, RenewCertificateRequest, RenewCertificateResponse};
 use blixard_proto::{domain_view, ingress_problems};
-use blixard_types::{Domain, NodeId, SecretId};
+use blixard_types::{Domain, NodeId};
 use tonic::Status;
 
 use super::NetworkApi;
-use crate::keyring::Encrypted;
 use crate::status::internal;
 use crate::{Caller, Server, status};
 
@@ -32,7 +30,7 @@ impl NetworkApi {
     pub(super) fn domains(&self, caller: &Caller) -> ListDomainsResponse {
         let (server, now) = (&self.server, self.server.clock.wall());
         server.state.read(|state| {
-            let sites = state.ingress.sites().filter(|site| caller.sees(site.unit.tenant()));
+            let sites = state.ingress.sites().filter(|site| caller.sees(site.workload.tenant()));
             let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
             domains.sort_by(|first, other| first.domain.cmp(&other.domain));
             let mut problems = ingress_problems(state);
@@ -54,13 +52,13 @@ impl NetworkApi {
         let (id, domain) = (server.request_id(&request.request_id)?, domain(&request.domain)?);
         caller.acts_on(&domain);
         server.linearize().await?;
-        let unit = server
+        let workload = server
             .state
-            .read(|state| Some(state.ingress.sites().find(|site| *site.domain == domain)?.unit.clone()));
+            .read(|state| Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.clone()));
         let unknown =
             || status::rejection(&IngressRejection::UnknownDomain { domain: domain.clone() }.into());
-        let unit = unit.filter(|unit| caller.sees(unit.tenant())).ok_or_else(unknown)?;
-        caller.require(unit.tenant(), TenantRole::Deployer)?;
+        let workload = workload.filter(|workload| caller.sees(workload.tenant())).ok_or_else(unknown)?;
+        caller.require(workload.tenant(), TenantRole::Deployer)?;
         let mut changes = server.state.changes();
         let ends = |state: &ClusterState| {
             state.ingress.certificate_of(&domain).map_or(0, |(_, record)| record.ended)
@@ -76,7 +74,8 @@ impl NetworkApi {
         let wait = async { while server.state.read(ends) == before && changes.changed().await.is_ok() {} };
         let ended = tokio::time::timeout(RENEWAL_WAIT, wait).await.is_ok();
         let view = |state: &ClusterState| {
-            let site = state.ingress.sites().find(|site| *site.domain == domain && *site.unit == unit)?;
+            let site =
+                state.ingress.sites().find(|site| *site.domain == domain && *site.workload == workload)?;
             Some(domain_view(state, site, server.clock.wall()))
         };
         Ok(RenewCertificateResponse { ended, domain: Some(server.state.read(view).ok_or_else(unknown)?) })

@@ -61,14 +61,14 @@ fn candidates(state: &ClusterState, id: &VmId, current: NodeId) -> BTreeMap<Node
 }
 
 /// The console lines that remain to be read from a host that the VM ran on earlier.
-struct Source {
+struct EarlierConsole {
     next: LogLine,
     rest: ResponseStream<LogLine>,
 }
 
 /// Merges a VM's console lines from its earlier hosts with the existing lines of its current host, by time.
 struct Merge {
-    earlier: Vec<Source>,
+    earlier: Vec<EarlierConsole>,
     /// The console lines that the VM's current host has already logged.
     current: ResponseStream<LogLine>,
     tail: Option<Tail>,
@@ -130,11 +130,11 @@ impl Merge {
                 self.emit(line, outgoing).await?;
                 current = self.current.try_next().await?;
             }
-            let Source { next: line, mut rest } = source;
+            let EarlierConsole { next: line, mut rest } = source;
             let host = line.node.clone();
             self.emit(line, outgoing).await?;
             match timeout(EARLIER_HOST_TIMEOUT, rest.try_next()).await {
-                Ok(Ok(next)) => self.earlier.extend(next.map(|next| Source { next, rest })),
+                Ok(Ok(next)) => self.earlier.extend(next.map(|next| EarlierConsole { next, rest })),
                 Ok(Err(_)) | Err(_) => send(outgoing, unavailable(&host)).await?,
             }
         }
@@ -158,7 +158,7 @@ impl Merge {
         Ok(Resume::At(resume_ms))
     }
 
-    fn take_oldest(&mut self) -> Option<Source> {
+    fn take_oldest(&mut self) -> Option<EarlierConsole> {
         let (index, _) = self.earlier.iter().enumerate().min_by_key(|(_, source)| source.next.at_ms)?;
         Some(self.earlier.swap_remove(index))
     }
@@ -216,7 +216,7 @@ impl VmApi {
         current: NodeId,
         vm: &VmId,
         request: &LogsRequest,
-    ) -> (Vec<Source>, Vec<LogLine>) {
+    ) -> (Vec<EarlierConsole>, Vec<LogLine>) {
         let hosts = self.server.state.read(|state| candidates(state, vm, current));
         let opening = hosts.keys().map(|&host| timeout(EARLIER_HOST_TIMEOUT, self.open(host, vm, request)));
         let opened = join_all(opening).await;
@@ -233,7 +233,12 @@ impl VmApi {
     }
 
     /// A VM that surges has run under two names. A host that does not respond has had its warning already.
-    async fn open_other_instance(&self, current: NodeId, vm: &VmId, request: &LogsRequest) -> Vec<Source> {
+    async fn open_other_instance(
+        &self,
+        current: NodeId,
+        vm: &VmId,
+        request: &LogsRequest,
+    ) -> Vec<EarlierConsole> {
         let found = self.server.state.read(|state| {
             let other = state.spare_name(vm)?;
             let hosts = candidates(state, vm, current)
@@ -247,9 +252,14 @@ impl VmApi {
         join_all(opening).await.into_iter().filter_map(|opened| opened.ok()?.ok()?).collect()
     }
 
-    async fn open(&self, host: NodeId, vm: &VmId, request: &LogsRequest) -> Result<Option<Source>, Status> {
+    async fn open(
+        &self,
+        host: NodeId,
+        vm: &VmId,
+        request: &LogsRequest,
+    ) -> Result<Option<EarlierConsole>, Status> {
         let mut rest = self.console_on(host, vm.clone(), request.clone()).await?;
-        Ok(rest.try_next().await?.map(|next| Source { next, rest }))
+        Ok(rest.try_next().await?.map(|next| EarlierConsole { next, rest }))
     }
 
     async fn resume(

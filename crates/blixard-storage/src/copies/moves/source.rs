@@ -35,7 +35,7 @@ const PASSES_MAX: u64 = 30;
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(25);
 
-pub(super) struct Source {
+pub(super) struct SendingHost {
     copies: DiskCopies,
     job: Job,
     target: Arc<dyn MoveTarget>,
@@ -44,7 +44,7 @@ pub(super) struct Source {
     changing: BTreeMap<VolumeName, Vec<u64>>,
 }
 
-impl Transfer for Source {
+impl Transfer for SendingHost {
     fn run(
         &mut self,
         phase: OperationPhase,
@@ -84,7 +84,7 @@ fn hypervisor(error: HypervisorError) -> CopyError {
     }
 }
 
-impl Source {
+impl SendingHost {
     pub(super) fn new(copies: DiskCopies, job: Job, target: Arc<dyn MoveTarget>) -> Self {
         Self { copies, job, target, images: BTreeMap::new(), changing: BTreeMap::new() }
     }

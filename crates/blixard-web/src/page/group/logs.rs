@@ -21,7 +21,7 @@ const REPLICAS_MAX: usize = 16;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Source {
+pub(crate) struct GroupLogQuery {
     /// Show the journal of this systemd unit or pattern instead of the console. An empty one selects the whole journal.
     unit: Option<String>,
 }
@@ -39,7 +39,7 @@ async fn read(visit: &Visit, vm: &str, unit: Option<&str>) -> Result<Vec<(u64, S
 pub(crate) async fn show(
     visit: Context,
     Path(path): Path<(String, String)>,
-    Query(source): Query<Source>,
+    Query(source): Query<GroupLogQuery>,
 ) -> PageResult {
     let (page, unit) = (GroupPage::load(&visit, path).await?, source.unit.as_deref().map(str::trim));
     let command = unit.map_or_else(|| "blixard vm logs -f".to_owned(), journal_command);

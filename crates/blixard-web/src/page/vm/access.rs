@@ -24,7 +24,7 @@ const LINE_MAX: usize = 2000;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Source {
+pub(crate) struct VmLogQuery {
     /// Show the journal of this systemd unit or pattern instead of the console. An empty one selects the whole journal.
     unit: Option<String>,
     /// Show only the console output of this run of a task.
@@ -33,7 +33,7 @@ pub(crate) struct Source {
     console: bool,
 }
 
-pub(crate) async fn logs(page: VmPage, Query(source): Query<Source>) -> Page {
+pub(crate) async fn logs(page: VmPage, Query(source): Query<VmLogQuery>) -> Page {
     let unit = source.unit.as_deref().map(str::trim);
     let (subject, command, lines) = match (unit, source.run) {
         (Some(unit), _) => {
@@ -151,7 +151,7 @@ pub(in crate::page) fn labelled_line(at_ms: u64, replica: Option<&str>, text: &s
     }
 }
 
-pub(crate) async fn terminal(page: VmPage, Query(source): Query<Source>) -> impl IntoResponse {
+pub(crate) async fn terminal(page: VmPage, Query(source): Query<VmLogQuery>) -> impl IntoResponse {
     let (vm, is_console) = (&page.vm.vm, source.console || !page.has_agent());
     let content = html! {
         link rel="stylesheet" href="assets/vendor/xterm.css";

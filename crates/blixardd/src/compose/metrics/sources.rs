@@ -8,7 +8,7 @@ use blixard_core::model::access::Grants;
 use blixard_core::ports::BoxFuture;
 use blixard_core::problems;
 use blixard_metrics::node::{DaemonStatus, ServerStatus};
-use blixard_metrics::{ApiMetrics, Samples, Source, cluster};
+use blixard_metrics::{ApiMetrics, SampleSource, Samples, cluster};
 use blixard_server::{CallObserver, Keyring, Monitor, Server};
 use tokio::time::timeout;
 use tonic::Code;
@@ -24,7 +24,7 @@ async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send +
 
 pub(super) struct DaemonSource(pub(super) Arc<Keyring>);
 
-impl Source for DaemonSource {
+impl SampleSource for DaemonSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let keyring = Arc::clone(&self.0);
         Box::pin(blocking(move || {
@@ -41,7 +41,7 @@ pub(super) struct ServerSource {
     pub(super) last_backup: LastBackup,
 }
 
-impl Source for ServerSource {
+impl SampleSource for ServerSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let (server, file) = (&self.server, self.last_backup.clone());
         Box::pin(async move {
@@ -64,7 +64,7 @@ pub(super) struct ClusterSource {
     pub(super) vm_labels: Vec<String>,
 }
 
-impl Source for ClusterSource {
+impl SampleSource for ClusterSource {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         Box::pin(async {
             let (server, keys) = (&self.server, self.vm_labels.clone());

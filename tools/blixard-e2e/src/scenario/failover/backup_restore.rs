@@ -42,7 +42,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     fresh.install_blixard_with(&binaries, &bootstrap_config(fresh, Kind::AllRoles))?;
     fixture::prepare(fresh, Fixture::Sleepers(1))?;
     let steps = restore(fresh)?;
-    let [start, lost, remove, deploy] = steps.as_slice() else {
+    let [start, _comment, lost, remove, deploy] = steps.as_slice() else {
         anyhow::bail!("unexpected steps: {steps:?}")
     };
     fresh.shell(start)?;

@@ -33,7 +33,7 @@ pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: Drai
     if args.dry_run || args.no_wait {
         return print(session, &node, &found, args.dry_run);
     }
-    let (mut progress, mut blocked_polls) = (Progress::default(), 0);
+    let (mut progress, mut blocked_polls) = (VolumeDrainProgress::default(), 0);
     let background =
         format!("the drain continues in the background; cancel it with `blixard node uncordon {node}`");
     while !found.vms.is_empty() {
@@ -68,7 +68,7 @@ pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: Drai
 const FAILURES_MAX: u32 = 3;
 
 #[derive(Default)]
-struct Progress {
+struct VolumeDrainProgress {
     bar: OperationProgress,
     /// The moves in progress, by ID.
     moves: BTreeMap<u64, Operation>,
@@ -77,7 +77,7 @@ struct Progress {
     failures: BTreeMap<String, u32>,
 }
 
-impl Progress {
+impl VolumeDrainProgress {
     async fn show(&mut self, session: &mut Session<'_>, found: &MoveVolumesResponse) -> Result {
         let open = found.vms.iter().filter_map(|vm| vm.operation.as_ref()).filter(|open| open.id > 0);
         let open: BTreeMap<u64, Operation> = open.map(|open| (open.id, open.clone())).collect();

@@ -53,8 +53,10 @@ pub(crate) async fn run(
         let _ = writeln!(environment.err, "{line}");
     }
     let vm = &vm;
-    let link =
-        Link { target: target.without_prompts(), channel: target.is_remote().then(|| channel.clone()) };
+    let link = ConsoleLink {
+        target: target.without_prompts(),
+        channel: target.is_remote().then(|| channel.clone()),
+    };
     let attachment = match timeout(ATTACH_TIMEOUT, attach(channel, vm)).await {
         Ok(Ok(attachment)) => attachment,
         // The read-only form reports these errors.
@@ -105,7 +107,7 @@ enum Ending {
 }
 
 /// The way back to the daemon after a session has ended.
-struct Link {
+struct ConsoleLink {
     target: Target,
     /// The last SSH connection, which outlives a restart of the VM.
     channel: Option<Channel>,
@@ -147,7 +149,7 @@ async fn read_keys(input: Box<dyn Read + Send>, keys: mpsc::Sender<Bytes>) -> io
 }
 
 async fn stay_attached(
-    mut link: Link,
+    mut link: ConsoleLink,
     vm: &VmId,
     mut attachment: Attachment,
     mut keys: mpsc::Receiver<Bytes>,
@@ -217,7 +219,7 @@ enum Reattach {
     NotYet,
 }
 
-async fn reattach(link: &mut Link, vm: &VmId) -> Reattach {
+async fn reattach(link: &mut ConsoleLink, vm: &VmId) -> Reattach {
     let channel = match reconnect(&link.target, link.channel.take()).await {
         Ok(channel) => channel,
         Err(_) if !link.target.is_remote() => return Reattach::NotYet,

@@ -54,7 +54,7 @@ fn second_update_first_undoes_the_writes_of_an_unproven_one() {
     cluster.deploy_protected("three", WITH_DATA);
     assert_eq!(
         cluster.operation().source,
-        crate::model::data::Source::Snapshot { name: "before-update-1".parse().unwrap() }
+        crate::model::data::CopySource::Snapshot { name: "before-update-1".parse().unwrap() }
     );
 }
 

@@ -33,10 +33,10 @@ fn listening(name: &str, port: u16) -> Spec {
     }
 }
 
-fn routed(mut command: Command, unit: &str, port: &str, domains: &[&str]) -> Command {
+fn routed(mut command: Command, workload: &str, port: &str, domains: &[&str]) -> Command {
     let route = Route { domains: domains.iter().copied().map(domain).collect(), ..Route::default() };
     let Command::Deploy(deploy) = &mut command else { unreachable!() };
-    deploy.rollout.routes.entry(vm(unit)).or_default().insert(port.to_owned(), route);
+    deploy.rollout.routes.entry(vm(workload)).or_default().insert(port.to_owned(), route);
     command
 }
 
@@ -123,7 +123,7 @@ fn domain_has_one_owner() {
     net.start("wiki", 1, 1);
     net.ok(delete("wiki"));
     net.ok(claim("web", &["a.test"]));
-    assert_eq!(net.copy.sites[&domain("a.test")].unit, vm("web"));
+    assert_eq!(net.copy.sites[&domain("a.test")].workload, vm("web"));
     let many: Vec<_> = (0..998).map(|number| format!("d{number}.test")).collect();
     let refused = net.refused(claim("many", &many.iter().map(String::as_str).collect::<Vec<_>>()));
     assert_eq!(refused, "the cluster would have 1001 domains, and the limit is 1000");

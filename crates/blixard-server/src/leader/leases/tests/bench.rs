@@ -9,7 +9,7 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts, Role};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus, ReplicatedMachine};
-use blixard_core::ports::members::{Membership, MembershipError, Progress, StorageUse};
+use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};
 use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::{RawMillis, UnixMillis};
 use blixard_pki::KeyFiles;
@@ -475,7 +475,7 @@ impl Membership for Members {
         done()
     }
 
-    fn progress(&self) -> Option<Vec<Progress>> {
+    fn progress(&self) -> Option<Vec<MemberProgress>> {
         None
     }
 

@@ -69,7 +69,7 @@ async fn unresponsive_earlier_host_warns_after_timeout() {
 #[tokio::test(start_paused = true)]
 async fn stalled_earlier_host_is_dropped_with_warning() {
     let next = LogLine { at_ms: 1, node: "n2".to_owned(), ..LogLine::default() };
-    let earlier = vec![Source { next, rest: Box::pin(stream::pending()) }];
+    let earlier = vec![EarlierConsole { next, rest: Box::pin(stream::pending()) }];
     let merge = Merge { earlier, current: Box::pin(stream::empty()), tail: None };
     let (outgoing, mut sent) = mpsc::channel(8);
     assert_eq!(merge.run(&outgoing).await.unwrap(), Resume::At(0));
