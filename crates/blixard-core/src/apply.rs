@@ -71,18 +71,36 @@ impl ClusterState {
             if !had_identities && self.has(Feature::DataIdentity) {
                 self.identify_original_data();
             }
-            self.settle_operations(context);
-            while self.settle_names(context) {
-                self.settle_operations(context);
-            }
-            self.settle_secrets(context);
-            if self.settle_surges(context) {
-                self.settle_operations(context);
-            }
+            self.settle(context);
         }
         self.vms.update_index();
         self.requests.remember(envelope.request, outcome.clone());
         outcome
+    }
+
+    /// Takes the steps that a change has made due, so that none waits for the next command.
+    fn settle(&mut self, context: ApplyContext) {
+        self.settle_operations(context);
+        while self.settle_names(context) {
+            self.settle_operations(context);
+        }
+        self.settle_secrets(context);
+        if self.settle_surges(context) {
+            self.settle_operations(context);
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_settled(&self, at: UnixMillis) -> bool {
+        let mut again = self.clone();
+        again.settle(ApplyContext {
+            revision: self.applied.revision(),
+            term: self.applied.term,
+            at,
+            by: None,
+        });
+        again.vms.update_index();
+        again == *self
     }
 
     fn change(&mut self, command: &Command, context: ApplyContext) -> Result<Outcome, Rejection> {

@@ -21,6 +21,7 @@ mod flake_name;
 pub mod gitops;
 mod handover;
 pub mod ingress;
+mod movement;
 mod network;
 mod node;
 pub mod notification;
@@ -78,6 +79,7 @@ pub use feature::Feature;
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
 pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake};
 pub use handover::{Handover, HandoverStage};
+pub use movement::Movement;
 pub use network::{
     ClusterNetwork, NodeReport, PROXY_PORTS, PortConflict, ProxyReport, REPORT_ENTRIES_MAX, Tunnel,
 };
@@ -98,7 +100,7 @@ pub use secret::{KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChang
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosurePresence, Standby, Standbys};
-pub use surge::{Surge, first_name, second_name};
+pub use surge::{Instance, InstanceName, Surge, first_name, second_name};
 pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
 pub use vm::{
     Deletion, Desired, Files, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,

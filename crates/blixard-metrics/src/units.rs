@@ -2,8 +2,10 @@
 //! calls systemd.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use blixard_core::model::{first_name, second_name};
+use blixard_core::ports::meter::GuestMeter;
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
@@ -22,6 +24,9 @@ const KEPT_MS: u64 = 10 * 60_000;
 pub struct MeteredUnits {
     inner: Arc<dyn UnitManager>,
     clock: Arc<dyn Clock>,
+    /// Unset on a node that is not a host.
+    pub(crate) guests: OnceLock<Arc<dyn GuestMeter>>,
+    /// By the name of the instance.
     vms: Mutex<BTreeMap<VmId, Restarts>>,
 }
 
@@ -32,11 +37,13 @@ struct Restarts {
     of_unit: u32,
     epoch: Option<Epoch>,
     unloaded: Option<BootMillis>,
+    /// The VM, if this is a second instance that has taken over.
+    owner: Option<VmId>,
 }
 
 impl MeteredUnits {
     pub fn new(inner: Arc<dyn UnitManager>, clock: Arc<dyn Clock>) -> Self {
-        Self { inner, clock, vms: Mutex::default() }
+        Self { inner, clock, guests: OnceLock::new(), vms: Mutex::default() }
     }
 
     /// The VMs that have a unit.
@@ -49,10 +56,29 @@ impl MeteredUnits {
     }
 
     fn vms(&self) -> MutexGuard<'_, BTreeMap<VmId, Restarts>> {
-        let (now, mut vms) = (self.clock.boot(), lock(&self.vms));
-        vms.retain(|_, counted| {
+        let now = self.clock.boot();
+        let names = self.guests.get().map(|guests| guests.names()).unwrap_or_default();
+        let mut vms = lock(&self.vms);
+        for instance in names.keys() {
+            if let Some(counted) = vms.get_mut(instance) {
+                counted.owner = first_name(instance);
+            }
+        }
+        let is_current = |counted: &Restarts| {
             counted.unloaded.is_none_or(|at| counted.total > 0 && now.since(at) < KEPT_MS)
-        });
+        };
+        // The counters of a VM's two instances expire together, so that their sum never falls.
+        let is_paired = |instance: &VmId, counted: &Restarts| match &counted.owner {
+            Some(owner) => vms.get(owner).is_some_and(is_current),
+            None => second_name(instance)
+                .and_then(|second| vms.get(&second))
+                .is_some_and(|second| second.owner.is_some() && is_current(second)),
+        };
+        let expired =
+            vms.iter().filter(|(instance, counted)| !is_current(counted) && !is_paired(instance, counted));
+        for instance in expired.map(|(instance, _)| instance.clone()).collect::<Vec<_>>() {
+            vms.remove(&instance);
+        }
         vms
     }
 
@@ -65,7 +91,13 @@ impl MeteredUnits {
             let counted = vms.entry(unit.vm.clone()).or_default();
             let added = unit.restarts.checked_sub(counted.of_unit).filter(|_| counted.epoch == unit.epoch);
             let total = counted.total + u64::from(added.unwrap_or(unit.restarts));
-            *counted = Restarts { total, of_unit: unit.restarts, epoch: unit.epoch, unloaded: None };
+            *counted = Restarts {
+                total,
+                of_unit: unit.restarts,
+                epoch: unit.epoch,
+                unloaded: None,
+                owner: counted.owner.take(),
+            };
         }
     }
 }
@@ -105,8 +137,12 @@ impl SampleSource for MeteredUnits {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let mut samples = Samples::default();
         let restarts = samples.counter("vm_restarts", "Automatic restarts after a crash or a guest reboot.");
-        for (vm, counted) in self.vms().iter() {
-            restarts.add(&vm_labels(vm), counted.total);
+        let mut totals = BTreeMap::<VmId, u64>::new();
+        for (instance, counted) in self.vms().iter() {
+            *totals.entry(counted.owner.as_ref().unwrap_or(instance).clone()).or_default() += counted.total;
+        }
+        for (vm, total) in totals {
+            restarts.add(&vm_labels(&vm), total);
         }
         Box::pin(std::future::ready(samples))
     }
@@ -132,6 +168,32 @@ mod tests {
             units.record(|_| true, &[web_unit(epoch, of_unit)]);
             assert_eq!(restarts(&units).await, Some(total));
         }
+    }
+
+    struct Surged;
+
+    impl GuestMeter for Surged {
+        fn read(&self) -> BTreeMap<VmId, blixard_core::ports::meter::GuestReading> {
+            BTreeMap::new()
+        }
+
+        fn names(&self) -> BTreeMap<VmId, VmId> {
+            [(second_name(&web()).unwrap(), web())].into()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restarts_after_a_surge_count_for_the_vm() {
+        let units = MeteredUnits::new(Arc::new(FakeUnits::new()), clock());
+        units.record(|_| true, &[web_unit(1, 3)]);
+        units.guests.get_or_init(|| Arc::new(Surged));
+        units.record(|_| true, &[ObservedUnit { vm: second_name(&web()).unwrap(), ..web_unit(2, 1) }]);
+        tokio::time::advance(Duration::from_millis(KEPT_MS)).await;
+        assert_eq!(restarts(&units).await, Some(4.0));
+        assert_eq!(
+            Scraped::of(units.collect().await).get("vm_restarts_total{tenant=shop,vm=web--surge}"),
+            None
+        );
     }
 
     #[tokio::test(start_paused = true)]

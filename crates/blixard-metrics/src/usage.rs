@@ -6,7 +6,7 @@ mod rates;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blixard_core::ports::meter::{GuestMeter, Meter};
@@ -33,8 +33,7 @@ const DISK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Measures a node.
 pub struct UsageMonitor {
     meter: Arc<dyn Meter>,
-    /// Unset on a node that is not a host.
-    guests: OnceLock<Arc<dyn GuestMeter>>,
+
     /// The directories whose free space is reported.
     directories: Vec<String>,
     units: Arc<MeteredUnits>,
@@ -45,8 +44,8 @@ pub struct UsageMonitor {
 
 impl UsageMonitor {
     pub fn new(meter: Arc<dyn Meter>, units: Arc<MeteredUnits>, clock: Arc<dyn Clock>) -> Self {
-        let (guests, latest, history) = Default::default();
-        Self { meter, guests, directories: Vec::new(), units, clock, latest, history }
+        let (latest, history) = Default::default();
+        Self { meter, directories: Vec::new(), units, clock, latest, history }
     }
 
     #[must_use]
@@ -73,7 +72,7 @@ impl UsageMonitor {
 
     /// Adds the figures that a host's guests report.
     pub fn add_guests(&self, guests: Arc<dyn GuestMeter>) {
-        self.guests.get_or_init(|| guests);
+        self.units.guests.get_or_init(|| guests);
     }
 
     pub fn service(self: Arc<Self>) -> HostMonitoringServiceServer<Self> {
@@ -94,7 +93,7 @@ impl UsageMonitor {
     async fn measure(&self) -> Measurement {
         let mut readings = self.meter.read(self.units.loaded()).await;
         let (guests, names) =
-            self.guests.get().map(|guests| (guests.read(), guests.names())).unwrap_or_default();
+            self.units.guests.get().map(|guests| (guests.read(), guests.names())).unwrap_or_default();
         readings.vms = by_vm(readings.vms, &names);
         let guests = by_vm(guests, &names);
         Measurement { at: self.clock.boot(), wall: self.clock.wall(), readings, guests }

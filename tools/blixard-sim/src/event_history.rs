@@ -59,8 +59,11 @@ impl EventHistory {
                 Err(_) => inner.lost = true,
             }
             inner.up_to = newest;
-            inner.over =
-                state.vms.iter().map(|(id, vm)| (state.instance_name(id), newest_ended(vm))).collect();
+            inner.over = state
+                .vms
+                .iter()
+                .map(|(id, vm)| (state.instance_name(id).for_host(), newest_ended(vm)))
+                .collect();
             inner.retired = state.retired_epoch;
             if let Some(violation) = inner.budget.look(state, profile) {
                 invariants.violate(violation);

@@ -4,6 +4,7 @@ use blixard_types::{DaemonId, Epoch, GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
 use super::standby::PrefetchResult;
+use crate::model::InstanceName;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::{
@@ -29,7 +30,7 @@ impl ClusterState {
             VmReport::VolumeGone { volume } => return self.volume_gone(id, volume, node, epoch, context),
             _ => {}
         }
-        let id = &self.instance_name(id);
+        let id = &self.vm_of(&InstanceName::from_host(id.clone()));
         if let Some(outcome) = self.report_arrival(id, (node, epoch), report, context) {
             return Ok(outcome);
         }

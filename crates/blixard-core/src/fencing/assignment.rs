@@ -203,7 +203,7 @@ impl Index {
     }
 
     fn assign(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId, set: &mut AssignmentSet) {
-        let (name, spare) = (state.instance_name(id), state.spare_name(id));
+        let (name, spare) = (state.instance_name(id).for_host(), state.spare_name(id));
         let copy = self.arriving_copy(state, id, host).or_else(|| self.copy(state, vm, host));
         set.assignments.extend(self.reservation(state, id, host).map(|reserved| (name.clone(), reserved)));
         if [vm.last_host, vm.came_from].contains(&Some(host)) || copy.is_some() && spare.is_some() {
@@ -263,7 +263,7 @@ impl Index {
         if let Some(identity) = spec
             .identity
             .as_mut()
-            .filter(|_| state.instance_name(id) != *owner || state.key_name(owner) != owner)
+            .filter(|_| !state.instance_name(id).is_named(owner) || state.key_name(owner) != owner)
         {
             let (host_name, machine_id) =
                 (identity.host_name_of(owner), identity.machine_id_of(state.key_name(owner)));

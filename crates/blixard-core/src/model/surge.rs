@@ -3,6 +3,8 @@
 //! The second instance is a temporary VM named `NAME--surge`. When it is healthy, the two records exchange their
 //! placements. A running unit cannot be renamed, so from then on hosts know each record by the name of the other.
 
+use std::fmt;
+
 use blixard_types::spec::UpdateStrategy;
 use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
@@ -10,6 +12,43 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterState, Step, StepPhase, Vm};
 
 const SUFFIX: &str = "--surge";
+
+/// The name by which a host knows one instance of a VM. After a surge it differs from the VM's ID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceName(VmId);
+
+impl InstanceName {
+    /// Wraps a name from a host's message, or from the network map.
+    #[must_use]
+    pub const fn from_host(name: VmId) -> Self {
+        Self(name)
+    }
+
+    /// The name for a message to a host, which treats each instance as a VM.
+    #[must_use]
+    pub fn for_host(self) -> VmId {
+        self.0
+    }
+
+    /// Whether the instance has the name of this VM.
+    #[must_use]
+    pub fn is_named(&self, vm: &VmId) -> bool {
+        self.0 == *vm
+    }
+}
+
+impl fmt::Display for InstanceName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+/// Where a VM's unit, console and journal are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Instance {
+    pub host: NodeId,
+    pub name: InstanceName,
+}
 
 /// Why a VM has a second instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,9 +89,24 @@ impl ClusterState {
         owner.map_or(id, |(owner, _)| owner)
     }
 
-    /// Translates the name of a VM to the name by which hosts know its instance, and back.
+    /// The VM's current or last instance, if it has ever been placed.
     #[must_use]
-    pub fn instance_name(&self, id: &VmId) -> VmId {
+    pub fn last_instance(&self, id: &VmId) -> Option<Instance> {
+        Some(Instance { host: self.vms.get(id)?.last_host?, name: self.instance_name(id) })
+    }
+
+    #[must_use]
+    pub fn instance_name(&self, id: &VmId) -> InstanceName {
+        InstanceName(self.exchanged_name(id))
+    }
+
+    /// The inverse of [`Self::instance_name`].
+    #[must_use]
+    pub fn vm_of(&self, instance: &InstanceName) -> VmId {
+        self.exchanged_name(&instance.0)
+    }
+
+    fn exchanged_name(&self, id: &VmId) -> VmId {
         let swapped = &self.rollouts.swapped;
         let other = if swapped.contains(id) {
             second_name(id)

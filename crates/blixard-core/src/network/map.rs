@@ -11,6 +11,7 @@ use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Spec, Subne
 use serde::{Deserialize, Serialize};
 
 use super::sites::{MapProxy, MapSite, served_ports, sites_of};
+use crate::model::InstanceName;
 use crate::model::{
     ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, NodeReport, Phase, Presence, Role, Run,
     Subject, Tunnel, first_name, second_name,
@@ -133,7 +134,7 @@ impl NetworkMap {
             .network
             .addresses
             .keys()
-            .filter_map(|id| Some((state.instance_name(id), MapVm::of(state, id)?)));
+            .filter_map(|id| Some((state.instance_name(id).for_host(), MapVm::of(state, id)?)));
         Self {
             range: state.network.range,
             nodes: nodes.collect(),
@@ -214,7 +215,7 @@ impl MapVm {
             (owner, entry)
         };
         let (is_spare, instance_of) =
-            (owner != *id, Some(owner).filter(|owner| *owner != state.instance_name(id)));
+            (owner != *id, Some(owner).filter(|owner| !state.instance_name(id).is_named(owner)));
         // Through `group`, older hosts too find an instance under its VM's name.
         let group = entry.group.clone().or_else(|| instance_of.clone());
         Some(Self { healthy: entry.healthy && !is_spare, group, instance_of, is_spare, ..entry })
@@ -289,7 +290,7 @@ impl MapTracker {
         let outdated = self.named_by_events(state).unwrap_or_else(|| Outdated {
             nodes: self.map.all_nodes().map(|(id, _)| id).chain(state.nodes.keys()).copied().collect(),
             vms: (self.map.vms.keys().cloned())
-                .chain(state.network.addresses.keys().map(|id| state.instance_name(id)))
+                .chain(state.network.addresses.keys().map(|id| state.instance_name(id).for_host()))
                 .collect(),
             has_sites: true,
         });
@@ -305,7 +306,9 @@ impl MapTracker {
             range: state.network.range,
             nodes: changed(&self.map.nodes, outdated.nodes.clone(), |&id| MapNode::host(state, id)),
             servers: changed(&self.map.servers, outdated.nodes, |&id| MapNode::server(state, id)),
-            vms: changed(&self.map.vms, outdated.vms, |name| MapVm::of(state, &state.instance_name(name))),
+            vms: changed(&self.map.vms, outdated.vms, |name| {
+                MapVm::of(state, &state.vm_of(&InstanceName::from_host(name.clone())))
+            }),
             sites,
             proxy: MapProxy::of(state),
         };

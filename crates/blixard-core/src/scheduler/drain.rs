@@ -11,7 +11,7 @@
 
 pub mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use blixard_types::{Epoch, NodeId, VmId};
 
@@ -139,16 +139,9 @@ pub fn on_the_way(state: &ClusterState, node: NodeId) -> Vec<VmId> {
     let is_source = |(_, image): (_, &Volume)| {
         image.node == node && matches!(image.disposition, VolumeDisposition::Superseded { .. })
     };
-    let has_left =
-        |id, vm: &Vm| vm.moves_from == Some(node) || !state.is_task(vm) && state.images_of(id).any(is_source);
-    let restarting = state.vms.iter().filter(|(id, vm)| vm.wanted() && has_left(id, vm));
-    let moving = state
-        .data
-        .operations
-        .iter()
-        .filter(|(_, open)| open.as_move().is_some_and(|moved| moved.from == node));
-    let all: BTreeSet<&VmId> = restarting.map(|(id, _)| id).chain(moving.map(|(id, _)| id)).collect();
-    all.into_iter().cloned().collect()
+    let has_left = |id, vm: &Vm| vm.wanted() && !state.is_task(vm) && state.images_of(id).any(is_source);
+    let moving = state.vms.iter().filter(|(id, vm)| state.is_moving_from(id, node) || has_left(id, vm));
+    moving.map(|(id, _)| id.clone()).collect()
 }
 
 /// Plans the VM moves off one draining host: `at_a_time` in parallel, or all if it is `None`.

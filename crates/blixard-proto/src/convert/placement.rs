@@ -81,7 +81,7 @@ pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::Rebalan
         then: share(*then),
     };
     let ordered = state.rebalancing.as_ref().map_or(0, |rebalancing| rebalancing.moves.len());
-    let moving = state.vms.values().filter(|vm| vm.moves_from.is_some() && vm.wanted());
+    let moving = state.vms.keys().filter_map(|id| state.movement(id));
     let under_way = ordered.saturating_add(moving.count());
     v1::RebalanceResponse {
         moves: plan.moves.iter().map(moved).collect(),

@@ -1,11 +1,12 @@
 //! `GuestService`: relays sessions and journal queries to a VM's host.
 
+mod journal;
 mod leaderless;
 
 use std::sync::Arc;
 
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::{ClusterState, Feature};
+use blixard_core::model::{ClusterState, Instance};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::guest_input::Input;
 use blixard_proto::v1::guest_open::Operation;
@@ -18,13 +19,15 @@ use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use self::journal::JournalCall;
 use self::leaderless::Deadline;
 use super::ResponseStream;
 use crate::audit::actions::session_action;
 use crate::gate::TokenCall;
 use crate::hosts::ConsoleAccess;
-use crate::{Caller, Server, status};
+use crate::{Server, status};
 
+#[derive(Clone)]
 pub struct GuestApi {
     pub(super) server: Server,
     pub(super) hosts: Arc<dyn ConsoleAccess>,
@@ -51,9 +54,10 @@ impl GuestService for GuestApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.server.linearize().await?;
         let needs_agent = !matches!(open.operation, Some(Operation::Console(_)));
-        let host = self.server.state.read(|state| running_host(state, &vm, needs_agent))?;
+        let Instance { host, name } =
+            self.server.state.read(|state| running_instance(state, &vm, needs_agent))?;
         tracing::info!(%vm, by = ?caller.principal(), operation = name_of(open.operation.as_ref()), "opening a session in a guest");
-        let open = GuestOpen { vm: self.instance(&vm), ..open };
+        let open = GuestOpen { vm: name.to_string(), ..open };
         let first = GuestInput { input: Some(Input::Open(open)) };
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
         let failed = self.explain_failure(vm, host, "the guest agent");
@@ -68,12 +72,7 @@ impl GuestService for GuestApi {
         request: Request<GuestJournalRequest>,
     ) -> Result<Response<Self::JournalStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        let (vm, host) = self.find_journal(&caller, &request.vm).await?;
-        let request = GuestJournalRequest { vm: self.instance(&vm), ..request };
-        let failed = self.explain_failure(vm, host, "the guest agent");
-        let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
-        let entries = client.journal(request).await.map_err(&failed)?.into_inner();
-        Ok(Response::new(Box::pin(entries.map(move |entry| entry.map_err(&failed)))))
+        self.relay_journal(&caller, JournalCall::Unit(request)).await.map(Response::new)
     }
 
     async fn query_journal(
@@ -81,30 +80,11 @@ impl GuestService for GuestApi {
         request: Request<JournalQuery>,
     ) -> Result<Response<Self::QueryJournalStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        let (vm, host) = self.find_journal(&caller, &request.vm).await?;
-        let request = JournalQuery { vm: self.instance(&vm), ..request };
-        let failed = self.explain_failure(vm, host, Feature::JournalQueries.label());
-        let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
-        let entries = client.query_journal(request).await.map_err(&failed)?.into_inner();
-        Ok(Response::new(Box::pin(entries.map(move |entry| entry.map_err(&failed)))))
+        self.relay_journal(&caller, JournalCall::Query(request)).await.map(Response::new)
     }
 }
 
 impl GuestApi {
-    /// The name by which its host knows a VM.
-    fn instance(&self, vm: &VmId) -> String {
-        self.server.state.read(|state| state.instance_name(vm)).to_string()
-    }
-
-    /// Checks that the caller may read a VM's journal, and returns the host that has it.
-    async fn find_journal(&self, caller: &Caller, vm: &str) -> Result<(VmId, NodeId), Status> {
-        let vm = vm_id(vm)?;
-        caller.require_on(&vm, TenantRole::Operator)?;
-        self.server.linearize().await?;
-        let host = self.server.state.read(|state| journal_host(state, &vm))?;
-        Ok((vm, host))
-    }
-
     /// Passes on the host's own errors, and adds context to transport errors. An older host lacks `feature`.
     fn explain_failure(
         &self,
@@ -141,7 +121,7 @@ fn name_of(operation: Option<&Operation>) -> &'static str {
     }
 }
 
-fn running_host(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<NodeId, Status> {
+fn running_instance(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<Instance, Status> {
     let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
     let generation = vm.generations.get(&vm.run.generation().unwrap_or(vm.target));
     if needs_agent
@@ -151,20 +131,10 @@ fn running_host(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<No
     {
         return Err(no_agent(id));
     }
-    vm.run.host().ok_or_else(|| {
+    vm.run.host().map(|host| Instance { host, name: state.instance_name(id) }).ok_or_else(|| {
         let stopped = Status::failed_precondition(format!("VM {id} is not running"));
         with_hint(stopped, &format!("run `blixard vm show {id}` to see why"))
     })
-}
-
-/// A generation that was rolled back may have written the journal, so any retained generation with an agent counts.
-fn journal_host(state: &ClusterState, id: &VmId) -> Result<NodeId, Status> {
-    let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
-    let mut specs = vm.generations.values().filter_map(|generation| state.specs.get(&generation.spec));
-    if !specs.any(|spec| spec.agent.is_some()) {
-        return Err(no_agent(id));
-    }
-    vm.last_host.ok_or_else(|| Status::failed_precondition(format!("VM {id} has never run")))
 }
 
 fn no_agent(vm: &VmId) -> Status {

@@ -173,7 +173,7 @@ fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
         let mut add = |epoch, report| {
             reports.push(encode_host_report(&HostReport {
                 sequence: 0,
-                vm: state.instance_name(id),
+                vm: state.instance_name(id).for_host(),
                 epoch,
                 report,
             }));

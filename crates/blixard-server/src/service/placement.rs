@@ -39,7 +39,7 @@ fn unfinished(state: &ClusterState, moves: &[Move]) -> u64 {
         );
         waits
             || vm.last_epoch > planned.epoch && vm.wanted() && !healthy
-            || vm.moves_from == Some(planned.from)
+            || state.is_moving_from(&planned.vm, planned.from)
     };
     moves.iter().filter(due).count() as u64
 }

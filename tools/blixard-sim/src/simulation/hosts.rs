@@ -33,7 +33,7 @@ fn matches_state(shared: &Shared, state: &ClusterState) -> Result<(), String> {
             return Err(format!("{id} is not healthy at its target generation: {:?}", vm.run));
         }
         let text = Executed {
-            vm: state.instance_name(id),
+            vm: state.instance_name(id).for_host(),
             epoch: *epoch,
             generation: vm.booted.unwrap_or(*generation),
         };

@@ -17,6 +17,7 @@ use super::*;
 use crate::deploy::waves;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{self, Cluster, definition, failed, report, running, spec, starting, vm};
+use crate::model::InstanceName;
 use crate::model::command::{
     Command, Control, Deploy, DeployRollout, NetworkCommand, Outcome, RolloutCommand,
 };
@@ -158,8 +159,9 @@ impl World {
         self.tracker.follow(state);
         assert_eq!(*self.tracker.map(), NetworkMap::of(state));
         let backends = self.tracker.map().vms.iter().filter(|(_, vm)| vm.healthy && !vm.published.is_empty());
-        let runners: Vec<_> =
-            backends.map(|(name, _)| self.runner(&state.instance_name(name).to_string())).collect();
+        let runners: Vec<_> = backends
+            .map(|(name, _)| self.runner(&state.vm_of(&InstanceName::from_host(name.clone())).to_string()))
+            .collect();
         self.least_backends = self.least_backends.min(runners.len());
         self.served.extend(runners);
     }
@@ -204,7 +206,7 @@ impl World {
             return;
         }
         for (instance, assignment) in assignments_of(&self.cluster.state, NodeId(node)).assignments {
-            let id = self.cluster.state.instance_name(&instance);
+            let id = self.cluster.state.vm_of(&InstanceName::from_host(instance.clone()));
             let (name, state) = (id.to_string().replace("default/", ""), &self.cluster.state);
             let secret = self.secret(&name).map(|value| format!("+{value}")).unwrap_or_default();
             let (record, runner) = (&state.vms[&id], self.runner(&name) + &secret);
@@ -250,6 +252,7 @@ impl World {
                 self.ended.insert((node, instance.clone()), assignment.epoch);
             }
             self.cluster.ok(report(node, &instance.to_string(), epoch, next));
+            assert!(self.cluster.state.is_settled(self.cluster.at));
         }
     }
 

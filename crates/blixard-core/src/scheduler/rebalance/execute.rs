@@ -13,6 +13,7 @@
 use blixard_types::{Epoch, VmId};
 
 use crate::model::{Budgets, ClusterState, Phase, Run};
+use crate::model::{Movement, Vm};
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
 
@@ -75,14 +76,14 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
 /// Whether a moved VM has yet to become healthy elsewhere. A VM that waits for the host of its volumes does not count,
 /// because it may wait indefinitely.
 fn is_moving(state: &ClusterState, id: &VmId) -> bool {
-    if state.successor(id).is_some() {
-        return true;
-    }
-    let Some(vm) = state.vms.get(id).filter(|vm| vm.moves_from.is_some() && vm.wanted()) else {
-        return false;
+    let awaits_host = |vm: &Vm| {
+        vm.run.host().is_none() && state.target_spec(vm).is_some_and(|spec| state.pin(id, vm, spec).is_some())
     };
-    let pinned = || state.target_spec(vm).is_some_and(|spec| state.pin(id, vm, spec).is_some());
-    vm.run.host().is_some() || !pinned()
+    match state.movement(id) {
+        Some(Movement::Restart { .. }) => !state.vms.get(id).is_some_and(awaits_host),
+        Some(Movement::Surge { .. } | Movement::Transfer { .. }) => true,
+        None => false,
+    }
 }
 
 /// Whether the VM still runs at the epoch for which its move was planned.

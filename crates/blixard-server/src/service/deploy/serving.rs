@@ -103,7 +103,7 @@ fn expected_routes(state: &ClusterState, vms: &[DeployedVm]) -> MapChange {
     let is_reachable =
         |entry: &MapVm| entry.healthy && !(entry.published.is_empty() && entry.served.is_empty());
     let entries = vms.iter().filter_map(|own| {
-        Some((state.instance_name(&own.vm), Some(MapVm::of(state, &own.vm).filter(is_reachable)?)))
+        Some((state.instance_name(&own.vm).for_host(), Some(MapVm::of(state, &own.vm).filter(is_reachable)?)))
     });
     let mut expected = MapChange { vms: entries.collect(), ..MapChange::default() };
     expected.proxy.revision = state.ingress.revision;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_core::model::InstanceName;
 use blixard_core::model::data::MoveMethod;
 use blixard_core::model::rejection::SecretRejection;
 use blixard_core::model::{ClusterState, KeyPurpose};
@@ -50,10 +51,12 @@ impl SecretPeerService for SecretPeerApi {
         // A stale state could still show the VM on its previous host.
         self.server.linearize().await?;
         let node = self.server.calling_member(request.extensions())?;
-        let (instance, generation) =
-            (vm_id(&request.get_ref().vm)?, GenerationNumber(request.get_ref().generation));
+        let (instance, generation) = (
+            InstanceName::from_host(vm_id(&request.get_ref().vm)?),
+            GenerationNumber(request.get_ref().generation),
+        );
         let (vm, Release { ciphertexts, host_key }) = self.server.state.read(|state| {
-            let id = state.instance_name(&instance);
+            let id = state.vm_of(&instance);
             release(state, node, &id, generation).map(|release| (state.owner_of(&id).clone(), release))
         })?;
         let mut credentials = BTreeMap::new();

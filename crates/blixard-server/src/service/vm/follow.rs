@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use blixard_core::model::Instance;
 use blixard_core::ports::changes::Changes;
 use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::{NodeId, VmId};
@@ -38,7 +39,7 @@ impl VmApi {
     ) -> Result<(), Status> {
         let mut changes = self.server.state.changes();
         loop {
-            let (before, instance) = (host, self.instance(&vm));
+            let before = self.instance(&vm, host);
             host = tokio::select! {
                 biased;
                 line = console.next() => match line {
@@ -49,7 +50,7 @@ impl VmApi {
                     Some(Err(lost)) => self.await_host(&vm, host, lost, &mut changes, &outgoing).await?,
                     None => return Ok(()),
                 },
-                next = self.moved(&vm, (host, &instance), &mut changes) => next?,
+                next = self.server.next_instance(&vm, &before, &mut changes) => next?.host,
             };
             // The VM has not started on this host yet, so existing console lines belong to an earlier placement.
             let from_now = LogsRequest { tail: Some(0), ..request.clone() };
@@ -58,9 +59,9 @@ impl VmApi {
                 send(&outgoing, line).await?;
             }
             let name = self.server.state.read(|state| state.name_of(host));
-            let notice = if self.instance(&vm) != instance {
+            let notice = if self.instance(&vm, host).name != before.name {
                 format!("-- a new instance of {vm} has taken over on {name} --")
-            } else if host == before {
+            } else if host == before.host {
                 format!("-- reconnected to {name} --")
             } else {
                 format!("-- {vm} moved to {name} --")
@@ -89,47 +90,29 @@ impl VmApi {
         let notice = format!("-- {name} is not responding; waiting for it to return or for {vm} to move --");
         self.send_notice(outgoing, host, notice).await?;
         let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACEMENT_TIMEOUT;
-        let instance = self.instance(vm);
+        let instance = self.instance(vm, host);
         let resumed = async {
             loop {
                 let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), ..LogsRequest::default() };
                 tokio::select! {
                     biased;
-                    next = self.moved(vm, (host, &instance), changes) => return next,
+                    next = self.server.next_instance(vm, &instance, changes) => return Ok(next?.host),
                     answer = self.console_on(host, vm.clone(), probe) => if answer.is_ok() {
                         return Ok(host);
                     },
                 }
                 if let Ok(next) =
-                    timeout(CONSOLE_RETRY_DELAY, self.moved(vm, (host, &instance), changes)).await
+                    timeout(CONSOLE_RETRY_DELAY, self.server.next_instance(vm, &instance, changes)).await
                 {
-                    return next;
+                    return Ok(next?.host);
                 }
             }
         };
         timeout(wait_limit, resumed).await.unwrap_or(Err(lost))
     }
 
-    fn instance(&self, vm: &VmId) -> VmId {
-        self.server.state.read(|state| state.instance_name(vm))
-    }
-
-    /// Waits until the VM is placed on another host, or another of its instances takes over.
-    async fn moved(
-        &self,
-        vm: &VmId,
-        (from, instance): (NodeId, &VmId),
-        changes: &mut Changes,
-    ) -> Result<NodeId, Status> {
-        loop {
-            changes.mark_unchanged();
-            let host = self.server.state.read(|state| state.vms.get(vm).map(|vm| vm.last_host));
-            let host = host.ok_or_else(|| status::unknown_vm(vm))?;
-            if let Some(host) = host.filter(|&host| host != from || self.instance(vm) != *instance) {
-                return Ok(host);
-            }
-            changes.changed().await.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
-        }
+    fn instance(&self, vm: &VmId, host: NodeId) -> Instance {
+        Instance { host, name: self.server.state.read(|state| state.instance_name(vm)) }
     }
 
     /// Inserts a notice from the server, such as that the VM has moved, between the console lines.

@@ -17,6 +17,8 @@ use self::user::App;
 use crate::backups::ListedBackup;
 use crate::fixture::Cluster;
 use crate::model::ClusterState;
+use crate::model::Feature;
+use crate::model::command::Outcome;
 use crate::model::command::{Command, DataCommand, OperationRequest, RolloutCommand};
 use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 
@@ -76,11 +78,18 @@ impl World {
     fn submit(&mut self, command: Command) -> bool {
         let outgoing: Vec<_> = self.cluster.state.rollouts.pruned.clone().into_iter().collect();
         let is_users = matches!(command, Command::DeleteVm { .. } | Command::Deploy(_));
-        let is_accepted = self.cluster.apply(command).is_ok();
+        let outcome = self.cluster.apply(command);
+        if matches!(outcome, Ok(Outcome::Changed { .. })) && self.cluster.state.has(Feature::DataIdentity) {
+            assert!(
+                self.cluster.state.is_settled(self.cluster.at),
+                "settling twice changes the state: {:#?}",
+                self.trace
+            );
+        }
         for (id, number) in outgoing.iter().filter(|_| !is_users) {
             self.oracle.check_pruning(&self.cluster.state, id, *number);
         }
-        is_accepted
+        outcome.is_ok()
     }
 
     /// The leader and each host take one step.

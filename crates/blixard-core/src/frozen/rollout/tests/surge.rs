@@ -129,6 +129,11 @@ fn cancelled_drain_deletes_the_second_instance() {
     world.drain(from);
     world.pass(1000);
     assert_eq!(world.names(), "web web--surge");
+    assert_eq!(
+        world.cluster.state.movement(&vm("web")),
+        Some(crate::model::Movement::Surge { from: NodeId(from) })
+    );
+    assert_eq!(scheduler::drain::on_the_way(&world.cluster.state, NodeId(from)), [vm("web")]);
     world.set_eligibility(from, Eligibility::Open);
     world.pass(2000);
     assert_eq!((world.names().as_str(), world.host("web")), ("web", from));

@@ -8,7 +8,7 @@ fn assert_has_every_feature(state: &ClusterState) {
     assert!(state.data.snapshots[&vm("db")].contains_key(&"released".parse().unwrap()));
     assert!(state.data.protected[&vm("db")].backups.last.is_some());
     assert!(state.gitops[&"infra".parse().unwrap()].attempt.is_some());
-    assert_eq!(state.instance_name(&vm("shop")), vm("shop--surge"));
+    assert_eq!(state.instance_name(&vm("shop")).for_host(), vm("shop--surge"));
 
     let domain = "shop.localhost".parse().unwrap();
     let data_dir = copy_of("release-3/server");
