@@ -92,6 +92,7 @@ in
     assert lib.assertMsg (missingOptions == [ ])
       "checks/offline/nixpkgs lists options that NixOS does not have: ${toString missingOptions}";
     pkgs.writeText "blixard-nixos-options" "";
+  inherit (self.packages.${system}) manual;
   options-documentation = self.packages.${system}.docs;
   nix-format = ofSource "nix-format" [ pkgs.nixfmt ] "nixfmt --check $(find . -name '*.nix')";
   rust-format = ofSource "rust-format" [ pkgs.rustfmt ] "rustfmt --check $(find . -name '*.rs')";

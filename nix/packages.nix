@@ -13,6 +13,7 @@ let
 in
 {
   inherit blixard-client;
+  manual = pkgs.callPackage ./manual.nix { source = self; };
   default = if isNodeSystem then blixard else blixard-client;
 }
 // pkgs.lib.optionalAttrs isNodeSystem {

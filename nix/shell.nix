@@ -6,7 +6,10 @@ pkgs.mkShell {
     pkgs.cargo-nextest
     pkgs.clippy
     pkgs.deadnix
+    pkgs.lychee
+    pkgs.mdbook
     pkgs.nixfmt
+    pkgs.python3
     pkgs.rustc
     pkgs.rustfmt
     pkgs.statix

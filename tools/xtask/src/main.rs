@@ -42,6 +42,8 @@ enum Command {
     Fix,
     /// Check only the project's own rules: headers, file lengths, layers, tests and manifests
     Tidy,
+    /// Build the manual as a site in target/site, and check its links
+    Docs,
     /// Run every unit test, then the end-to-end scenarios of the main paths (as root)
     Test {
         /// Also run rustdoc and the long scenarios: fault injection, upgrade and packaging
@@ -107,6 +109,7 @@ fn main() -> ExitCode {
         Command::Verify => verify::verify(),
         Command::Fix => verify::fix(),
         Command::Tidy => verify::tidy(),
+        Command::Docs => verify::docs(),
         Command::Test { all, shard, jobs } => suite::test(all.then(|| shard.unwrap_or(Shard::WHOLE)), jobs),
         Command::E2e { scenarios, area, list: true, .. } => suite::list(&scenarios, area),
         Command::E2e { scenarios, ready: true, .. } => suite::e2e_here(&scenarios),

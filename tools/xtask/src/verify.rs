@@ -1,8 +1,9 @@
-//! `verify`, `fix` and `tidy`: static checks of the source.
+//! `verify`, `fix`, `tidy` and `docs`: static checks of the source.
 
 mod api;
 mod documented_tests;
 mod linters;
+mod site;
 
 use std::process::{Command, ExitCode};
 
@@ -19,6 +20,7 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         cargo(&["fmt", "--all", "--check"]),
         step::step("Python, shell and workflow linters", || linters::check(&workspace)),
         step::step("compatibility of the proto files", || api::check(&workspace)),
+        step::step("the manual and its links", || site::build(&workspace).map(drop)),
         cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]),
         step::step("tests named in the docs", || documented_tests::check(&workspace)),
     ]
@@ -56,5 +58,11 @@ pub(crate) fn fix() -> anyhow::Result<ExitCode> {
 /// Runs only the project's own rules.
 pub(crate) fn tidy() -> anyhow::Result<ExitCode> {
     step::step("tidy", || tidy::check_workspace(Workspace::here()?.root()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the documentation's site, and prints its address.
+pub(crate) fn docs() -> anyhow::Result<ExitCode> {
+    println!("file://{}", site::build(&Workspace::here()?)?.display());
     Ok(ExitCode::SUCCESS)
 }
