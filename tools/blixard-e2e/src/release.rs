@@ -1,4 +1,4 @@
-//! The releases of Blixard, built from this repository's history for upgrade tests and benchmarks.
+//! The releases of Blixard, built from this repository's history for upgrade tests.
 //!
 //! The source and the programs are cached in `target/release-<commit>`.
 
@@ -40,25 +40,11 @@ pub struct Release {
 impl Release {
     /// Builds a release unless it is cached. The first build takes minutes.
     pub fn build(workspace: &Workspace, commit: &'static str) -> anyhow::Result<Self> {
-        Self::cached(workspace, commit, "bin", false)
-    }
-
-    /// Builds the first release with optimizations, and with its own `blixard-bench`.
-    pub fn build_optimized(workspace: &Workspace) -> anyhow::Result<Self> {
-        Self::cached(workspace, FIRST, "bin-release", true)
-    }
-
-    fn cached(
-        workspace: &Workspace,
-        commit: &'static str,
-        programs: &str,
-        optimized: bool,
-    ) -> anyhow::Result<Self> {
         let directory = workspace.target().join(format!("release-{commit}"));
-        let release = Self { commit, programs: directory.join(programs), directory };
+        let release = Self { commit, programs: directory.join("bin"), directory };
         if !release.programs.exists() {
             release.extract(workspace)?;
-            release.compile(optimized)?;
+            release.compile()?;
         }
         Ok(release)
     }
@@ -78,21 +64,16 @@ impl Release {
         process::run(&["tar", "--extract", "--file", &archive, "--directory", &source]).map(drop)
     }
 
-    fn compile(&self, optimized: bool) -> anyhow::Result<()> {
+    fn compile(&self) -> anyhow::Result<()> {
         let (manifest, target) = (self.path("source/Cargo.toml"), self.path("target"));
         let packages = ["-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
         let build = ["cargo", "build", "--locked", "--manifest-path", &manifest, "--target-dir", &target];
-        let (extra, built) = if optimized {
-            (&["--release", "-p", "blixard-bench"][..], "target/release")
-        } else {
-            (&[][..], "target/debug")
-        };
-        process::run(&[&["env", "CARGO_INCREMENTAL=0"][..], &build, &packages, extra].concat())?;
+        process::run(&[&["env", "CARGO_INCREMENTAL=0"][..], &build, &packages].concat())?;
         // The directory marks a finished build, so it appears atomically.
         let staging = self.directory.join("bin.new");
         fs::create_dir_all(&staging)?;
-        for program in PROGRAMS.into_iter().chain(optimized.then_some("blixard-bench")) {
-            fs::copy(self.directory.join(built).join(program), staging.join(program))?;
+        for program in PROGRAMS {
+            fs::copy(self.directory.join("target/debug").join(program), staging.join(program))?;
         }
         fs::rename(&staging, &self.programs)?;
         fs::remove_dir_all(&target).with_context(|| format!("cannot remove {target}"))

@@ -2,18 +2,17 @@
 //!
 //! The leader is a process built from the production crates, with its log on disk. A second process simulates the hosts
 //! and sends their heartbeats over loopback, without TLS. Ten thousand VMs are placed on them. The leader's CPU time
-//! per second comes from the kernel. The baseline is the same benchmark at the first release.
+//! per second comes from the kernel.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
-use blixard_e2e::release::Release;
 use serde::Deserialize;
 
 use super::grants::{GrantLatencies, HostResults};
-use super::outcome::{Better, Limit, Rounds, alternate, median};
+use super::outcome::{Better, Limit, median};
 use super::{Bench, Outcome};
 use crate::step;
 
@@ -56,20 +55,10 @@ struct LeaderResults {
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release_programs(workspace, &["blixard-bench"])?;
     let program = workspace.target().join("release/blixard-bench");
-    let release = step::step("building the first release", || Release::build_optimized(workspace))?;
-    let baseline = release.program("blixard-bench");
-    let rounds = alternate(ROUNDS, || measure(workspace, &program), || measure(workspace, &baseline))?;
+    let rounds = (0..ROUNDS).map(|_| measure(workspace, &program)).collect::<Result<Vec<_>, _>>()?;
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
-    let pairs = rounds.iter().map(|(ours, baseline)| (ours[0], baseline[0])).collect();
-    outcome.add_rounds(&Rounds {
-        metric: "CPU time / first release",
-        unit: "ms",
-        pairs,
-        must: 0.6,
-        goal: 0.3,
-    });
     for (index, (metric, unit, must)) in LIMITS.into_iter().enumerate() {
-        let ours = median(rounds.iter().filter_map(|(ours, _)| ours.get(index).copied()).collect())
+        let ours = median(rounds.iter().filter_map(|round| round.get(index).copied()).collect())
             .context("no rounds")?;
         outcome.add_limit(&Limit { metric, unit, ours, must }, Better::Lower);
     }

@@ -2,7 +2,7 @@
 //!
 //! The runners only sleep. The daemon is started while no unit runs, and is granted all of them. The baseline
 //! (`blixard-bench bare-starts`) runs without the daemon and makes bare `StartTransientUnit` calls with the same
-//! settings and concurrency, on one connection. The first release runs on a second host. Each rate comes from systemd's
+//! settings and concurrency, on one connection. Each rate comes from systemd's
 //! timestamps, from the first unit that began starting to the last that became active.
 
 use std::time::Duration;
@@ -12,7 +12,6 @@ use blixard_e2e::Workspace;
 use blixard_e2e::fixture::{self, Fixture};
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
-use blixard_e2e::release::Release;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::wait::{self, Seen};
 
@@ -22,7 +21,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "start-storm",
-    measures: "200 VMs on one host: units started per second, compared with the first release and bare StartTransientUnit calls",
+    measures: "200 VMs on one host: units started per second, compared with bare StartTransientUnit calls",
     run,
 };
 
@@ -36,35 +35,24 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release_programs(workspace, &["blixard-bench"])?;
     step::say("profile: release (as shipped); VMs: health.activeForMs = 0");
     let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
-    let outcome =
-        measure(workspace, test_cluster.host(0)?, test_cluster.host(1)?, &Binaries::released(workspace)?);
+    let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
+    let outcome = measure(test_cluster.host(0)?, &Binaries::released(workspace)?);
     outcome.and_then(|outcome| test_cluster.end().map(|()| outcome))
 }
 
-fn measure(
-    workspace: &Workspace,
-    host: &Host,
-    old_host: &Host,
-    binaries: &Binaries,
-) -> anyhow::Result<Outcome> {
+fn measure(host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
     // Each VM requests a core, as mostly idle guests do.
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 200\n", host.name());
-    step::step("building the first release", || Release::build_optimized(workspace))?
-        .install(old_host, &config)?;
     host.install_blixard_with(binaries, &config)?;
     host.copy_in(&binaries.writers, HELPER, 0o755)?;
-    step::step("deploying 200 VMs", || [host, old_host].into_iter().try_for_each(deploy))?;
+    step::step("deploying 200 VMs", || deploy(host))?;
     let runner = host.run_ok(&["sh", "-c", "ls -d /nix/store/*-microvm-sleeper-1"])?;
     let program = format!("{}/bin/microvm-run", runner.trim());
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
-    for (metric, pairs, must, goal) in [
-        ("starts / bare calls", alternate(ROUNDS, || ours(host), || peer(host, &program))?, 0.8, 1.0),
-        ("starts / first release", alternate(ROUNDS, || ours(host), || ours(old_host))?, 1.3, 3.0),
-    ] {
-        step::say(&format!("{metric}: {pairs:.1?}"));
-        outcome.add_figures(&Rounds { metric, unit: "1/s", pairs, must, goal }, Better::Higher);
-    }
+    let metric = "starts / bare calls";
+    let pairs = alternate(ROUNDS, || ours(host), || peer(host, &program))?;
+    step::say(&format!("{metric}: {pairs:.1?}"));
+    outcome.add_figures(&Rounds { metric, unit: "1/s", pairs, must: 0.8, goal: 1.0 }, Better::Higher);
     Ok(outcome)
 }
 

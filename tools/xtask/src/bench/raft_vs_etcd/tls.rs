@@ -1,6 +1,7 @@
 //! Three `blixardd` and three etcd processes on the same test hosts, with mutual TLS between peers and TLS to clients.
 //!
-//! A write to Blixard is `VmService/SetDesired`, which is authenticated, authorized, deduplicated and audited.
+//! A write to Blixard is `VmService/SetDesired`, which is authenticated, authorized, deduplicated and audited. etcd's
+//! put does less, so the ratio has no limit.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
 use super::{CALLERS, Load, Plan};
 use crate::bench::Outcome;
-use crate::bench::outcome::{Better, Rounds, alternate};
+use crate::bench::outcome::{Better, alternate};
 use crate::bench::servers::{cluster_status, form_cluster, leader_address};
 use crate::step;
 
@@ -74,7 +75,7 @@ pub(super) fn measure(
             "{metric}: {pairs:.0?}; term {}",
             cluster_status(first)?.get("term").context("no term")?
         ));
-        outcome.add_figures(&Rounds { metric, unit: "1/s", pairs, must: 1.2, goal: 2.2 }, Better::Higher);
+        super::report(outcome, metric, "1/s", pairs, Better::Higher);
     }
     test_cluster.end()
 }
