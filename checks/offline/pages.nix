@@ -20,12 +20,15 @@ let
       )
     }`";
 
+  # Markdown would read parts of a type's pattern as a link.
+  escape = lib.replaceStrings [ "[" ] [ "\\[" ];
+
   entry = option: ''
     ## `${option.name}`
 
     ${lib.trim (option.description.text or (toString option.description))}
 
-    ${line "type" option.type}${
+    ${line "type" (escape option.type)}${
       line "default" (if option ? default then code (shown option.default) else null)
     }${line "example" (if option ? example then code (shown option.example) else null)}'';
 

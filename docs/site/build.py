@@ -12,8 +12,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
-# Code is matched first, so that a link inside it stays text.
-LINK = re.compile(r"```.*?```|`[^`\n]*`|\[(?P<text>[^\]\n]+)\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)]*)?\)", re.DOTALL)
+# Code and escapes are matched first, so that they stay text.
+TEXT = r"```.*?```|`[^`\n]*`|\\."
+LINK = re.compile(TEXT + r"|\[(?P<text>[^\]\n]+)\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)]*)?\)", re.DOTALL)
 ROW = re.compile(r"^\| \[([^\]]+)\]\(([^)#]+\.md)\) \|", re.MULTILINE)
 
 
