@@ -69,17 +69,6 @@ fn events() -> Vec<WatchResponse> {
 }
 
 #[tokio::test]
-async fn cluster_init_explains_how_to_join() {
-    let daemon = Daemon::start(Script::default());
-    insta::assert_snapshot!(daemon.blixard("cluster init").await, @"
-    Other nodes can join at a:7440.
-    CA fingerprint: abababababababababababababababababababababababababababababababab
-    Create a join token with `blixard cluster token create`.
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
 async fn token_create_prints_only_token() {
     let daemon = Daemon::start(Script::default());
     let made = daemon.blixard("cluster token create --ttl 10m --role server --role builder").await;

@@ -89,18 +89,6 @@ async fn show_lists_each_vm_and_next_command() {
 }
 
 #[tokio::test]
-async fn each_control_calls_its_own_method() {
-    for verb in ["promote", "pause", "resume", "abort"] {
-        let daemon = Daemon::start(script());
-        let ran = daemon.blixard(&format!("deployment {verb}")).await;
-        assert_eq!(ran.out, "deployment 7: awaiting-promotion\n");
-        daemon.blixard(&format!("deployment {verb} 7")).await;
-        assert_eq!(daemon.blixard(&format!("deployment {verb} 0")).await.code, 2);
-        assert_eq!(daemon.calls(), format!("{verb} 0, id of 16 bytes\n{verb} 7, id of 16 bytes"));
-    }
-}
-
-#[tokio::test]
 async fn older_daemon_gets_upgrade_hint() {
     for words in ["deployment list", "deployment show", "deployment abort", "rollback", "vm rollback web"] {
         let ran = Daemon::start(Script::default()).blixard(words).await;

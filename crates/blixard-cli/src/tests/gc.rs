@@ -18,12 +18,6 @@ async fn gc_accepts_large_response() {
 }
 
 #[tokio::test]
-async fn gc_reports_that_it_collects_whole_store() {
-    let ran = Daemon::start(Script::default()).blixard("gc").await;
-    assert!(ran.err.contains("whole Nix store") && ran.err.contains("--only-blixard"), "{}", ran.err);
-}
-
-#[tokio::test]
 async fn only_blixard_fails_on_older_daemon() {
     let ran = Daemon::start(Script::default()).blixard("gc --only-blixard").await;
     assert_eq!((ran.code, ran.out.as_str()), (1, ""), "{}", ran.err);

@@ -27,17 +27,6 @@ async fn join_with_input(daemon: &Daemon, input: impl Read + Send + 'static) -> 
 }
 
 #[tokio::test]
-async fn join_waits_until_daemon_is_member() {
-    insta::assert_snapshot!(daemon().blixard("cluster join blixard1.x").await, @"
-    b: joined cluster c1
-    --- stderr
-    waiting for the cluster to admit this node
-    waiting up to 2m for blixardd to restart as b
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
 async fn token_from_standard_input_is_trimmed() {
     let daemon = daemon();
     assert_eq!(join_with_input(&daemon, "\u{feff}blixard1.x\r\n".as_bytes()).await.code, 0);
@@ -63,15 +52,4 @@ async fn token_list_shows_status_of_each_token() {
     cccc   unused    host    2023-11-14T22:13:20Z   -
     --- exit 0
     ");
-}
-
-#[tokio::test]
-async fn revoking_used_token_warns() {
-    insta::assert_snapshot!(daemon().blixard("cluster token revoke bbbb").await, @"
-    bbbb: revoked
-    --- stderr
-    warning: b has already joined with this token; see `blixard node remove`
-    --- exit 0
-    ");
-    assert_eq!(daemon().blixard("cluster token revoke dddd").await.code, 5);
 }

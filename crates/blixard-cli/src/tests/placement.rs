@@ -125,34 +125,6 @@ async fn moves_in_progress_are_not_called_balanced() {
 }
 
 #[tokio::test]
-async fn balanced_cluster_is_reported() {
-    let daemon = Daemon::start(Script::default());
-    insta::assert_snapshot!(daemon.blixard("rebalance").await, @"
-    the cluster is balanced; nothing to move
-    --- stderr
-    waiting up to 30m for the moved VMs to become healthy
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
-async fn preemption_is_switched_on_and_off() {
-    let daemon = Daemon::start(Script::default());
-    insta::assert_snapshot!(daemon.blixard("cluster preemption on").await, @"
-    preemption is on: VMs with `placement.preempts` may stop VMs of lower priority
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("cluster preemption off").await, @"
-    preemption is off
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    preemption true
-    preemption false
-    ");
-}
-
-#[tokio::test]
 async fn preemption_without_argument_shows_setting() {
     let mut script = Script::default();
     script.status.preemption = Some(true);

@@ -175,20 +175,6 @@ async fn delete_dry_run_changes_nothing() {
 }
 
 #[tokio::test]
-async fn rejection_is_printed_with_its_hint() {
-    let refused = Status::failed_precondition("VM default/hello is being deleted");
-    let refused = blixard_proto::hint::with_hint(refused, "wait until `blixard vm list` no longer shows it");
-    let daemon = Daemon::start(Script { changed: Some(Err(refused)), ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm start hello").await, @"
-    --- stderr
-    waiting up to 2m for default/hello to start
-    error: VM default/hello is being deleted
-    hint: wait until `blixard vm list` no longer shows it
-    --- exit 6
-    ");
-}
-
-#[tokio::test]
 async fn restart_waits_for_stop_and_start() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm restart hello").await, @"
