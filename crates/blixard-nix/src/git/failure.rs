@@ -83,7 +83,7 @@ fn of_transport(order: &FetchOrder, key: &str, stderr: &str) -> Obstacle {
             "check the key that `ssh-keyscan` prints with the server's admin, and set `{key}.knownHosts`"
         );
         unfetched(format!("the SSH host key of {host} is not in `knownHosts`"), hint)
-    } else if has(&["mismatched algorithms"]) {
+    } else if has(&["mismatched algorithms", "repository's object format"]) {
         unfetched(
             "the repository uses SHA-256, and Nix needs SHA-1",
             "push the files to a repository with the object format SHA-1",
