@@ -1,16 +1,11 @@
 //! Access to the console, guest, network, monitoring and data services of a node.
 
-use crate::Server;
-use crate::status;
-
-use blixard_core::model::Instance;
-use blixard_core::ports::changes::Changes;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
-use blixard_types::{NodeId, VmId};
+use blixard_types::NodeId;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -41,24 +36,5 @@ pub trait ConsoleAccess: Send + Sync + 'static {
         _node: NodeId,
     ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
         Box::pin(std::future::ready(Err(Status::unimplemented("measurements are not available"))))
-    }
-}
-
-impl Server {
-    /// Waits until the VM is placed on another host, or another of its instances takes over.
-    pub(crate) async fn next_instance(
-        &self,
-        vm: &VmId,
-        current: &Instance,
-        changes: &mut Changes,
-    ) -> Result<Instance, Status> {
-        loop {
-            changes.mark_unchanged();
-            let found = self.state.read(|state| state.vms.contains_key(vm).then(|| state.last_instance(vm)));
-            if let Some(next) = found.ok_or_else(|| status::unknown_vm(vm))?.filter(|next| next != current) {
-                return Ok(next);
-            }
-            changes.changed().await.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
-        }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use blixard_core::model::ClusterState;
+use blixard_core::model::{ClusterState, Instance};
+use blixard_core::ports::changes::Changes;
+use blixard_types::VmId;
 use tonic::Status;
 
 use crate::{Server, status};
@@ -15,6 +17,23 @@ const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
 pub(crate) const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Server {
+    /// Waits until the VM is placed on another host, or another of its instances takes over.
+    pub(crate) async fn next_instance(
+        &self,
+        vm: &VmId,
+        current: &Instance,
+        changes: &mut Changes,
+    ) -> Result<Instance, Status> {
+        loop {
+            changes.mark_unchanged();
+            let found = self.state.read(|state| state.vms.contains_key(vm).then(|| state.last_instance(vm)));
+            if let Some(next) = found.ok_or_else(|| status::unknown_vm(vm))?.filter(|next| next != current) {
+                return Ok(next);
+            }
+            changes.changed().await.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
+        }
+    }
+
     /// Waits until the predicate `arrived` is true of the cluster state, or the timeout expires. The local state is up
     /// to date afterwards, and the caller checks which of the two happened.
     /// Fails if this server loses its quorum or stops.
