@@ -125,9 +125,9 @@ mod tests {
         insta::assert_snapshot!(shown.join("\n"), @r#"
         MemoryMax = uint64 67108864
         CPUQuotaPerSecUSec = uint64 1000000
-        ProtectSystem = "strict"
         ProtectHome = "read-only"
         ReadWritePaths = ["/state/acme/web", "-/home/films"]
+        ProtectSystem = "strict"
         "#);
     }
 }

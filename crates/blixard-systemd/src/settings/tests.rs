@@ -143,8 +143,8 @@ fn non_root_account_gets_extra_restrictions() {
     SystemCallArchitectures = ["native"]
     SystemCallFilter = (true, ["@system-service", "seccomp", "landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self"])
     SystemCallErrorNumber = 1
-    RestrictAddressFamilies = (true, ["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK", "AF_VSOCK"])
     ProtectProc = "invisible"
+    RestrictAddressFamilies = (true, ["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK", "AF_VSOCK"])
     "#);
 }
 

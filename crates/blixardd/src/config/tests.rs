@@ -73,7 +73,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 74);
+    assert_eq!(keys, 75);
 }
 
 #[test]

@@ -187,7 +187,7 @@ fn policy_refuses_what_git_could_misread_and_quotes_no_password() {
     }
     let urls = [
         "https://me:hunter2@a.test/x",
-        "https://hunter2@a.test/x",
+        "https://glpat-hunter2@a.test/x",
         "ssh://me:hunter2@a.test/x",
         "ext::sh -c id",
     ];

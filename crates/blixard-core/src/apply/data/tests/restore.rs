@@ -65,7 +65,12 @@ fn abandoning_the_volumes_ends_a_committed_restore() {
     cluster.finish(OperationPhase::Copying);
     cluster.halt("db");
     cluster.ok(forget_volumes("db", None));
-    assert_eq!(cluster.result().reason(), Some("a volume was deleted or abandoned"));
+    assert_eq!(
+        cluster.result().reason(),
+        Some(
+            "a volume was deleted or abandoned; snapshot before-restore-2 lacks the images that were not replaced yet"
+        )
+    );
 }
 
 #[test]

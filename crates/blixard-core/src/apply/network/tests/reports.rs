@@ -52,7 +52,7 @@ fn events_record_each_conflict_once() {
 
 #[test]
 fn conflict_on_a_published_port_is_a_problem() {
-    let mut net = Tracked::new();
+    let mut net = Tracked::created_at(StateMachineVersion::V11);
     net.ok(add("web", publishing(Protocol::Tcp, 80)));
     let conflict = PortConflict {
         protocol: Protocol::Tcp,

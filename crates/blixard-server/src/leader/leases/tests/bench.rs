@@ -265,6 +265,7 @@ pub(crate) struct Log {
 
 struct Inner {
     raft_status: RaftStatus,
+    elections: tokio::sync::watch::Sender<RaftStatus>,
     index: u64,
     rounds: VecDeque<oneshot::Sender<Result<(), LinearizeError>>>,
     rounds_begun: usize,
@@ -280,6 +281,7 @@ impl Log {
         let raft_status =
             RaftStatus { node: HERE, term: 1, leader: Some(HERE), voters, ..RaftStatus::default() };
         let inner = Inner {
+            elections: tokio::sync::watch::Sender::default(),
             raft_status,
             index: 0,
             rounds: VecDeque::new(),
@@ -313,6 +315,7 @@ impl Log {
     /// Sets the leader and the term.
     pub(crate) async fn led_by(&self, leader: Option<u64>, term: u64) {
         self.inner(|inner| (inner.raft_status.leader, inner.raft_status.term) = (leader.map(NodeId), term));
+        self.inner(|inner| inner.elections.send_replace(inner.raft_status.clone()));
         settle().await;
     }
 
@@ -389,7 +392,9 @@ impl Consensus for Log {
     }
 
     fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
-        Box::pin(futures_util::stream::pending())
+        Box::pin(tokio_stream::wrappers::WatchStream::from_changes(
+            self.inner(|inner| inner.elections.subscribe()),
+        ))
     }
 }
 

@@ -64,6 +64,8 @@ fn version_11_data_matches_golden_digests() {
         session.clone(),
         Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(policy).unwrap()) }),
         host(r#"{"portable": ["/srv/nfs"]}"#),
+        Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([1; 32]) }),
+        Command::Secret(SecretCommand::Set { id: "key".parse().unwrap(), ciphertext: "AAAA".to_owned() }),
         with_data("db"),
         place("db", 1, 1),
         report(
@@ -87,5 +89,41 @@ fn version_11_data_matches_golden_digests() {
         Command::Data(DataCommand::Choose { vm: vm(), choice: DataChoice::Node(NodeId(1)) }),
         Command::Data(DataCommand::ReleaseShares { vm: vm(), to: None }),
     ];
-    insta::assert_snapshot!(made_of([members(), log].concat()), @"");
+    insta::assert_snapshot!(made_of([members(), log].concat()), @"
+    1 0B9DC3WC7LCU Changed
+    2 QqdFhol1seyS Changed
+    3 ZOMm1SbCW35b Changed
+    4 Xzv1Uy7pzBtw Changed
+    5 hBW1M5k6HL5G Changed
+    6 ChPk8C+bBl7M Changed
+    7 aI6lPcDp2z0O Changed
+    8 eTo76bIFINJ6 Changed
+    9 uhptLus+HLOm Unchanged
+    10 dx94wYqkb34h Changed
+    11 KthmAfhT+f2m Changed
+    12 2Oz2I+lFSARF Changed
+    13 qit6WO9GXK9c Certified
+    14 PsFwSrieM9iB Certified
+    15 fpfxJWZQ+o0y Certified
+    16 7BG/FIVMb6br Changed
+    17 FFf2NaTQgI4B Changed
+    18 88ivMcOjZX4y Changed
+    19 KG3PY3rZIVjs Changed
+    20 jh3hW+SnC/YP Changed
+    21 fr9+1XcPp7KK Changed
+    22 azU45DqbeNH4 Changed
+    23 SEtOX0zLJR2j Deployed
+    24 qpxZGr6Gjg+T Changed
+    25 S/1yHOS0gjNU Changed
+    26 Iis96HbMSCCj Changed
+    27 4J7KkS27Ylco Deployed
+    28 mhlNQcilZ6mi Changed
+    29 ukc2qxrT/LqH Changed
+    30 hepSUhPc641W Data(NoSecret
+    31 OvvO8OqWwP9W Changed
+    32 Al/tnURz1Mmn Changed
+    33 MAjw8P8r926Q Changed
+    34 C573dz9MwAqr Changed
+    35 7k3BvLumS8hP Changed
+    ");
 }
