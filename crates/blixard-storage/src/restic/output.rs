@@ -15,6 +15,9 @@ const WRONG_PASSWORD: i32 = 12;
 const ERRORS_MAX: usize = 16;
 const REASON_MAX: usize = 400;
 
+/// Up to version 0.18, restic prints these and still exits with 0.
+const IGNORED_FAILURES: [&str; 2] = ["unable to remove ", "unable to modify the tags"];
+
 const FULL: [&str; 5] =
     ["no space left", "quota exceeded", "insufficient storage", "storage full", "no writable volumes"];
 const DAMAGED: [&str; 8] = [
@@ -67,6 +70,8 @@ pub(super) struct Output {
     pub(super) retry_delay: f64,
     /// Whether the latest error is about storing a lock.
     pub(super) cannot_lock: bool,
+    /// The first file that restic has failed to delete or to replace.
+    ignored_failure: Option<String>,
     errors: Vec<String>,
 }
 
@@ -82,6 +87,9 @@ impl Output {
         };
         if text.contains("retrying after ") || text.contains("unable to create lock") {
             self.cannot_lock = text.contains("Save(<lock/") || text.contains("unable to create lock");
+        }
+        if IGNORED_FAILURES.iter().any(|start| text.starts_with(start)) {
+            self.ignored_failure.get_or_insert_with(|| text.clone());
         }
         let retry = text.split_once("retrying after ").and_then(|(_, rest)| rest.split_once(": "));
         if let Some((delay, _)) = retry {
@@ -101,7 +109,11 @@ impl Output {
         self.errors.iter().any(|text| text.contains("bucket does not exist"))
     }
 
-    /// Explains an exit status other than 0.
+    pub(super) const fn has_failed(&self, status: i32) -> bool {
+        status != 0 || self.ignored_failure.is_some()
+    }
+
+    /// Explains a failure.
     pub(super) fn error(&self, status: i32, repository: &Repository, reads_backup: bool) -> CopyError {
         let url = repository.url.clone();
         let find = |phrases: &[&str]| {
@@ -135,6 +147,13 @@ impl Output {
             LOCKED => CopyError::Locked { url },
             WRONG_PASSWORD => CopyError::WrongPassword { url, secret: repository.secret.clone() },
             _ if find(&FULL).is_some() => CopyError::RepositoryFull { url },
+            _ if self.ignored_failure.is_some() => CopyError::Repository {
+                reason: format!(
+                    "{}; check that its files may be deleted",
+                    reason(self.ignored_failure.as_ref())
+                ),
+                url,
+            },
             _ if reads_backup && find(&DAMAGED).is_some() => {
                 CopyError::Damaged { reason: reason(find(&DAMAGED)) }
             }
@@ -183,6 +202,13 @@ mod tests {
         assert!(
             error(&[&line], false).contains(": open /srv/backups/keys: [2Jpermission denied; its parent")
         );
+    }
+
+    #[test]
+    fn file_that_stays_is_a_failure_despite_status_0() {
+        let line = "unable to remove snapshot/e0592ed7 from the repository";
+        assert!(output(&[line]).has_failed(0) && !output(&["removed 1 snapshots"]).has_failed(0));
+        assert!(error(&[line], false).ends_with("from the repository; check that its files may be deleted"));
     }
 
     #[test]

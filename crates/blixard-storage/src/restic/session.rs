@@ -202,7 +202,7 @@ impl<'a> ResticSession<'a> {
         self.was_killed.fetch_or(!matches!(ended, Ok(Some(_))), Ordering::Relaxed);
         self.refuses_locks.store(output.cannot_lock, Ordering::Relaxed);
         let (status, stdout) = ended?.unwrap_or((1, Vec::new()));
-        if status != 0 {
+        if output.has_failed(status) {
             return Err(output.error(status, &self.access.repository, call.reads_backup));
         }
         Ok(Finished { stdout, summary: output.summary })
