@@ -42,7 +42,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Copies Debian's programs with their libraries, because the guests' root file system has neither.
 fn copy_journal_programs(host: &Host, directory: &str) -> anyhow::Result<()> {
     const SCRIPT: &str = r#"cd "$1"; mkdir programs
-        apt-get download systemd-journal-remote $(apt-cache depends systemd-journal-remote | sed -n 's/.*Depends: lib/lib/p' | grep -v '^libc6$')
+        apt-get download systemd-journal-remote
+        for library in $(apt-cache depends systemd-journal-remote | sed -n 's/.*Depends: lib/lib/p' | grep -v '^libc6$'); do
+            # The mirror may lack the version that is installed.
+            apt-get download "$library" || dpkg --status "$library"
+        done
         for package in *.deb; do dpkg-deb -x "$package" root; done
         find root -type f \( -name systemd-journal-remote -o -name systemd-journal-upload \) -perm -100 -exec cp {} programs \;
         libraries=$PWD/root/usr/lib/x86_64-linux-gnu

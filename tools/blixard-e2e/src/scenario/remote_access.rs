@@ -105,6 +105,10 @@ fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
     second.run_ok(&["systemctl", "kill", "--kill-whom=main", "--signal=CONT", "blixardd"])?;
     cluster::await_voters(first, 3)?;
     step("leaves_audit_entries")?;
+    // The others may still be reconnecting to the server that was stopped.
+    for host in [first, third] {
+        host.await_success("grep -rh boss /var/lib/blixard/audit | grep 'vm exec'")?;
+    }
     second.kill()?;
     step("fails_over")?;
     step("reads_audit_of_dead_server")?;
