@@ -112,18 +112,20 @@ fn version_11_data_matches_golden_digests() {
     20 jh3hW+SnC/YP Changed
     21 fr9+1XcPp7KK Changed
     22 azU45DqbeNH4 Changed
-    23 SEtOX0zLJR2j Deployed
-    24 qpxZGr6Gjg+T Changed
-    25 S/1yHOS0gjNU Changed
-    26 Iis96HbMSCCj Changed
-    27 4J7KkS27Ylco Deployed
-    28 mhlNQcilZ6mi Changed
-    29 ukc2qxrT/LqH Changed
-    30 hepSUhPc641W Data(NoSecret
-    31 OvvO8OqWwP9W Changed
-    32 Al/tnURz1Mmn Changed
-    33 MAjw8P8r926Q Changed
-    34 C573dz9MwAqr Changed
-    35 7k3BvLumS8hP Changed
+    23 XoHrGZx3UB6v Changed
+    24 iYO+dPLVsjK0 Changed
+    25 xVJLZXdeZHpL Deployed
+    26 i0tjNNSXJl8v Changed
+    27 Cgh1GSrBiu2v Changed
+    28 wZlbv83jpkXc Changed
+    29 StGpS2Rnz8Dg Deployed
+    30 gGxLeTAzZm06 Changed
+    31 lzdyA9BDVEsa Changed
+    32 C9IpKtcG6uG5 Begun
+    33 zqEtmg/qhJVr Changed
+    34 Jxjc7I/T+Jbe Changed
+    35 ammY2bO5zRT1 Changed
+    36 2Yq2X5XCeMY/ Changed
+    37 cpdY7YVs5kTr Changed
     ");
 }
