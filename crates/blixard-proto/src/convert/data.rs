@@ -26,7 +26,8 @@ pub fn encode_json(field: &'static str, value: &impl Serialize) -> Result<String
 
 /// Decodes a field that holds JSON.
 pub fn decode_json<T: DeserializeOwned>(field: &'static str, json: &str) -> Result<T, ConvertError> {
-    serde_json::from_str(json).map_err(|error| ConvertError::of(field, &error))
+    // Checkpoints are read from bytes too, so each type's parser is compiled once.
+    serde_json::from_slice(json.as_bytes()).map_err(|error| ConvertError::of(field, &error))
 }
 
 pub(super) fn orders_to(orders: &DataOrders) -> Result<String, ConvertError> {
@@ -220,7 +221,12 @@ fn status_view(schedule: Option<&Schedule>, status: &BackupStatus, health: Backu
         health: health.into(),
         last_at_ms: status.last.map(|at| at.0),
         next_at_ms: schedule.and_then(|schedule| backups::next_due(schedule, status)).map(|at| at.0),
-        reason: status.failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
+        reason: status
+            .failure
+            .as_ref()
+            .map(|failure| failure.reason.clone())
+            .or_else(|| status.retention_error.clone())
+            .unwrap_or_default(),
         ..v1::BackupStatus::default()
     }
 }
