@@ -1,7 +1,6 @@
 //! `blixard vm start`, `stop`, `restart` and `delete` of one VM.
 
 use blixard_proto::v1::{Desired, Vm, VmStatus};
-use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 use super::vm::{shop, vm};
