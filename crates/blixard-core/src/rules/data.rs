@@ -179,12 +179,19 @@ impl ClusterState {
         };
         let snapshot = self.known_snapshot(id, name)?;
         self.data_host(id, snapshot.node)?;
+        let operation =
+            self.new_operation(id, OperationKind::Export, CopySource::Snapshot { name: name.clone() });
+        // The volume may have had another name in the snapshot.
+        let renamed = self
+            .reading(operation.clone(), snapshot.node, &snapshot.volumes, &snapshot.identities)?
+            .stored_as;
+        let volume = renamed.get(volume).unwrap_or(volume);
         let image = snapshot.volumes.get(volume).ok_or_else(unknown)?;
         Ok(Operation {
             phase: OperationPhase::Sending,
             node: Some(snapshot.node),
             volumes: [(volume.clone(), image.clone())].into(),
-            ..self.new_operation(id, OperationKind::Export, CopySource::Snapshot { name: name.clone() })
+            ..operation
         })
     }
 
