@@ -1,5 +1,7 @@
 //! A lease manager on a scripted log. Tests control quorum rounds, leadership and the outcome of proposals.
 
+mod clock;
+
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +13,7 @@ use blixard_core::model::{HostPolicy, NodeFacts, Role};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus, ReplicatedMachine};
 use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};
 use blixard_core::ports::{BoxStream, Clock, Entropy};
-use blixard_core::time::{RawMillis, UnixMillis};
+use blixard_core::time::UnixMillis;
 use blixard_pki::KeyFiles;
 use blixard_proto::{decode_envelope, encode_envelope, encode_outcome};
 use blixard_types::{
@@ -23,6 +25,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use self::clock::TestClock;
 use super::*;
 use crate::{Disk, Keyring, PeerChannels, StateStore};
 
@@ -75,7 +78,7 @@ impl Bench {
             log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: Box::new(facts()) });
         }
         let (leases, asks) = LeaseManagerHandle::new();
-        let clock = Arc::new(TestClock { started: Instant::now(), slewed: AtomicU64::new(0) });
+        let clock = Arc::new(TestClock::new());
         let (members, keys) = (Arc::<Members>::default(), tempfile::tempdir().unwrap());
         let server = Server {
             audit: crate::AuditLog::disabled(),
@@ -395,37 +398,6 @@ impl Consensus for Log {
         Box::pin(tokio_stream::wrappers::WatchStream::from_changes(
             self.inner(|inner| inner.elections.subscribe()),
         ))
-    }
-}
-
-/// The boot clock follows tokio's clock, and can be slewed ahead of the raw clock.
-pub(crate) struct TestClock {
-    started: Instant,
-    slewed: AtomicU64,
-}
-
-impl TestClock {
-    /// Moves the boot clock `ms` ahead of the raw clock.
-    pub(crate) fn slew(&self, ms: u64) {
-        self.slewed.fetch_add(ms, Ordering::Relaxed);
-    }
-
-    fn elapsed(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap()
-    }
-}
-
-impl Clock for TestClock {
-    fn wall(&self) -> UnixMillis {
-        UnixMillis(1_000_000 + self.elapsed())
-    }
-
-    fn boot(&self) -> BootMillis {
-        BootMillis(100_000 + self.elapsed() + self.slewed.load(Ordering::Relaxed))
-    }
-
-    fn raw(&self) -> RawMillis {
-        RawMillis(5000 + self.elapsed())
     }
 }
 
