@@ -1,4 +1,4 @@
-# The flake's packages for one system. On macOS, there is only the client.
+# The flake's packages for one system. On macOS, there are only the client and the manual.
 {
   pkgs,
   self,

@@ -161,7 +161,9 @@ lib.runTests {
   testBlixarddIsTheSameDerivation = is packages.blixard.drvPath packages.blixardd.drvPath;
   testBlixarddRunsTheDaemon = is "blixardd" packages.blixardd.meta.mainProgram;
   testClientIsASeparatePackage = is "blixard-client" packages.blixard-client.pname;
-  testMacOsHasOnlyTheClient = is [ "blixard-client" "default" ] (lib.attrNames blixard.packages.aarch64-darwin);
+  testMacOsHasNoDaemon = is [ "blixard-client" "default" "manual" ] (
+    lib.attrNames blixard.packages.aarch64-darwin
+  );
   testMacOsHasTheDeployApp = is true (lib.hasSuffix "/bin/deploy" blixard.apps.aarch64-darwin.deploy.program);
   testPagesAndSnapshotsDoNotRebuildThePackage = is [ "docs/reference/blixardd.toml" "docs/reference/spec-v1.schema.json" ] (
     let
