@@ -10,4 +10,4 @@ runCommand "blixard-manual" {
     mdbook
     python3
   ];
-} "python3 ${source}/docs/site/build.py $out"
+} "python3 ${source}/docs/site/make_site.py $out"

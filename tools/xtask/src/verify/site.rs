@@ -14,7 +14,7 @@ pub(super) fn build(workspace: &Workspace) -> anyhow::Result<PathBuf> {
     if site.exists() {
         std::fs::remove_dir_all(&site).with_context(|| format!("cannot remove {path}"))?;
     }
-    linters::run(workspace, "python3", &["docs/site/build.py", &path])?;
+    linters::run(workspace, "python3", &["docs/site/make_site.py", &path])?;
     // Links to other sites are not followed: their result does not depend on the commit.
     let options = ["--offline", "--include-fragments", "--no-progress", "--no-ignore", "--root-dir", &path];
     linters::run(workspace, "lychee", &[&options[..], &[&path]].concat())?;

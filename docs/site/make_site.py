@@ -1,4 +1,4 @@
-"""Builds the documentation as a site with mdBook. Usage: build.py OUTPUT_DIRECTORY
+"""Builds the documentation as a site with mdBook. Usage: make_site.py OUTPUT_DIRECTORY
 
 The table of contents comes from the index pages, so a page that none of them lists is an error.
 """
