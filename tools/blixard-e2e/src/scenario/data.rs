@@ -6,6 +6,7 @@ mod disaster_recovery;
 mod moves;
 pub(super) mod rbd;
 mod rehearsal;
+mod reinstalled_host;
 mod restic_locks;
 pub(super) mod servers;
 mod snapshots;
@@ -29,6 +30,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     moves::LIVE,
     moves::DRAIN,
     rbd::SCENARIO,
+    rbd::RECOVERY,
+    reinstalled_host::SCENARIO,
 ];
 
 fn deploy(host: &Host, settings: &Value) -> anyhow::Result<String> {

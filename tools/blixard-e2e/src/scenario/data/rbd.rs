@@ -20,6 +20,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
+pub(super) const RECOVERY: Scenario = Scenario {
+    name: "rbd_recovery",
+    shows: "a cluster that is restored from its backup finds the newer data in Ceph",
+    run: recovery,
+    ..SCENARIO
+};
+
 const MANUAL: &str = include_str!("../../../../../docs/manual/ceph.md");
 const STORAGE_UNIT: &str = "blixard-vm-default-ledger-rbd.service";
 
@@ -214,4 +221,30 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     find(&hosts, "ledger")?[0].check_found(acked)?;
     client.shell("blixard vm delete ledger --volumes --confirm")?;
     client.await_success("! { rbd ls blixard; rados -p blixard ls | grep blixard_clients; blixard volume list -q; } | grep ledger").map(drop)
+}
+
+/// Follows "Recover from the loss of every machine" in docs/manual/volume-backups.md, where Ceph has survived.
+fn recovery(context: &mut Context) -> anyhow::Result<()> {
+    let hosts = cluster(context)?;
+    let [client, ..] = &hosts;
+    let settings = json!({ "kind": "rbd", "sizeMib": 16, "pause": "0.5" });
+    deploy(client, &settings)?;
+    client.shell("blixard cluster backup /root/backup; blixard vm restart ledger")?;
+    let [old, new] = find(&hosts, "ledger")?;
+    let acked = old.next_acked()?;
+    client.shell("systemctl stop blixardd")?;
+    old.host.kill()?;
+
+    let host = new.host;
+    host.shell("systemctl stop blixardd; rm -r /var/lib/blixard")?;
+    host.copy_in(&client.see("/root/backup")?, "/root/backup", 0o600)?;
+    host.write(
+        "/etc/blixard/blixardd.toml",
+        bootstrap_config(host, Kind::AllRoles) + "[host.ceph]\n",
+        0o644,
+    )?;
+    let off = hosts.each_ref().map(|host| format!("--node-off {}", host.name())).join(" ");
+    host.shell(&format!("blixardd recover --from /root/backup {off} --confirm; systemctl start blixardd"))?;
+    host.run_ok(&["blixard", "deploy", "--take-over", ledger::write(host, &settings)?])?;
+    Ledger::on(host).check_found(acked).map(drop)
 }

@@ -1,0 +1,45 @@
+//! Follows "A host was reinstalled" in docs/manual/disks.md.
+
+use serde_json::json;
+
+use super::deploy;
+use crate::ledger::Ledger;
+use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "reinstalled_host",
+    shows: "a host that has lost its keys joins under its old name, and serves the images that survived",
+    tier: Tier::Long,
+    area: Area::Data,
+    needs: Needs::Blixard,
+    run,
+};
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let [client, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let (ledger, node) = (Ledger { client, host, name: "ledger" }, host.name());
+    client.install_blixard_with(&binaries, &bootstrap_config(client, Kind::Builds))?;
+    client.run_ok(&["blixard", "cluster", "init"])?;
+    join(host, &binaries, client, Kind::Host)?;
+    deploy(client, &json!({ "sizeMib": 16 }))?;
+    let acked = ledger.next_acked()?;
+    host.shell("systemctl disable blixardd blixard-drain")?;
+    host.kill()?;
+    client.await_success(&format!("blixard node lost {node} --confirm"))?;
+    client.shell(&format!(
+        "blixard vm stop ledger; blixard volume forget ledger --confirm; blixard node remove {node}"
+    ))?;
+
+    host.boot()?;
+    host.shell("mv /var/lib/blixard /var/lib/earlier; rm -r /nix/var/nix/gcroots/blixard")?;
+    join(host, &binaries, client, Kind::Host)?;
+    client.await_success(&format!("blixard node list | grep -w {node} | grep -w ready"))?;
+    host.shell(
+        "cd /var/lib/earlier/vms/default/ledger
+        for name in first second; do blixard volume import ledger:$name $name.img; done",
+    )?;
+    client.shell("blixard vm start ledger")?;
+    ledger.check_found(acked).map(drop)
+}
