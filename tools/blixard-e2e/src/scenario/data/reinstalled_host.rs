@@ -27,7 +27,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let acked = ledger.next_acked()?;
     host.shell("systemctl disable blixardd blixard-drain")?;
     host.kill()?;
-    client.await_success(&format!("blixard node lost {node} --confirm"))?;
+    client.await_success(&format!("blixard node lost {node} --confirm --force"))?;
     client.shell(&format!(
         "blixard vm stop ledger; blixard volume forget ledger --confirm; blixard node remove {node}"
     ))?;
