@@ -1,7 +1,7 @@
 //! Controls QEMU through its machine protocol (QMP).
 //!
 //! A QMP socket serves one client at a time, and `microvm-shutdown` needs it too, so each call has its own connection.
-//! The peer is the tenant's code: messages are bounded in size, number and time, and their text is never passed on.
+//! The peer is the tenant's code: messages are bounded in size, number and time, and their text reaches only the journal.
 
 mod migration;
 mod mirror;
@@ -162,7 +162,7 @@ impl QmpSession {
             id: Option<u64>,
             #[serde(rename = "return")]
             result: Option<Value>,
-            error: Option<IgnoredAny>,
+            error: Option<Value>,
         }
         self.last_id += 1;
         let request = json!({ "execute": command, "arguments": arguments, "id": self.last_id });
@@ -176,7 +176,10 @@ impl QmpSession {
             if message.id.is_some_and(|id| id != self.last_id) {
                 continue;
             }
-            if message.error.is_some() {
+            if let Some(error) = message.error {
+                let reason = error.get("desc").and_then(Value::as_str).unwrap_or_default();
+                // `?` escapes the text.
+                tracing::info!(command, reason = ?format!("{reason:.300}"), "QEMU refused a command");
                 return Err(io::Error::other(format!("QEMU refused `{command}`")));
             }
             if let Some(result) = message.result {

@@ -28,6 +28,11 @@ const OUTPUT: &str = "/run/blixard-data/output";
 const SOCKET: &str = "nbd.sock";
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 
+/// From version 10, `qemu-nbd` drops a client that has not finished its handshake after 10 s. QEMU begins it only when
+/// all servers have started.
+const AWAIT_CLIENT: &str =
+    r#"case $("$1" --help) in *--handshake-limit*) set -- "$@" --handshake-limit=0 ;; esac"#;
+
 /// Passes standard input as the listening socket, in the form of systemd's socket activation.
 const ACTIVATE: &str = r#"exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec "$@""#;
 
@@ -159,7 +164,11 @@ impl Served {
     /// Runs until its only client has disconnected. It takes no lock, so the guest need not wait for its exit.
     pub(super) fn server(&self, programs: Programs) -> Result<Pending<'static, ()>, CopyError> {
         let argv = [
-            &*programs.find(NBD)?,
+            "/bin/sh",
+            "-c",
+            &format!(r#"{AWAIT_CLIENT}; exec "$@""#),
+            "sh",
+            &programs.find(NBD)?,
             if self.is_direct { "--cache=none" } else { "--cache=writeback" },
             "--discard=unmap",
             "--detect-zeroes=unmap",
@@ -224,7 +233,7 @@ pub(super) fn serve<'a>(
     let argv = [
         "/bin/sh",
         "-c",
-        ACTIVATE,
+        &format!("{AWAIT_CLIENT}; {ACTIVATE}"),
         "sh",
         &program,
         "--format=raw",

@@ -45,6 +45,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     expect_failure(client, "snapshot create ledger one", 6, "already has a snapshot one")?;
     exports(ledger, kept)?;
 
+    waits_for_late_server(ledger)?;
     ledger.fill(400)?;
     let (create, copying) = (|name| format!("snapshot create ledger {name}"), is_copying(ledger));
     let acked = ledger.next_acked()?;
@@ -105,6 +106,20 @@ fn take(ledger: Ledger<'_>, name: &str) -> anyhow::Result<u64> {
     let acked = ledger.next_acked()?;
     ledger.client.run_ok(&["blixard", "snapshot", "create", "ledger", name])?;
     ledger.check_snapshot(name, acked)
+}
+
+/// Every second NBD server starts after the other's default limit for a handshake.
+fn waits_for_late_server(ledger: Ledger<'_>) -> anyhow::Result<()> {
+    let file = "/run/systemd/system/blixard-confined-mirror-.service.d/late.conf";
+    ledger.host.write(
+        file,
+        "[Service]\nExecStartPre=/bin/sh -c 'case %N in *[13579]) sleep 13; esac'\n",
+        0o644,
+    )?;
+    ledger.host.shell("systemctl daemon-reload")?;
+    take(ledger, "late")?;
+    ledger.host.shell(&format!("rm {file}; systemctl daemon-reload"))?;
+    ledger.client.shell("blixard snapshot delete ledger late").map(drop)
 }
 
 fn exports(ledger: Ledger<'_>, in_snapshot: u64) -> anyhow::Result<()> {
