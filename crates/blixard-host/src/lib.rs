@@ -26,6 +26,7 @@ mod server_stream;
 mod state_dir;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::accounts::Accounts;
@@ -119,6 +120,11 @@ pub trait ServerAccess: Send + Sync + 'static {
     /// Connects to any server, to report about an operation.
     fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, tonic::Status>> {
         Box::pin(std::future::ready(Err(tonic::Status::unimplemented("no server offers operations"))))
+    }
+
+    /// Adapts a timeout that suits nodes in one data centre to the configured profile.
+    fn timeout(&self, nearby: Duration) -> Duration {
+        nearby
     }
 
     /// Waits until the leader changes. The connection to a leader that lost power does not close by itself.

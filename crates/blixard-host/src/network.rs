@@ -158,7 +158,7 @@ impl Shared {
                 continue;
             }
             let request = AnnounceTunnelRequest { key, port: port.into(), report: None };
-            if let Ok(Err(status)) = timeout(CALL_TIMEOUT, send(servers, request)).await {
+            if let Ok(Err(status)) = timeout(servers.timeout(CALL_TIMEOUT), send(servers, request)).await {
                 tracing::warn!(
                     reason = status.message(),
                     "cannot announce this host's WireGuard key; retrying"
@@ -183,7 +183,7 @@ impl Shared {
             }
             let request =
                 AnnounceTunnelRequest { report: Some(encode_network_report(&report)), ..Default::default() };
-            let pause = match timeout(CALL_TIMEOUT, send(servers, request)).await {
+            let pause = match timeout(servers.timeout(CALL_TIMEOUT), send(servers, request)).await {
                 Ok(Ok(())) => budget.spend(start.elapsed()),
                 Ok(Err(status))
                     if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) =>
@@ -222,7 +222,7 @@ async fn receive(
     let leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
     // The whole map is one message, which exceeds tonic's default limit in a large cluster.
     let mut leader = leader.max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let opened = timeout(CALL_TIMEOUT, leader.watch_network(WatchNetworkRequest {})).await;
+    let opened = timeout(servers.timeout(CALL_TIMEOUT), leader.watch_network(WatchNetworkRequest {})).await;
     let mut changes =
         opened.map_err(|_| Status::deadline_exceeded("the leader does not respond"))??.into_inner();
     while let Some(change) = changes.message().await? {

@@ -161,7 +161,7 @@ async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, String
         let client = servers.connect().await.map_err(|error| error.to_string())?;
         greet(client, hello).await
     };
-    tokio::time::timeout(OPEN_TIMEOUT, greeted)
+    tokio::time::timeout(servers.timeout(OPEN_TIMEOUT), greeted)
         .await
         .unwrap_or_else(|_| Err("the connection timed out".to_owned()))
 }

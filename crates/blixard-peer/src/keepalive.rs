@@ -44,6 +44,13 @@ impl Keepalive {
         Self { control: (lease / 6).clamp(CONTROL_MIN, CONTROL_MAX), bulk: lease.clamp(BULK_MIN, BULK_MAX) }
     }
 
+    /// Adapts a timeout that suits nodes in one data centre. It grows with the lease, by at most 4 s.
+    #[must_use]
+    pub fn timeout(self, nearby: Duration) -> Duration {
+        let scaled = nearby.mul_f64(self.control.div_duration_f64(CONTROL_MIN));
+        scaled.min(nearby + self.control.saturating_sub(CONTROL_MIN))
+    }
+
     /// Sets the keepalive timeout for Raft messages, heartbeats and short calls.
     pub fn control(self, endpoint: Endpoint) -> Endpoint {
         endpoint.keep_alive_timeout(self.control)

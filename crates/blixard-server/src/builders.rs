@@ -68,7 +68,7 @@ async fn probe(server: &Server, node: NodeId) -> Result<Channel, String> {
     let text = |status: Status| status::first_line(&status);
     let channel = server.peers.bulk_channel(node).await.map_err(text)?;
     let mut client = PeerServiceClient::new(channel.clone());
-    match timeout(PROBE_TIMEOUT, client.leader(LeaderRequest {})).await {
+    match timeout(server.peers.timeout(PROBE_TIMEOUT), client.leader(LeaderRequest {})).await {
         Ok(answer) => answer.map(|_| channel).map_err(text),
         Err(_) => Err("the request timed out".to_owned()),
     }

@@ -31,6 +31,11 @@ pub trait PeerChannels: Send + Sync + 'static {
         self.channel(node)
     }
 
+    /// Adapts a timeout that suits nodes in one data centre to the configured profile.
+    fn timeout(&self, nearby: Duration) -> Duration {
+        nearby
+    }
+
     /// Whether other nodes have recently rejected this node's certificate, as they do after its removal.
     fn is_rejected(&self) -> bool {
         false

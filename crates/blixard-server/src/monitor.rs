@@ -80,7 +80,11 @@ impl Monitor {
         });
         let responses =
             stream::iter(nodes).map(|node| self.space_of(node)).buffer_unordered(CONCURRENT_HOSTS);
-        let all = responses.take_until(sleep(MEASURE_TIMEOUT)).filter_map(std::future::ready).collect().await;
+        let all = responses
+            .take_until(sleep(self.server.peers.timeout(MEASURE_TIMEOUT)))
+            .filter_map(std::future::ready)
+            .collect()
+            .await;
         Arc::clone(&measured.insert((Instant::now(), Arc::new(all))).1)
     }
 

@@ -59,6 +59,11 @@ impl Mesh {
         Self(self.0, keepalive)
     }
 
+    /// See [`Keepalive::timeout`].
+    pub fn timeout(&self, nearby: Duration) -> Duration {
+        self.1.timeout(nearby)
+    }
+
     /// Creates a gRPC channel to `node` with a dedicated connection. The address `hint` is used if the node's address
     /// is unknown.
     pub fn dial(&self, node: NodeId, hint: Option<NodeAddress>) -> Channel {
@@ -91,15 +96,16 @@ impl Mesh {
         permits: Option<Arc<Semaphore>>,
         change: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Channel {
-        let inner = Arc::clone(&self.0);
+        let (inner, limit) = (Arc::clone(&self.0), self.timeout(CONNECT_TIMEOUT));
         let connect = tower::service_fn(move |_: Uri| {
             let inner = Arc::clone(&inner);
             let hint = hint.clone();
             let permits = permits.clone();
-            async move { inner.connect(node, hint, permits).await.map(TokioIo::new) }
+            async move { inner.connect(node, hint, permits, limit).await.map(TokioIo::new) }
         });
         // The URI is a placeholder. The connector resolves the address, and TLS verifies the node ID.
         change(blixard_peer::configure(Endpoint::from_static("http://node.blixard")))
+            .connect_timeout(limit)
             .connect_with_connector_lazy(connect)
     }
 
@@ -127,6 +133,7 @@ impl Inner {
         node: NodeId,
         hint: Option<NodeAddress>,
         permits: Option<Arc<Semaphore>>,
+        limit: Duration,
     ) -> io::Result<RefusalDetector<TlsStream<TcpStream>>> {
         self.refusals.check(node)?;
         let permit = permits.map(enter).transpose()?;
@@ -145,7 +152,7 @@ impl Inner {
             let distrusted = Box::pin(tls.distrusted(peer));
             Ok(RefusalDetector { stream, node, refusals, distrusted, _bulk_permit: permit })
         };
-        timeout(CONNECT_TIMEOUT, connected).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+        timeout(limit, connected).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 

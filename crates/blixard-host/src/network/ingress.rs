@@ -35,7 +35,7 @@ impl Shared {
             let mut received = BTreeMap::new();
             if map.proxy.key_holders.contains(&self.node) {
                 let fetch = fetch(servers, proxy.lacks(&map).await, &mut received);
-                if let Ok(Err(status)) = timeout(FETCH_TIMEOUT, fetch).await {
+                if let Ok(Err(status)) = timeout(servers.timeout(FETCH_TIMEOUT), fetch).await {
                     tracing::debug!(reason = status.message(), "cannot fetch certificates; retrying");
                 }
             }

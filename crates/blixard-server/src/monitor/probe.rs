@@ -56,17 +56,18 @@ impl Prober {
 
 async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
     let (started, deadline, silent) =
-        (server.clock.boot(), Instant::now() + ROUND_TIMEOUT, liveness.silent());
+        (server.clock.boot(), Instant::now() + server.peers.timeout(ROUND_TIMEOUT), liveness.silent());
     let probe_in_time = |node: NodeId| {
         let limit = if silent.contains(&node) { SILENT_NODE_TIMEOUT } else { ROUND_TIMEOUT };
-        let deadline = deadline.min(Instant::now() + limit);
+        let deadline = deadline.min(Instant::now() + server.peers.timeout(limit));
         async move { (node, timeout_at(deadline, probe(server, node)).await.ok().flatten()) }
     };
     let servers: Vec<NodeId> = server.state.read(|state| {
         state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server)).map(|(id, _)| *id).collect()
     });
     let others = async {
-        let heartbeats = timeout(ROUND_TIMEOUT / 2, heartbeats(server)).await.ok().flatten();
+        let heartbeats =
+            timeout(server.peers.timeout(ROUND_TIMEOUT / 2), heartbeats(server)).await.ok().flatten();
         for &(node, at) in heartbeats.iter().flatten() {
             liveness.record_heartbeat(node, at);
         }
@@ -121,11 +122,12 @@ async fn ask_unreplicated(server: &Server) -> Option<BTreeSet<NodeId>> {
 }
 
 async fn staleness(server: &Server) -> Option<String> {
-    match timeout(ROUND_TIMEOUT, server.linearize()).await {
+    let limit = server.peers.timeout(ROUND_TIMEOUT);
+    match timeout(limit, server.linearize()).await {
         Ok(Ok(())) => None,
         Ok(Err(status)) => Some(status::first_line(&status)),
         Err(_) if server.log.raft_status().leader.is_some() => {
-            Some(format!("no quorum confirmed the leader within {} s", ROUND_TIMEOUT.as_secs()))
+            Some(format!("no quorum confirmed the leader within {} s", limit.as_secs()))
         }
         Err(_) => Some("no quorum: the cluster has no leader".to_owned()),
     }

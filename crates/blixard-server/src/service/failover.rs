@@ -76,7 +76,7 @@ pub async fn pause_before_shutdown(server: &Server) {
     }
     let (proposer, pause) = (server.proposer(), FenceCommand::PauseFailover { server: Some(server.node) });
     let proposal = proposer.propose_with_retry(proposer.fresh_request(), Command::Fence(pause));
-    match timeout(COMMIT_TIMEOUT, proposal).await {
+    match timeout(server.peers.timeout(COMMIT_TIMEOUT), proposal).await {
         Ok(Ok(_)) => tracing::info!("the quorum needs this server, so failover is paused until it is back"),
         Ok(Err(failure)) => return tracing::warn!(reason = chain(&failure), "cannot pause failover"),
         Err(_) => return tracing::warn!("cannot pause failover, because there is no quorum"),
@@ -100,7 +100,7 @@ async fn responds(server: &Server, voter: NodeId) -> bool {
         let request = StatusRequest { stale: true, ..StatusRequest::default() };
         ClusterServiceClient::new(server.peers.channel(voter).await?).status(request).await
     };
-    matches!(timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)))
+    matches!(timeout(server.peers.timeout(PROBE_TIMEOUT), call).await, Ok(Ok(_)))
 }
 
 /// Ends the failover pause that this server requested at its last shutdown. Drop this future before calling

@@ -123,13 +123,13 @@ impl Servers {
             |(node, address): (NodeId, NodeAddress)| async move { (node, address, self.ask(node).await) };
         let mut calls: FuturesUnordered<_> = servers.iter().cloned().map(ask).collect();
         let mut survey = Survey::default();
-        let mut limit = FIRST_RESPONSE_TIMEOUT;
+        let mut limit = self.timeout(FIRST_RESPONSE_TIMEOUT);
         while let Ok(Some((node, address, response))) = tokio::time::timeout(limit, calls.next()).await {
             match response {
                 Ok(leader_hint) => {
                     survey.answered.push(node);
                     survey.leader_hints.push(leader_hint);
-                    limit = NEXT_RESPONSE_TIMEOUT;
+                    limit = self.timeout(NEXT_RESPONSE_TIMEOUT);
                 }
                 Err(reason) => survey.failures.push(ServerFailure { server: node, address, reason }),
             }
@@ -200,7 +200,8 @@ impl Servers {
         let (name, address) = (here.name.to_string(), here.address.as_ref().map(ToString::to_string));
         let call = client.announce(AnnounceRequest { name, address });
         let timed_out = |_| "the request timed out".to_owned();
-        let announced = tokio::time::timeout(DIRECTORY_TIMEOUT, call).await.map_err(timed_out)?;
+        let announced =
+            tokio::time::timeout(self.timeout(DIRECTORY_TIMEOUT), call).await.map_err(timed_out)?;
         announced.map_err(|status| reason(&status))?;
         self.update(server).await
     }
@@ -210,7 +211,7 @@ impl Servers {
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let call = client.directory(DirectoryRequest { known: known.into() });
         let timed_out = |_| "the request timed out".to_owned();
-        let answer = tokio::time::timeout(DIRECTORY_TIMEOUT, call).await.map_err(timed_out)?;
+        let answer = tokio::time::timeout(self.timeout(DIRECTORY_TIMEOUT), call).await.map_err(timed_out)?;
         let answer = answer.map_err(|status| reason(&status))?.into_inner();
         if answer.rotating {
             self.rotating.notify_one();
@@ -272,6 +273,10 @@ fn reason(status: &Status) -> String {
 }
 
 impl ServerAccess for Servers {
+    fn timeout(&self, nearby: Duration) -> Duration {
+        self.mesh.timeout(nearby)
+    }
+
     fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
         Box::pin(async {
             let server = self.any().await.map_err(|error| Status::unavailable(error.to_string()))?;

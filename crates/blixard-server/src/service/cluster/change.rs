@@ -108,7 +108,10 @@ impl ClusterApi {
         let ask = |server| async move {
             let mut client = PeerServiceClient::new(self.server.peers.channel(server).await.ok()?);
             let response =
-                tokio::time::timeout(PIN_TIMEOUT, client.leader(LeaderRequest {})).await.ok()?.ok()?;
+                tokio::time::timeout(self.server.peers.timeout(PIN_TIMEOUT), client.leader(LeaderRequest {}))
+                    .await
+                    .ok()?
+                    .ok()?;
             response.into_inner().key.as_ref().try_into().ok().map(Sha256Hash)
         };
         let others = self.server.state.read(|state| staying(state, self.server.node));

@@ -69,7 +69,7 @@ fn checks_ports(node: &Node) -> bool {
 
 /// Returns the hosts that have not confirmed their routes in time.
 async fn await_routes(server: &Server, hosts: &dyn ConsoleAccess, vms: &[DeployedVm]) -> Vec<NodeId> {
-    let deadline = Instant::now() + ROUTES_WAIT;
+    let deadline = Instant::now() + server.peers.timeout(ROUTES_WAIT);
     let mut pending: Vec<NodeId> = server
         .state
         .read(|state| state.nodes.iter().filter(|(_, node)| checks_ports(node)).map(|(id, _)| *id).collect());

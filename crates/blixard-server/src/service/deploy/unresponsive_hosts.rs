@@ -121,6 +121,6 @@ fn unfenced(state: &ClusterState, here: NodeId, vms: &[DeployedVm]) -> BTreeSet<
 async fn responds(server: &Server, node: NodeId) -> bool {
     let Ok(channel) = server.peers.channel(node).await else { return false };
     let mut asked = PeerServiceClient::new(channel);
-    let answer = timeout(PROBE_TIMEOUT, asked.leader(LeaderRequest {})).await;
+    let answer = timeout(server.peers.timeout(PROBE_TIMEOUT), asked.leader(LeaderRequest {})).await;
     answer.is_ok_and(|answer| answer.err().is_none_or(|refusal| status::is_remote(&refusal)))
 }

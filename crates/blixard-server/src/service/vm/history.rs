@@ -218,7 +218,9 @@ impl VmApi {
         request: &LogsRequest,
     ) -> (Vec<EarlierConsole>, Vec<LogLine>) {
         let hosts = self.server.state.read(|state| candidates(state, vm, current));
-        let opening = hosts.keys().map(|&host| timeout(EARLIER_HOST_TIMEOUT, self.open(host, vm, request)));
+        let opening = hosts.keys().map(|&host| {
+            timeout(self.server.peers.timeout(EARLIER_HOST_TIMEOUT), self.open(host, vm, request))
+        });
         let opened = join_all(opening).await;
         let (mut sources, mut warnings) = (Vec::new(), Vec::new());
         for ((host, candidate), opened) in hosts.into_iter().zip(opened) {
@@ -247,8 +249,9 @@ impl VmApi {
             Some((hosts.chain([current]).collect::<BTreeSet<_>>(), other))
         });
         let Some((hosts, other)) = found else { return Vec::new() };
-        let opening =
-            hosts.into_iter().map(|host| timeout(EARLIER_HOST_TIMEOUT, self.open(host, &other, request)));
+        let opening = hosts.into_iter().map(|host| {
+            timeout(self.server.peers.timeout(EARLIER_HOST_TIMEOUT), self.open(host, &other, request))
+        });
         join_all(opening).await.into_iter().filter_map(|opened| opened.ok()?.ok()?).collect()
     }
 

@@ -27,7 +27,10 @@ impl VmApi {
     /// The VM's state directory by node name. Hosts that fail or time out are omitted.
     pub(super) async fn state_dirs(&self, vm: &VmId, hosts: BTreeSet<NodeId>) -> BTreeMap<String, String> {
         let queries = hosts.into_iter().map(|host| async move {
-            let path = timeout(STATE_DIR_TIMEOUT, self.state_dir_on(host, vm)).await.ok().flatten()?;
+            let path = timeout(self.server.peers.timeout(STATE_DIR_TIMEOUT), self.state_dir_on(host, vm))
+                .await
+                .ok()
+                .flatten()?;
             Some((self.server.state.read(|state| state.name_of(host)), path))
         });
         join_all(queries).await.into_iter().flatten().collect()

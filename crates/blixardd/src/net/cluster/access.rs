@@ -68,6 +68,10 @@ impl ClusterAccess {
 }
 
 impl ServerAccess for ClusterAccess {
+    fn timeout(&self, nearby: Duration) -> Duration {
+        self.mesh.timeout(nearby)
+    }
+
     fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
         Box::pin(self.channel(self.node, Mesh::channel_to).map_ok(OperationPeerServiceClient::new))
     }
@@ -162,6 +166,10 @@ impl PeerAccess for ClosureAccess {
 pub(crate) struct MeshChannels(pub(crate) Mesh);
 
 impl PeerChannels for MeshChannels {
+    fn timeout(&self, nearby: Duration) -> Duration {
+        self.0.timeout(nearby)
+    }
+
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(std::future::ready(Ok(self.0.channel_to(node))))
     }
