@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_types::lease_watchdog::{EPOCHS_LEASED, epoch_over};
+use blixard_types::lease_watchdog::{EPOCHS_LEASED, epoch_over, stop_mark};
 use blixard_types::{Epoch, VmId};
 
 use crate::files::{Files, ignore_missing};
@@ -29,6 +29,12 @@ pub(crate) async fn end(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()>
 /// Records that a reserved epoch of the VM is assigned, so that its unit boots the guest if it restarts.
 pub(crate) async fn activate(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()> {
     raise(files, files.layout.activation_mark(vm), epoch).await
+}
+
+/// Keeps systemd from restarting the VM when this process exits. The daemon may be too late to stop the unit.
+pub(crate) async fn stopping(files: Files<'_>, vm: &VmId, main_pid: u32) -> Result<()> {
+    let mark = stop_mark(files.layout.epoch_mark(vm).as_ref());
+    files.blocking(move || write(&mark, &main_pid.to_string())).await
 }
 
 async fn raise(files: Files<'_>, mark: String, epoch: Epoch) -> Result<()> {

@@ -14,8 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use blixard_types::lease_watchdog::{
-    ENV_RESERVED, EPOCHS_LEASED, LeaseName, StartUnder, WatchdogStatus, epoch_over,
+    ENV_RESERVED, EPOCHS_LEASED, EXIT_STOPPED, LeaseName, StartUnder, WatchdogStatus, epoch_over, stop_mark,
 };
+use blixard_types::unit::GOING_DOWN;
 use blixard_vm_shim::runner::{self, RunnerError};
 
 use crate::watchdog::now_ms;
@@ -115,7 +116,13 @@ pub(crate) fn run(
     may_start(status, start)?;
     let activation = std::env::var_os(ENV_RESERVED).map(PathBuf::from);
     let environment = [INCOMING].into_iter().filter(|_| is_reserved(activation.as_deref(), start.epoch));
-    Ok(runner::run(program, rest, &environment.collect::<Vec<_>>())?)
+    let status = runner::run(program, rest, &environment.collect::<Vec<_>>())?;
+    Ok(if status == ExitCode::SUCCESS && is_stopping(start.mark) { EXIT_STOPPED.into() } else { status })
+}
+
+fn is_stopping(mark: &Path) -> bool {
+    let asked = std::fs::read_to_string(stop_mark(mark));
+    asked.is_ok_and(|pid| pid.parse() == Ok(std::process::id())) || Path::new(GOING_DOWN).exists()
 }
 
 /// Whether the unit was started for a reserved epoch that the host has not marked as assigned.

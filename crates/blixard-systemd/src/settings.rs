@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use blixard_core::host::unit::IDENTITY_DIR;
 use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, TransientUnit};
+use blixard_types::lease_watchdog::EXIT_STOPPED;
 use blixard_types::spec::{Account, ENV_IDENTITY};
 use zbus::zvariant::Value;
 
@@ -53,6 +54,7 @@ pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     all.extend(order(unit));
     all.extend(lifecycle(unit));
     all.extend(restart(unit.restart));
+    all.extend(requested_exit(unit.restart));
     all.extend(limits(unit));
     all.extend(sandbox(unit.account.as_ref()));
     Ok(all)
@@ -203,6 +205,14 @@ pub(crate) fn restart(policy: RestartPolicy) -> Vec<Setting> {
             ("StartLimitIntervalUSec", microseconds(within_ms).into()),
         ],
     }
+}
+
+fn requested_exit(policy: RestartPolicy) -> impl Iterator<Item = Setting> {
+    // Each has a list of statuses and one of signals.
+    let names = ["RestartPreventExitStatus", "SuccessExitStatus"]
+        .into_iter()
+        .filter(move |_| policy != RestartPolicy::Never);
+    names.map(|name| (name, (vec![i32::from(EXIT_STOPPED)], Vec::<i32>::new()).into()))
 }
 
 fn limits(unit: &TransientUnit) -> Vec<Setting> {

@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::num::ParseIntError;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::Epoch;
@@ -30,6 +31,15 @@ pub const EPOCHS_DIR: &str = "/run/blixard-epochs";
 /// A marker file in [`EPOCHS_DIR`], created when the host first holds a lease. It blocks pending VM starts that were
 /// planned without a lease, when this was the only host.
 pub const EPOCHS_LEASED: &str = "leased";
+
+/// The exit status of a VM's unit whose guest was asked to shut down. systemd does not restart the unit after it.
+pub const EXIT_STOPPED: u8 = 249;
+
+/// The file beside a VM's epoch mark. It has the ID of the VM's last main process that was asked to shut down.
+#[must_use]
+pub fn stop_mark(epoch_mark: &Path) -> PathBuf {
+    epoch_mark.with_extension("stop")
+}
 
 /// Parses an epoch tombstone: the file with the number of a VM's last ended placement, written with [`Epoch`]'s
 /// `Display`.

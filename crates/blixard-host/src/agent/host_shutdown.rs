@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use blixard_core::host::unit::graceful_stop;
-use blixard_core::ports::units::UnitState;
+use blixard_core::ports::units::ObservedUnit;
 use blixard_types::unit::GOING_DOWN;
 use tokio::task::JoinSet;
 
@@ -26,10 +26,14 @@ impl Agent {
             );
             self.host_shutdown = Some(self.request_guest_shutdowns());
         }
-        // The host's shutdown was cancelled. Guests that exited during it must not count as completed.
+        // The host's shutdown was cancelled. Guests that exited during it have neither completed nor failed.
         if !down && self.host_shutdown.take().is_some() {
-            for (vm, unit) in self.units.iter().filter(|(_, unit)| unit.state == UnitState::Completed) {
-                self.slots.entry(vm.clone()).or_default().memory.fenced = unit.epoch;
+            for (vm, slot) in &mut self.slots {
+                if !self.units.get(vm).is_some_and(ObservedUnit::is_up)
+                    && let Some(started) = slot.memory.running
+                {
+                    slot.memory.fenced = Some(started.epoch);
+                }
             }
         }
         down

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::stop::{describe, stop};
 use super::{ACTION_RETRY_DELAY, Outcome};
-use crate::Host;
+use crate::{Host, epoch_tombstone};
 
 /// The arguments of [`shutdown`].
 pub(crate) struct ShutdownOrder {
@@ -28,6 +28,9 @@ pub(crate) struct ShutdownOrder {
 pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Outcome {
     let ShutdownOrder { ask, cause, since, cancel } = order;
     tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
+    if let Err(error) = epoch_tombstone::stopping(host.files(), &vm, ask.main_pid).await {
+        tracing::warn!(%vm, %error, "cannot mark the VM as stopping, so systemd may restart it for a moment");
+    }
     // The graceful shutdown ends when the hypervisor exits. A forced stop does not drop the call, which must
     // still remove its own systemd unit.
     let result = tokio::select! {

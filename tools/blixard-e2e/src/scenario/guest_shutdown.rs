@@ -50,7 +50,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     drain(host, 1)?;
     ensure!(deaf.console_count(REBOOTED)? == 1, "{}", deaf.console()?);
 
-    // The host stays up, so systemd restarts the VM. The next request arrives before its agent has started.
+    host.shell("sleep 3; ! journalctl | grep 'run.service: Scheduled restart'")?;
+
+    // The host stays up, so the VM starts again. The next request arrives before its agent has started.
     host.run_ok(&["systemctl", "start", "blixard-drain"])?;
     let unit = deaf.unit();
     host.await_success(&format!(
