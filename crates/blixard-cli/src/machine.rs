@@ -11,6 +11,8 @@ use std::time::Duration;
 pub(crate) struct Machine {
     /// The result of opening /dev/kvm for reading and writing.
     pub(crate) kvm: Result<(), io::ErrorKind>,
+    /// Identifies this machine among the nodes.
+    pub(crate) boot_id: Option<String>,
     /// The output of `nix --version`.
     pub(crate) nix_version: Option<String>,
     pub(crate) has_nix_daemon_socket: bool,
@@ -42,6 +44,7 @@ pub(crate) async fn probe(state_dir: PathBuf) -> Machine {
     );
     Machine {
         kvm: File::options().read(true).write(true).open("/dev/kvm").map(drop).map_err(|error| error.kind()),
+        boot_id: fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned()),
         nix_version,
         // "Permission denied" counts as present, because Debian hides nix-daemon's socket from users outside the group
         // `nix-users`.

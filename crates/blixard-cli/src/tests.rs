@@ -80,6 +80,7 @@ const NOW_MS: u64 = 1_763_942_400_000;
 
 pub(crate) fn healthy_machine() -> Machine {
     Machine {
+        boot_id: None,
         kvm: Ok(()),
         nix_version: Some("nix (Nix) 2.26.3\n".to_owned()),
         has_nix_daemon_socket: true,

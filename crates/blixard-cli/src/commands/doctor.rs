@@ -4,7 +4,7 @@ mod checks;
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{ListDomainsRequest, StatusRequest};
+use blixard_proto::v1::{ListDomainsRequest, ListNodesRequest, StatusRequest};
 use blixard_view::count;
 use serde::Serialize;
 
@@ -38,7 +38,17 @@ pub(super) async fn run(
     }
     let skipped = |detail| vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }];
     let mut checks = match target {
-        Target::Socket(_) => check_machine(&machine.await),
+        Target::Socket(_) => {
+            let (machine, mut nodes) = (machine.await, Vec::new());
+            if let Some(channel) =
+                channel.as_ref().filter(|_| machine.kvm.is_ok() && machine.boot_id.is_some())
+                && let Ok(listed) = channel.cluster().list_nodes(call(ListNodesRequest { stale: true })).await
+            {
+                nodes = listed.into_inner().nodes;
+            }
+            let own = nodes.into_iter().find(|node| Some(&node.boot_id) == machine.boot_id.as_ref());
+            check_machine(&machine, own.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm))
+        }
         Target::Api(_) => {
             skipped("the cluster is remote; run `blixard doctor` on a node to check it".to_owned())
         }

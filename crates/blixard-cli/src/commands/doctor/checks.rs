@@ -52,9 +52,9 @@ impl Check {
     }
 }
 
-pub(super) fn check_machine(machine: &Machine) -> Vec<Check> {
+pub(super) fn check_machine(machine: &Machine, is_kvm_unnoticed: bool) -> Vec<Check> {
     let mut checks = vec![
-        kvm(machine.kvm),
+        if is_kvm_unnoticed { unnoticed_kvm() } else { kvm(machine.kvm) },
         nix(machine.nix_version.as_deref(), machine.has_nix_daemon_socket),
         systemd(machine.systemd_version.as_deref()),
         cgroups(machine.cgroup_controllers.as_deref()),
@@ -62,6 +62,14 @@ pub(super) fn check_machine(machine: &Machine) -> Vec<Check> {
     checks.extend(machine.disks.iter().map(disk));
     checks.push(clock(machine.clock_synchronized));
     checks
+}
+
+fn unnoticed_kvm() -> Check {
+    Check::warning(
+        "kvm",
+        "/dev/kvm is usable, but was not when blixardd started",
+        "run `systemctl restart blixardd`, which does not affect guests",
+    )
 }
 
 /// Checks access to /dev/kvm. This check never fails, because servers and emulated guests need no KVM.
@@ -172,7 +180,7 @@ mod tests {
 
     #[test]
     fn healthy_machine_passes_every_check() {
-        assert!(check_machine(&healthy_machine()).iter().all(|check| check.status == Status::Ok));
+        assert!(check_machine(&healthy_machine(), false).iter().all(|check| check.status == Status::Ok));
     }
 
     #[test]
