@@ -6,6 +6,7 @@ mod files;
 mod socket;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,6 +38,8 @@ pub struct HaProxy {
 
 #[derive(Default)]
 struct Applied {
+    /// See [`ProxyHost::program`].
+    program: String,
     /// The ID of each stored certificate. `None` until the directory has been read.
     held: Option<BTreeMap<Domain, Sha256Hash>>,
     /// The certificates that HAProxy has refused, with its reason.
@@ -64,7 +67,7 @@ impl HaProxy {
         let mut config = applied.config(map);
         if !files::has_config() {
             // A start without certificates cannot fail because of one.
-            let bare = ProxyConfig::of(map, host(&BTreeMap::new()));
+            let bare = ProxyConfig::of(map, host(&applied.program, &BTreeMap::new()));
             files::write(&bare)?;
         }
         let mut worker = self.start().await?;
@@ -126,14 +129,12 @@ impl HaProxy {
         received: BTreeMap<Domain, Bundle>,
     ) -> Result<ProxyReport, String> {
         let mut applied = self.applied.lock().await;
-        let is_installed = find(self.path, "haproxy").is_some();
+
         if map.active_range().is_none() {
             Self::remove(self.services.as_ref()).await?;
             *applied = Applied::default();
         }
-        if !is_installed {
-            return Err(NOT_INSTALLED.to_owned());
-        }
+        applied.program = installed_program(self.path).ok_or(NOT_INSTALLED)?;
         if map.active_range().is_none() {
             return Ok(ProxyReport::default());
         }
@@ -153,8 +154,14 @@ impl HaProxy {
     }
 }
 
-fn host(certificates: &BTreeMap<Domain, Sha256Hash>) -> ProxyHost<'_> {
-    ProxyHost { certificates, has_ipv6: Path::new("/proc/net/if_inet6").exists() }
+/// An update changes the path on NixOS, and the time elsewhere.
+fn installed_program(path: &str) -> Option<String> {
+    let file = std::fs::canonicalize(find(path, "haproxy")?).ok()?;
+    Some(format!("{} {}", file.display(), file.metadata().ok()?.mtime()))
+}
+
+fn host<'a>(program: &'a str, certificates: &'a BTreeMap<Domain, Sha256Hash>) -> ProxyHost<'a> {
+    ProxyHost { program, certificates, has_ipv6: Path::new("/proc/net/if_inet6").exists() }
 }
 
 impl Applied {
@@ -163,7 +170,7 @@ impl Applied {
     }
 
     fn config(&mut self, map: &NetworkMap) -> ProxyConfig {
-        ProxyConfig::of(map, host(self.held()))
+        ProxyConfig::of(map, host(&self.program.clone(), self.held()))
     }
 
     /// Drops the certificate that a failed reload names, so that it affects only its own domains.

@@ -25,6 +25,8 @@ const WORDS_PER_LINE: usize = 32;
 /// What a host offers its proxy.
 #[derive(Debug, Clone, Copy)]
 pub struct ProxyHost<'a> {
+    /// Identifies the installed HAProxy. A reload executes it again.
+    pub program: &'a str,
     /// The ID of each certificate that the host has, by its name.
     pub certificates: &'a BTreeMap<Domain, Sha256Hash>,
     pub has_ipv6: bool,
@@ -107,7 +109,7 @@ impl ProxyConfig {
         let backends = sites.into_iter().map(|(_, site, name)| (name, site)).collect();
         let (backends, servers) = backends_of(map, &backends);
         body += &backends;
-        let fingerprint = digest(&body.replace(" disabled\n", "\n"));
+        let fingerprint = digest(&(body.replace(" disabled\n", "\n") + host.program));
         files.insert(CONFIG_FILE.to_owned(), format!("{}{body}", global(&fingerprint)));
         Self { files, fingerprint, servers, ports }
     }

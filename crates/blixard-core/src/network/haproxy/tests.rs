@@ -26,7 +26,7 @@ fn map() -> NetworkMap {
 }
 
 fn config(map: &NetworkMap) -> ProxyConfig {
-    ProxyConfig::of(map, ProxyHost { certificates: &map.certificates(), has_ipv6: false })
+    ProxyConfig::of(map, ProxyHost { program: "", certificates: &map.certificates(), has_ipv6: false })
 }
 
 fn file<'a>(config: &'a ProxyConfig, prefix: &str) -> &'a str {
