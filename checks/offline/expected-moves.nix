@@ -29,6 +29,10 @@ lib.runTests {
     plain.liveMigration
     (runnerOf { blixard.vm.hypervisor = "cloud-hypervisor"; }).liveMigration
   ];
+  testOnlyNamedCpuIsPortable = is [ { "blixard/cpu" = "Nehalem"; } { } { } ] (
+    map (cpu: (configOf { microvm = { inherit cpu; }; }).blixard.vm.spec.labels) [ "Nehalem,+aes" "max" null ]
+  );
+  testMissingSocketIsLabelled = is { "blixard/no-qmp" = "true"; } (configOf { microvm.socket = null; }).blixard.vm.spec.labels;
   testRbdVolumeIsASocket = is "nbd+unix:///data?socket=/run/blixard-rbd/nbd.sock,werror=stop,rerror=stop,file.reconnect-delay=2" (lib.head inCeph.microvm.volumes).image;
   testRbdVolumeBuilds = is "rbd" (lib.head inCeph.blixard.vm.runner.blixard.volumes).kind;
   testCephIsOffByDefault = is false ((settingsOf (node { })).host or { } ? ceph);

@@ -17,6 +17,11 @@ let
     && machineOpts != null
     && machineOpts.accel or "" == "tcg";
 
+  # These become the labels by which blixard-core/src/rules/data/moves.rs chooses the method of a move.
+  lacksQmp = cfg.hypervisor == "qemu" && cfg.kind == "service" && config.microvm.socket == null;
+  cpuModel = lib.head (lib.splitString "," (lib.defaultTo "host" config.microvm.cpu));
+  hasPortableCpu = cfg.liveMigration && pkgs.stdenv.hostPlatform.isx86_64 && cpuModel != "host" && cpuModel != "max";
+
   # QEMU also passes credentials through fw_cfg, which needs no identity disk and reaches the initrd. Longer names do not
   # fit there.
   firmwareCredentials = lib.optionalAttrs (cfg.hypervisor == "qemu") (
@@ -179,6 +184,8 @@ let
       volumes = withKey "renamedFrom" spec.volumes cfg.volumes;
       shares = withKey "disposable" spec.shares cfg.shares;
     }
+    // lib.optionalAttrs lacksQmp { labels = cfg.labels // { "blixard/no-qmp" = "true"; }; }
+    // lib.optionalAttrs hasPortableCpu { labels = cfg.labels // { "blixard/cpu" = cpuModel; }; }
     // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (key: value: value != route.${key}); }
     // {
       update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;

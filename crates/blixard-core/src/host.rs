@@ -3,6 +3,7 @@
 
 pub mod assessment;
 pub mod attach;
+pub mod convergence;
 pub mod failure;
 pub mod images;
 pub mod lease;

@@ -405,7 +405,9 @@ let
         vsockCid = microvm.vsock.cid or null;
         devices = map (device: device.path) microvm.devices;
         credentials = builtins.mapAttrs (_: toString) (microvm.credentialFiles or { });
-      };
+      }
+      # `LABEL_NO_QMP` in blixard-core/src/rules/data/moves.rs.
+      // (if microvm.hypervisor == "qemu" && microvm.socket or "" == null then { labels."blixard/no-qmp" = "true"; } else { });
     in
     (if refusals == [ ] then withWarnings derived else { }) // { microvmNix = { inherit refusals; }; };
 

@@ -3,7 +3,7 @@
 use blixard_proto::split_console;
 use blixard_proto::v1::{MoveMethod, Operation, OperationKind, OperationStatus, Snapshot, SnapshotReason};
 
-use crate::{Label as _, size};
+use crate::{Label as _, age, size};
 
 /// The prefix of a backup's ID that restic shows too.
 pub fn short_backup_id(id: &str) -> &str {
@@ -46,6 +46,23 @@ pub fn move_route(operation: &Operation) -> String {
         MoveMethod::Restart | MoveMethod::Unspecified => "with a restart",
     };
     format!("from {}{to}, {how}", operation.from_node)
+}
+
+/// How long a planned move keeps its guest from running.
+pub fn move_downtime(operation: &Operation) -> String {
+    const GIGABIT_BYTES_PER_MS: u64 = 125_000;
+    match (operation.method(), operation.total_bytes) {
+        (MoveMethod::Live, _) => "a short pause".to_owned(),
+        (MoveMethod::Offline, bytes @ 1..) => {
+            format!(
+                "the whole copy of up to {}, about {} at 1 Gbit/s",
+                size(bytes),
+                age((bytes / GIGABIT_BYTES_PER_MS).max(1000))
+            )
+        }
+        (MoveMethod::Offline, _) if !operation.volumes.is_empty() => "the whole copy".to_owned(),
+        _ => "a shutdown and a boot".to_owned(),
+    }
 }
 
 /// Why a snapshot exists, unless a user asked for it.

@@ -47,6 +47,14 @@ impl Migrations for FakeMigrations {
         no_socket()
     }
 
+    fn allow_pause(&self, _: RunningGuest, _: u64) -> Pending<'_, ()> {
+        no_socket()
+    }
+
+    fn cpu_limits(&self, _: RunningGuest) -> Pending<'_, Vec<String>> {
+        no_socket()
+    }
+
     fn complete(&self, _: RunningGuest) -> Pending<'_, u64> {
         no_socket()
     }

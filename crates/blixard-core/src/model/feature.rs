@@ -129,6 +129,7 @@ features! {
         DataIdentity: "identities of data, pinned backups, `volume choose` and `vm move --leave-directories`",
         Handovers: "`renamedFrom`, and pruning at the end of a deployment",
         Problems: "reporting crash loops and failed retention, and notifications of every problem",
+        MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
 }

@@ -24,6 +24,8 @@ pub struct MigrationProgress {
     pub remaining_bytes: u64,
     /// Includes the pages that were sent again, because the guest had changed them.
     pub sent_bytes: u64,
+    /// Whether the hypervisor slows the guest down.
+    pub is_throttled: bool,
     /// Whether the guest is paused, and the migration waits for [`Migrations::complete`].
     pub is_paused: bool,
 }
@@ -42,6 +44,12 @@ pub trait Migrations: Send + Sync + 'static {
 
     /// Returns as soon as the guest is paused, and otherwise after a moment. Fails if the migration has.
     fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress>;
+
+    /// Lets the hypervisor pause the guest once it can send the rest in this time.
+    fn allow_pause(&self, guest: RunningGuest, pause_ms: u64) -> Pending<'_, ()>;
+
+    /// What the host imposes on the guest's CPU: its vendor, and each feature of the model that is missing.
+    fn cpu_limits(&self, guest: RunningGuest) -> Pending<'_, Vec<String>>;
 
     /// Sends the rest. Returns the downtime in milliseconds, as the hypervisor counts it.
     fn complete(&self, guest: RunningGuest) -> Pending<'_, u64>;

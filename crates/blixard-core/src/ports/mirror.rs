@@ -55,3 +55,6 @@ pub trait Mirrors: Send + Sync + 'static {
     /// Removes the guest's mirrors, if it has any.
     fn remove(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>>;
 }
+
+/// Begins the reason why a mirror cannot start, if the hypervisor has not opened its image.
+pub const NO_DISK: &str = "QEMU has no raw disk";

@@ -21,6 +21,7 @@ use crate::model::data::OperationPhase;
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum MoveCall {
     /// Empties the images, and sets their sizes. Fails unless they fit, and the hypervisor of a live move is waiting.
+    /// From state machine version 11, it returns the digests of that hypervisor's CPU limits.
     Begin { sizes: BTreeMap<VolumeName, u64>, allocated_bytes: u64 },
     /// Writes the call's data to a chunk that is still empty.
     Write { volume: VolumeName, chunk: u64 },

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::Duration;
 
+use blixard_core::host::convergence::FIRST_PAUSE_MS;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::{GuestState, MigrationProgress, Migrations};
@@ -14,8 +15,6 @@ use serde_json::json;
 use super::{Qmp, QmpSession, Status};
 
 const SOCKET_NAME: &str = "blixard-memory";
-/// QEMU pauses the guest once it can send the rest in this time.
-const DOWNTIME_MS: u64 = 100;
 /// The daemons limit the rate, so QEMU's default of 128 MiB/s is lifted.
 const BYTES_PER_S: u64 = 1 << 40;
 /// Pausing a guest waits for its disks, and the last pages may pass a rate limit.
@@ -33,6 +32,8 @@ struct Migration {
     status: String,
     ram: Memory,
     downtime: u64,
+    #[serde(rename = "cpu-throttle-percentage")]
+    throttle: u64,
 }
 
 #[derive(Deserialize, Default)]
@@ -80,7 +81,7 @@ impl Migrations for Qmp {
             let enabled = ["pause-before-switchover", "auto-converge"]
                 .map(|name| json!({ "capability": name, "state": true }));
             session.order("migrate-set-capabilities", json!({ "capabilities": enabled })).await?;
-            let limits = json!({ "max-bandwidth": BYTES_PER_S, "downtime-limit": DOWNTIME_MS });
+            let limits = json!({ "max-bandwidth": BYTES_PER_S, "downtime-limit": FIRST_PAUSE_MS });
             session.order("migrate-set-parameters", limits).await?;
             session.migrate("migrate", &socket).await
         }))
@@ -88,6 +89,16 @@ impl Migrations for Qmp {
 
     fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress> {
         Box::pin(self.call(guest, TIMEOUT, QmpSession::migration_progress))
+    }
+
+    fn allow_pause(&self, guest: RunningGuest, pause_ms: u64) -> Pending<'_, ()> {
+        Box::pin(self.call(guest, TIMEOUT, async move |session| {
+            session.order("migrate-set-parameters", json!({ "downtime-limit": pause_ms })).await
+        }))
+    }
+
+    fn cpu_limits(&self, guest: RunningGuest) -> Pending<'_, Vec<String>> {
+        Box::pin(self.call(guest, TIMEOUT, QmpSession::cpu_limits))
     }
 
     fn complete(&self, guest: RunningGuest) -> Pending<'_, u64> {
@@ -133,6 +144,21 @@ impl QmpSession {
         }
     }
 
+    async fn cpu_limits(&mut self) -> io::Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Cpu {
+            #[serde(rename = "qom-path")]
+            path: String,
+            target: String,
+        }
+        let cpus: Vec<Cpu> = self.execute("query-cpus-fast").await?;
+        let Some(cpu) = cpus.first().filter(|cpu| cpu.target == "x86_64") else { return Ok(Vec::new()) };
+        let property = |name: &str| json!({ "path": cpu.path, "property": name });
+        let mut limits: Vec<String> = self.request("qom-get", property("unavailable-features"), None).await?;
+        limits.push(self.request("qom-get", property("vendor"), None).await?);
+        Ok(limits)
+    }
+
     async fn quit(&mut self) -> io::Result<()> {
         // QEMU may close the connection before it responds.
         drop(self.execute::<IgnoredAny>("quit").await);
@@ -157,6 +183,7 @@ impl QmpSession {
                 total_bytes: total,
                 remaining_bytes: remaining,
                 sent_bytes: transferred,
+                is_throttled: migration.throttle > 0,
                 is_paused,
             };
             if is_paused {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
-use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget, Mirrors};
+use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget, Mirrors, NO_DISK};
 use blixard_core::ports::sandbox::{Access, Input, Limits, Network, Sandbox, SandboxedProgram};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -147,7 +147,7 @@ impl QmpSession {
                     disk.inserted.as_ref().filter(|node| node.drv == "raw" && paths.contains(&node.file))?;
                 Some(if disk.device.is_empty() { &node.name } else { &disk.device })
             });
-            let device = device.ok_or_else(|| io::Error::other(format!("QEMU has no raw disk {image}")))?;
+            let device = device.ok_or_else(|| io::Error::other(format!("{NO_DISK} {image}")))?;
             let name = format!("{PREFIX}{index}");
             self.request::<IgnoredAny>("getfd", json!({ "fdname": name }), Some(socket.as_fd())).await?;
             let server = json!({ "type": "fd", "str": name });

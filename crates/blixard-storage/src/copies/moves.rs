@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
+use blixard_core::model::data::MoveMethod;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::moves::{MoveTarget, Moves, Transfer};
 use blixard_core::ports::volumes::{IMPORT_SUFFIX, ImageOrigin, VolumeImage};
-use blixard_types::VmId;
+use blixard_types::{Sha256Hash, VmId};
 
 use super::DiskCopies;
 use crate::Work;
@@ -104,4 +105,13 @@ impl DiskCopies {
         }
         blocking(move || remove(&marker)).await
     }
+}
+
+/// Empty unless the move is live.
+async fn cpu_limits(copies: &DiskCopies, job: &Job) -> Result<Vec<Sha256Hash>, CopyError> {
+    if part_of(job)?.method != MoveMethod::Live {
+        return Ok(Vec::new());
+    }
+    let limits = copies.migrations.cpu_limits(copies.guest(&job.vm)).await?;
+    Ok(limits.iter().map(|limit| Sha256Hash::of(limit.as_bytes())).collect())
 }

@@ -29,6 +29,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     moves::RESTART,
     moves::LIVE,
     moves::DRAIN,
+    moves::DIFFICULT,
     rbd::SCENARIO,
     rbd::RECOVERY,
     reinstalled_host::SCENARIO,

@@ -7,7 +7,7 @@ use blixard_proto::v1::{
     CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest, MoveVmResponse, OperationKind,
 };
 use blixard_types::VmId;
-use blixard_view::{mebibytes, move_route, one_line};
+use blixard_view::{mebibytes, move_downtime, move_route, one_line};
 use clap::Args;
 use serde_json::json;
 
@@ -74,9 +74,10 @@ pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
     let explains = operation.method() != MoveMethod::Live && !why_not_live.is_empty() && !args.restart;
     let why = explains.then(|| format!("it cannot move live, because {}", one_line(&why_not_live)));
     if args.dry_run {
+        let downtime = move_downtime(&operation);
         let plan = json!({ "dryRun": true, "operation": Operation::from(operation), "whyNotLive": some(why_not_live) });
         return session.print(&plan, |out| {
-            writeln!(out, "{vm}: would move {route}")?;
+            writeln!(out, "{vm}: would move {route}; downtime: {downtime}")?;
             why.iter().try_for_each(|why| writeln!(out, "{why}"))
         });
     }

@@ -5,7 +5,8 @@ use blixard_types::{NodeId, Spec, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{
-    CopySource, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
+    CPU_DIFFERS, CopySource, Images, Move, MoveMethod, NOT_MIRRORED, Operation, OperationKind,
+    OperationPhase, OperationResult,
 };
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{DataRejection as Refused, Rejection, Unmovable};
@@ -14,6 +15,11 @@ use crate::model::{
     Usage, Vm, VolumeDisposition,
 };
 use crate::rules::host::{self, Gate};
+
+/// The guest module gives this label to a guest whose CPU model does not depend on its host.
+const LABEL_CPU: &str = "blixard/cpu";
+/// It and the conversion of a plain microvm.nix guest give this one to a QEMU guest without `microvm.socket`.
+const LABEL_NO_QMP: &str = "blixard/no-qmp";
 
 impl ClusterState {
     /// The host that a VM would move from, and the images that it would take along. Fails if it can move nowhere.
@@ -139,7 +145,8 @@ impl ClusterState {
             MovePolicy::Live => Some(true),
             MovePolicy::Restart => Some(false),
         });
-        let can_mirror = spec.is_some_and(|spec| spec.hypervisor == Hypervisor::Qemu)
+        let can_mirror = spec
+            .is_some_and(|spec| spec.hypervisor == Hypervisor::Qemu && !self.lacks_mirrors(id, spec))
             && volumes.keys().any(|name| self.uses(id, name));
         match (live.or(by_policy), self.live_obstacle(id, from, to)) {
             (None | Some(true), None) => Ok(MoveMethod::Live),
@@ -147,6 +154,23 @@ impl ClusterState {
             _ if can_mirror => Ok(MoveMethod::Restart),
             _ => Ok(MoveMethod::Offline),
         }
+    }
+
+    /// Whether a QEMU guest is known not to allow a copy while it runs.
+    fn lacks_mirrors(&self, id: &VmId, spec: &Spec) -> bool {
+        self.has(Feature::MoveMethods)
+            && (spec.labels.contains_key(LABEL_NO_QMP)
+                || self.failed_moves(id, NOT_MIRRORED).next().is_some())
+    }
+
+    /// The retained moves of the VM's generation that have failed for this reason.
+    fn failed_moves(&self, id: &VmId, reason: &str) -> impl Iterator<Item = &Move> {
+        let generation = self.vms.get(id).map(|vm| vm.target);
+        let own =
+            self.data.ended.iter().filter(move |ended| ended.vm == *id && ended.generation == generation);
+        own.filter_map(move |ended| {
+            ended.end.as_ref()?.result.reason()?.contains(reason).then_some(ended.as_move()?)
+        })
     }
 
     /// Why a VM cannot move between two hosts without a restart. The text continues "because".
@@ -160,16 +184,23 @@ impl ClusterState {
         }
         let facts = |node| self.nodes.get(&node)?.session.as_ref().map(|session| &session.facts);
         let differs = |(source, target): (&NodeFacts, &NodeFacts)| {
+            // These hosts compare the guest's CPUs before they copy anything.
+            let is_portable = spec.labels.contains_key(LABEL_CPU)
+                && self.has(Feature::MoveMethods)
+                && [source, target].iter().all(|host| host.machine_version.has(Feature::MoveMethods))
+                && self.failed_moves(id, CPU_DIFFERS).all(|failed| failed.to != to);
             let (from, to) = (self.name_of(from), self.name_of(to));
             if source.cpu.is_empty() || target.cpu.is_empty() {
                 Some(format!("the CPU model of {from} or {to} is unknown"))
-            } else if source.cpu != target.cpu {
+            } else if source.cpu != target.cpu && !is_portable {
                 Some(format!("the CPUs differ: {from} has {}, and {to} has {}", source.cpu, target.cpu))
             } else {
                 (source.kvm != target.kvm).then(|| format!("only one of {from} and {to} has KVM"))
             }
         };
-        bound_to_host(spec).or_else(|| facts(from).zip(facts(to)).and_then(differs))
+        bound_to_host(spec)
+            .or_else(|| self.lacks_mirrors(id, spec).then(|| NOT_MIRRORED.to_owned()))
+            .or_else(|| facts(from).zip(facts(to)).and_then(differs))
     }
 
     /// The result of a move that cannot reach its commit.

@@ -9,7 +9,7 @@ use blixard_types::{NodeId, VmId};
 use super::{DrainBlocker, DrainPlan};
 use crate::model::ClusterState;
 use crate::model::command::{MoveRequest, OperationRequest};
-use crate::model::data::{MoveMethod, Operation, OperationPhase, OperationResult};
+use crate::model::data::{CPU_DIFFERS, MoveMethod, Operation, OperationPhase, OperationResult};
 use crate::model::rejection::{DataRejection, Rejection, Unmovable};
 use crate::scheduler::Planner;
 use crate::scheduler::moves::{self, NoTarget};
@@ -40,8 +40,11 @@ pub fn request(
         vm.and_then(|vm| state.target_spec(vm)).map(|spec| spec.placement.move_policy).unwrap_or_default();
     // A guest whose memory could not be moved would fail in the same way again.
     let cannot_migrate = last_failure(state, id, node).is_some_and(|failed| {
+        let Some(OperationResult::Failed(reason)) = failed.end.as_ref().map(|end| &end.result) else {
+            return false;
+        };
         matches!(failed.phase, OperationPhase::Starting | OperationPhase::Migrating)
-            && failed.end.as_ref().is_some_and(|end| matches!(end.result, OperationResult::Failed(_)))
+            || reason.contains(CPU_DIFFERS)
     });
     let live = (cannot_migrate && policy == MovePolicy::Auto).then_some(false);
     let chosen =

@@ -36,7 +36,7 @@ fn planned(state: &ClusterState, vm: &VmId, request: MoveRequest) -> Result<Oper
 }
 
 fn preview(state: &ClusterState, operation: &Operation) -> v1::Operation {
-    v1::Operation { id: 0, ..operation_view(state, operation) }
+    v1::Operation { id: 0, total_bytes: operation.size_mib() << 20, ..operation_view(state, operation) }
 }
 
 impl Server {

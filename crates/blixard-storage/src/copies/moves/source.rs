@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::host::convergence::{FIRST_PAUSE_MS, allowed_pause_ms};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{MoveMethod, OperationPhase};
+use blixard_core::model::data::{CPU_DIFFERS, MoveMethod, NOT_MIRRORED, OperationPhase};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::GuestState;
-use blixard_core::ports::mirror::{MirrorScope, MirrorTarget};
+use blixard_core::ports::mirror::{MirrorScope, MirrorTarget, NO_DISK};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
 use blixard_types::VolumeName;
 use futures_util::future::try_join_all;
@@ -18,7 +19,7 @@ use futures_util::{TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::chunks::Chunks;
-use super::{MARKER, failure, part_of};
+use super::{MARKER, cpu_limits, failure, part_of};
 use crate::copies::file::CHUNK_BYTES;
 use crate::copies::{DiskCopies, capture};
 use crate::disk::{blocking, failed, make_dir, remove};
@@ -30,8 +31,6 @@ const BATCH: usize = 32;
 const ROUNDS: usize = 5;
 /// The most chunks that are left for the comparison in the guest's pause.
 const CHANGING_MAX: usize = 256;
-/// A migration fails once it has sent the guest's memory this many times.
-const PASSES_MAX: u64 = 30;
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(25);
 
@@ -84,6 +83,15 @@ fn hypervisor(error: HypervisorError) -> CopyError {
     }
 }
 
+fn unmirrored(error: HypervisorError) -> CopyError {
+    let cause = match &error {
+        HypervisorError::NoSocket => "its hypervisor has no QMP socket",
+        HypervisorError::Failed { reason } if reason.starts_with(NO_DISK) => reason,
+        HypervisorError::Failed { .. } => return error.into(),
+    };
+    failure(format!("{NOT_MIRRORED}: {cause}; another move stops it for the copy"))
+}
+
 impl SendingHost {
     pub(super) fn new(copies: DiskCopies, job: Job, target: Arc<dyn MoveTarget>) -> Self {
         Self { copies, job, target, images: BTreeMap::new(), changing: BTreeMap::new() }
@@ -103,7 +111,15 @@ impl SendingHost {
             sizes.insert(name.clone(), size);
             allocated_bytes += allocated;
         }
-        self.target.call(MoveCall::Begin { sizes: sizes.clone(), allocated_bytes }, Vec::new()).await?;
+        let own = cpu_limits(&self.copies, &self.job).await?;
+        let theirs =
+            self.target.call(MoveCall::Begin { sizes: sizes.clone(), allocated_bytes }, Vec::new()).await?;
+        // QEMU only warns about a missing feature, and the guest would crash when it uses that.
+        if theirs.iter().any(|limit| !own.contains(limit)) {
+            return Err(failure(format!(
+                "{CPU_DIFFERS}; choose an older `microvm.cpu`, or move it with `--restart`"
+            )));
+        }
         let (mut done, total) = (0, sizes.values().sum());
         for (name, size) in sizes.iter().filter(|(name, _)| !attached.contains(*name)) {
             self.send(name, |offset| progress(done + offset, total)).await?;
@@ -123,7 +139,7 @@ impl SendingHost {
             },
         );
         let mirrors: Vec<_> = mirrors.collect();
-        self.copies.mirrors.start(self.guest(), try_join_all(mirrors).await?).await?;
+        self.copies.mirrors.start(self.guest(), try_join_all(mirrors).await?).await.map_err(unmirrored)?;
         self.copies.catch_up(&self.job, attached.len(), progress).await
     }
 
@@ -250,17 +266,24 @@ impl SendingHost {
             .await
             .map_err(hypervisor)?;
         let (mut sent_bytes, mut moved) = (0, Instant::now());
+        let (mut throttled, mut allowed_ms) = (None, FIRST_PAUSE_MS);
         loop {
             let found = migrations.progress(self.guest()).await.map_err(hypervisor)?;
             progress(found.total_bytes.saturating_sub(found.remaining_bytes), found.total_bytes);
             if found.is_paused {
                 break;
             }
-            if found.sent_bytes > found.total_bytes.saturating_mul(PASSES_MAX) && found.total_bytes > 0 {
-                return Err(failure(
-                    "the guest changes its memory faster than it can be sent; move it with `--restart`",
-                ));
-            } else if found.sent_bytes != sent_bytes {
+            throttled = throttled.or(found.is_throttled.then(Instant::now));
+            let throttled_ms = throttled.map_or(0, |since| since.elapsed().as_secs() * 1000);
+            let pause_ms = allowed_pause_ms(found, throttled_ms).ok_or_else(|| {
+                failure("the guest changes its memory faster than it can be sent; move it with `--restart`")
+            })?;
+            if pause_ms > allowed_ms {
+                tracing::info!(vm = %self.job.vm, pause_ms, "allowing a longer pause for a live move");
+                migrations.allow_pause(self.guest(), pause_ms).await.map_err(hypervisor)?;
+                allowed_ms = pause_ms;
+            }
+            if found.sent_bytes != sent_bytes {
                 (sent_bytes, moved) = (found.sent_bytes, Instant::now());
             } else if moved.elapsed() > STALL_TIMEOUT {
                 return Err(failure(format!("no memory was sent for {} s", STALL_TIMEOUT.as_secs())));

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::chunks::Chunks;
-use super::{failure, part_of};
+use super::{cpu_limits, failure, part_of};
 use crate::copies::{DiskCopies, file, qemu};
 use crate::disk::{blocking, failed, make_dir, set_mode};
 
@@ -41,7 +41,10 @@ impl MoveTarget for Target {
     fn call(&self, call: MoveCall, data: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>> {
         Box::pin(async move {
             match call {
-                MoveCall::Begin { sizes, allocated_bytes } => self.begin(sizes, allocated_bytes).await?,
+                MoveCall::Begin { sizes, allocated_bytes } => {
+                    self.begin(sizes, allocated_bytes).await?;
+                    return cpu_limits(&self.copies, &self.job).await;
+                }
                 MoveCall::Write { volume, chunk } => {
                     let write = move |image: &Chunks| {
                         image.write(chunk, &data)?;

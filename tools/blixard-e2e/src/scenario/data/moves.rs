@@ -37,6 +37,13 @@ pub(super) const DRAIN: Scenario = Scenario {
     run: drain,
 };
 
+pub(super) const DIFFICULT: Scenario = Scenario {
+    name: "move_difficult",
+    shows: "a busy guest moves live with a longer pause, and a drain stops a guest without a QMP socket",
+    run: difficult,
+    ..DRAIN
+};
+
 fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
     let binaries = context.binaries()?;
     let hosts: [Host; 3] =
@@ -61,7 +68,7 @@ fn deploy_on(ledger: Ledger<'_>, mut settings: Value) -> anyhow::Result<()> {
     let keys = settings.as_object_mut().context("the settings are no object")?;
     keys.insert("name".to_owned(), json!(ledger.name));
     let spec = keys.entry("spec").or_insert(json!({})).as_object_mut().context("the spec is no object")?;
-    spec.insert("liveMigration".to_owned(), json!(true));
+    spec.entry("liveMigration").or_insert(json!(true));
     each_other("cordon")?;
     deploy(ledger.client, &settings)?;
     each_other("uncordon").map(drop)
@@ -270,4 +277,26 @@ fn drain(context: &mut Context) -> anyhow::Result<()> {
     client.shell("blixard vm delete fixed --volumes --confirm; blixard node drain n2 --move-volumes; blixard node remove n2")?;
     client.shell("blixard vm start idle")?;
     check_writes(on(target, "idle")).map(drop)
+}
+
+fn difficult(context: &mut Context) -> anyhow::Result<()> {
+    let [client, source, target] = &cluster(context)?;
+    let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
+    source.shell(r"printf '[transfer]\nsend_bytes_per_s = 8000000\n' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
+    let busy = "yes | head -c 8000000 > /pattern; while cp /pattern /copy; do :; done &";
+    deploy_on(from, json!({ "sizeMib": 128, "pause": "1", "onStart": busy }))?;
+    json(client, &command(to, "--live"))?;
+    source.shell("journalctl -u blixardd | grep 'allowing a longer pause'")?;
+    check_writes(to)?;
+
+    client.shell(
+        "blixard vm delete ledger --volumes --confirm; sed -i 's/-qmp [^ ]*//' fixtures/ledger/flake.nix",
+    )?;
+    let [from, to] = [from, to].map(|ledger| Ledger { name: "plain", ..ledger });
+    deploy_on(from, json!({ "sizeMib": 128, "spec": { "liveMigration": false } }))?;
+    let acked = from.next_acked()?;
+    expect_failure(client, "vm move plain", 8, "another move stops it")?;
+    client.shell("blixard node drain n2 --move-volumes --dry-run | grep 'while stopped; downtime: the whole copy of up to 144'")?;
+    client.shell("blixard node drain n2 --move-volumes")?;
+    to.check_found(acked).map(drop)
 }

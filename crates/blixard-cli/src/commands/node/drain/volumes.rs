@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use blixard_core::model::Feature;
 use blixard_proto::v1::{Admission, MoveVolumesRequest, MoveVolumesResponse, Operation, RemainingVm};
-use blixard_view::{count, move_route, one_line};
+use blixard_view::{count, move_downtime, move_route, one_line};
 use serde_json::json;
 
 use super::{BLOCKED_POLLS, DrainArgs, await_copies};
@@ -122,6 +122,13 @@ fn print(session: &mut Session<'_>, node: &str, found: &MoveVolumesResponse, is_
     session.print(&json!({ "node": node, "dryRun": is_dry_run, "moves": moves }), |out| {
         writeln!(out, "{node}: {state}, {}", count(found.vms.len(), "VM"))?;
         found.vms.iter().try_for_each(|RemainingVm { vm, operation, reason, .. }| match operation {
+            // A move that has begun has an ID.
+            Some(planned) if is_dry_run && planned.id == 0 => writeln!(
+                out,
+                "  {vm} {moves_verb} {}; downtime: {}",
+                one_line(&move_route(planned)),
+                move_downtime(planned)
+            ),
             Some(operation) => writeln!(out, "  {vm} {moves_verb} {}", one_line(&move_route(operation))),
             None => writeln!(out, "  {vm} {stays}: {}", one_line(reason)),
         })

@@ -7,12 +7,12 @@ use super::*;
 use crate::fencing::assignment::Intent;
 use crate::fixture::{back, copied, failed, share, volume_gone};
 use crate::model::command::{FenceCommand, MoveRequest};
-use crate::model::data::MoveMethod;
 use crate::model::data::OperationPhase::{
     Booting, Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
 };
+use crate::model::data::{CPU_DIFFERS, MoveMethod, NOT_MIRRORED};
 use crate::model::version::StateMachineVersion;
-use crate::model::{Run, VolumeDisposition};
+use crate::model::{NodeFacts, Run, VolumeDisposition};
 use crate::scheduler::drain::{self, DrainBlocker};
 
 const LIVE: [OperationPhase; 7] = [Preparing, Fetching, Starting, Copying, Verifying, Migrating, Switching];
@@ -312,4 +312,36 @@ fn drain_of_a_stateless_vm_is_recorded_as_an_operation() {
     assert!(matches!(cluster.vm("db").run, Run::Unplaced { .. }));
     cluster.boot("db", 2, HealthStatus::Healthy);
     assert_eq!(cluster.result(), OperationResult::Succeeded);
+}
+
+/// The method of a move that then fails for this reason.
+fn attempt(cluster: &mut Cluster, reason: &str) -> MoveMethod {
+    cluster.ok(move_to(2, None));
+    let method = cluster.operation().as_move().unwrap().method;
+    cluster.ok(cluster.move_report(1, PhaseStatus::Failed(reason.to_owned())));
+    method
+}
+
+#[test]
+fn guest_without_mirrors_moves_while_stopped() {
+    let labels = [("blixard/no-qmp".to_owned(), "true".to_owned())].into();
+    let mut plain = running_with(Spec { labels, ..database() });
+    assert_eq!(attempt(&mut plain, "any"), MoveMethod::Offline);
+    let mut cluster = running_with(movable());
+    let methods = ["the link is down", NOT_MIRRORED, "any"].map(|reason| attempt(&mut cluster, reason));
+    assert_eq!(methods, [MoveMethod::Live, MoveMethod::Live, MoveMethod::Offline]);
+    cluster.refuses(move_to(2, Some(true)), NOT_MIRRORED);
+}
+
+#[test]
+fn portable_cpu_moves_live_until_the_target_is_unfit() {
+    let portable = Spec { labels: [("blixard/cpu".to_owned(), "Nehalem".to_owned())].into(), ..movable() };
+    for (spec, first) in [(movable(), MoveMethod::Restart), (portable, MoveMethod::Live)] {
+        let mut cluster = running_with(spec);
+        cluster.ok(session(2, 2, NodeFacts { cpu: "another".to_owned(), ..facts(1024) }));
+        assert_eq!(
+            [CPU_DIFFERS, "any"].map(|reason| attempt(&mut cluster, reason)),
+            [first, MoveMethod::Restart]
+        );
+    }
 }
