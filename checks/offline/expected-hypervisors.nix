@@ -116,6 +116,20 @@ let
     settings: (converted (settings // { hypervisor = "firecracker"; })).microvmNix.refusals;
 in
 lib.runTests {
+  testMemoryIsReturnedWhereItChangesNothingElse =
+    let
+      tap.blixard.vm.interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
+    in
+    is [ true true false false false false ] (
+      map (machine: machine.config.microvm.balloon) [
+        (on "qemu" tap)
+        (on "cloud-hypervisor" { })
+        (on "cloud-hypervisor" tap)
+        (on "qemu" (tap // { microvm.qemu.machine = "q35"; }))
+        (on "qemu" { blixard.vm.devices = [ "0000:01:00.0" ]; })
+        firecracker
+      ]
+    );
   # The drives are the store, the volume and the identity disk.
   testFirecrackerFlushesWritableDrives = is [ null "Writeback" null ] (cacheTypes ours);
   testFirecrackerKeepsTheDrivesOfMicrovmNix = is (map comparable upstream.drives) (

@@ -29,6 +29,8 @@
   RuntimeDirectoryPreserve = true;
   UMask = "0077";
   LimitNOFILE = 65536;
+  # When memory runs out, one VM must die, and not the daemon that holds the lease of all.
+  OOMScoreAdjust = -900;
 
   # The daemon runs as root to write the store, start units and change owners. It keeps these capabilities:
   CapabilityBoundingSet = [

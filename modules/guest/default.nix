@@ -248,6 +248,7 @@ in
     ./host-store.nix
     ./hypervisor.nix
     ./identity.nix
+    ./memory.nix
     ./migration.nix
     ./network.nix
     ./replicas.nix

@@ -16,14 +16,11 @@ let
   ];
   hasSystemdInitrd = config.boot.initrd.systemd.enable;
 
-  # The disk moves later PCI devices by one slot, which would rename an existing interface such as enp0s4.
   isQemu = cfg.hypervisor == "qemu";
-  hasPci = import ./has-pci.nix {
+  renamesInterface = import ./renames-interface.nix {
     inherit (config) microvm;
-    inherit lib;
+    inherit options lib;
   };
-  # The definitions do not include the tap of network.nix, whose name does not depend on its slot.
-  renamesInterface = lib.concatLists options.microvm.interfaces.definitions != [ ] && (hasPci || !isQemu);
   # The default of `hostKey` depends on the disk, so that it never renames an interface.
   asksForHostKey = options.blixard.vm.hostKey.highestPrio < (lib.mkOptionDefault null).priority && cfg.hostKey;
   isNeeded = asksForHostKey || cfg.arguments != null || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));

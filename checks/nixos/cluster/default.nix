@@ -19,6 +19,10 @@ let
       ];
       services.blixard = {
         openFirewall = true;
+        settings.host = {
+          memory_reserve_mib = "1GiB";
+          memory_overcommit_percent = 150;
+        };
         settings.cluster = {
           listen = "[::]:7440";
           advertise = "${config.networking.hostName}:7440";

@@ -48,6 +48,12 @@ with subtest("a guest is deployed from the first node"):
     alpha.succeed("blixard deploy /root/infra", timeout=1200)
     host = next(node for node in [alpha, beta, gamma] if node.name == vm(alpha)["node"])
 
+with subtest("the host keeps a reserve and overcommits, and the guest can return memory"):
+    installed = int(host.succeed("grep MemTotal /proc/meminfo").split()[1]) // 1024
+    assert f"/{(installed - 1024) * 3 // 2} MiB" in alpha.succeed("blixard node list")
+    # The virtio ID of a balloon.
+    alpha.succeed("blixard vm exec -n hello -- sh -c 'grep 0x0005 /sys/bus/virtio/devices/*/device'")
+
 with subtest("all nodes report the same host"):
     assert vm(beta)["node"] == vm(gamma)["node"] == host.name
 

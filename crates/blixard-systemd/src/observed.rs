@@ -128,6 +128,7 @@ impl UnitProperties {
         let status = self.get("ExecMainStatus")?;
         match self.get::<i32>("ExecMainCode")? {
             0 => None,
+            _ if self.text("Result").as_deref() == Some("oom-kill") => Some(ProcessExit::OutOfMemory),
             CLD_EXITED => Some(ProcessExit::Status(status)),
             _ => Some(ProcessExit::Signal(status)),
         }

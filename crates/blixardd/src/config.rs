@@ -93,6 +93,10 @@ pub(crate) struct Host {
     pub(crate) ip_command: PathBuf,
     /// Maximum number of guest vCPUs that may be scheduled per host CPU.
     pub(crate) cpu_overcommit: u32,
+    /// Memory that is not offered to VMs, in MiB.
+    pub(crate) memory_reserve_mib: Option<u64>,
+    /// The memory that VMs may declare, as a percentage of what the reserve leaves.
+    pub(crate) memory_overcommit_percent: u64,
     /// Disk space for VM volumes, in MiB. Defaults to the space available on the file system of `state_dir`.
     pub(crate) disk_mib: Option<u64>,
     /// The tenants whose VMs may run here. Empty means all.
@@ -186,6 +190,8 @@ impl Default for Host {
             bridge: None,
             ip_command: "ip".into(),
             cpu_overcommit: CPU_OVERCOMMIT,
+            memory_reserve_mib: None,
+            memory_overcommit_percent: 100,
             shared_volumes: BTreeMap::new(),
             ceph: None,
             shared_directories: BTreeMap::new(),
@@ -336,6 +342,11 @@ impl Config {
         if let Some(label) = node.labels.keys().find(|label| label.starts_with("blixard/")) {
             return invalid("node.labels", format!("{label}: the prefix blixard/ is reserved"));
         }
+        ensure(
+            (100..=1000).contains(&host.memory_overcommit_percent),
+            "host.memory_overcommit_percent",
+            "must be between 100, which overcommits nothing, and 1000",
+        )?;
         ensure(host.cpu_overcommit >= 1, "host.cpu_overcommit", "must be at least 1")?;
         match self.log.filter.parse::<tracing_subscriber::EnvFilter>() {
             Ok(_) => Ok(()),

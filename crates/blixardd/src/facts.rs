@@ -36,7 +36,7 @@ pub(crate) fn facts(config: &Config) -> NodeFacts {
     let path = format!("{}:{SYSTEM_PROGRAMS}", std::env::var("PATH").unwrap_or_default());
     NodeFacts {
         cpus: u32::try_from(cpus).unwrap_or(u32::MAX),
-        memory_mib: total_memory_mib(&fs::read_to_string("/proc/meminfo").unwrap_or_default()),
+        memory_mib: offered_memory_mib(config),
         system: format!("{machine}-linux"),
         kvm: fs::File::options().read(true).write(true).open("/dev/kvm").is_ok(),
         kernel: uname.release().to_string_lossy().into_owned(),
@@ -74,10 +74,27 @@ fn cpu(cpuinfo: &str) -> String {
     format!("{model} (features {:08x})", u32::from_be_bytes([first, second, third, fourth]))
 }
 
+fn installed_memory_mib() -> u64 {
+    total_memory_mib(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
+}
+
+fn offered_memory_mib(Config { host, .. }: &Config) -> u64 {
+    let installed_mib = installed_memory_mib();
+    let usable = installed_mib.saturating_sub(host.memory_reserve_mib.unwrap_or(0));
+    if usable == 0 {
+        tracing::warn!(installed_mib, "no VM fits on this host; lower `host.memory_reserve_mib`");
+    }
+    usable * host.memory_overcommit_percent / 100
+}
+
 fn policy(config: &Config) -> HostPolicy {
     let lan = config.network.lan.clone().map(|interface| (LABEL_LAN.to_owned(), interface));
+    let is_configured =
+        config.host.memory_reserve_mib.is_some() || config.host.memory_overcommit_percent != 100;
+    let memory =
+        is_configured.then(|| (NodeFacts::LABEL_MEMORY.to_owned(), installed_memory_mib().to_string()));
     HostPolicy {
-        labels: config.node.labels.clone().into_iter().chain(lan).collect(),
+        labels: config.node.labels.clone().into_iter().chain(lan).chain(memory).collect(),
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),
         hypervisors: config.host.hypervisors.clone(),

@@ -129,7 +129,7 @@ pub struct HostSession {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeFacts {
     pub cpus: u32,
-    /// The node's total memory, in MiB.
+    /// The memory that the node offers to VMs, in MiB.
     pub memory_mib: u64,
     /// The Nix platform, such as `x86_64-linux`.
     pub system: String,
@@ -225,6 +225,23 @@ impl Node {
 }
 
 impl NodeFacts {
+    /// The installed memory of a host that has a reserve, or that overcommits.
+    pub const LABEL_MEMORY: &str = "blixard/memory-mib";
+
+    pub fn installed_memory_mib(&self) -> u64 {
+        self.policy
+            .labels
+            .get(Self::LABEL_MEMORY)
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(self.memory_mib)
+    }
+
+    /// The memory that VMs leave to a host without settings for it, if that is too little for its kernel and services.
+    pub fn scarce_memory_mib(&self, used_mib: u64) -> Option<u64> {
+        let (left, needed) = (self.memory_mib.saturating_sub(used_mib), (self.memory_mib / 32).max(512));
+        (left < needed && !self.policy.labels.contains_key(Self::LABEL_MEMORY)).then_some(left)
+    }
+
     pub fn capacity(&self) -> Capacity {
         Capacity {
             memory_mib: self.memory_mib,

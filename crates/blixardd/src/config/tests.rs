@@ -36,6 +36,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.host.bridge = Some("br0".to_owned());
     expected.node.labels = [("zone".to_owned(), "a".to_owned())].into();
     expected.host.disk_mib = Some(102_400);
+    expected.host.memory_reserve_mib = Some(2048);
     expected.host.tenants = ["default".parse().unwrap()].into();
     expected.host.hypervisors = [Hypervisor::Qemu].into();
     let media = SharedVolume { path: "/dev/disk/by-id/media".into(), fenced: false };
@@ -73,7 +74,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 75);
+    assert_eq!(keys, 77);
 }
 
 #[test]

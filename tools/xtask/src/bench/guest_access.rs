@@ -21,7 +21,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "guest-access",
-    measures: "vm exec and vm cp compared with ssh and scp; the agent's memory; CPU time for checking 200 VMs",
+    measures: "vm exec and vm cp compared with ssh and scp; the agent's memory; returned memory; CPU time for checking 200 VMs",
     run,
 };
 
@@ -87,7 +87,8 @@ fn compare_with_openssh(
     step::step("booting the guest", || boot(host, binaries))?;
     commands(host, size, outcome)?;
     copies(host, size, outcome)?;
-    memory(host, outcome)
+    memory(host, outcome)?;
+    returned_memory(host, size, outcome)
 }
 
 fn boot(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
@@ -194,5 +195,36 @@ fn memory(host: &Host, outcome: &mut Outcome) -> anyhow::Result<()> {
         let metric = format!("RSS of {program} in the guest");
         outcome.add_limit(&Limit { metric: &metric, unit: "MB", ours, must }, Better::Lower);
     }
+    Ok(())
+}
+
+/// The baseline is the same guest without the balloon's driver.
+fn returned_memory(host: &Host, size: &Size, outcome: &mut Outcome) -> anyhow::Result<()> {
+    const FREED_MEGABYTES: f64 = 200.0;
+    let resident = || resident_megabytes(&host.shell("cat /proc/$(pgrep qemu-system)/status")?);
+    let driver = "/sys/bus/virtio/drivers/virtio_balloon";
+    let device = exec(host, &format!("mount -o remount,size=80% /tmp; cd {driver}; printf %s virtio*"))?;
+    let returned_percent = |action: &str| {
+        exec(
+            host,
+            &format!("echo {device} > {driver}/{action}; head -c {FREED_MEGABYTES}MB /dev/zero > {IN_GUEST}"),
+        )?;
+        // Pages that were free before must not count.
+        host.shell("sleep 30")?;
+        let before = resident()?;
+        exec(host, &format!("rm {IN_GUEST}"))?;
+        host.shell("sleep 60")?;
+        anyhow::Ok((before - resident()?) / FREED_MEGABYTES * 100.0)
+    };
+    let mut ours = f64::INFINITY;
+    for round in 0..size.rounds {
+        let (without, with) = (returned_percent("unbind")?, returned_percent("bind")?);
+        step::say(&format!("round {round}: {with:.0} % returned, and {without:.0} % without the driver"));
+        ours = ours.min(with);
+    }
+    outcome.add_limit(
+        &Limit { metric: "freed memory that the host has back in 60 s", unit: "%", ours, must: 80.0 },
+        Better::Higher,
+    );
     Ok(())
 }

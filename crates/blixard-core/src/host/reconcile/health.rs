@@ -7,6 +7,7 @@ use super::lifecycle::stop;
 use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
 use crate::fencing::assignment::RunIntent;
 use crate::host::assessment::uses_default_check;
+use crate::model::exit::ProcessExit;
 use crate::model::{HealthStatus, VmReport};
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
@@ -40,6 +41,10 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     let same = |spell: &ActiveSpell| spell.main_pid == unit.main_pid && spell.restarts == unit.restarts;
     let spell = memory.active.filter(same).filter(|_| unit.state == UnitState::Active);
     let Some(spell) = spell else {
+        // The guest's console shows nothing of this, and systemd forgets it at the restart.
+        if let Some(exit @ ProcessExit::OutOfMemory) = unit.last_exit {
+            return Health::Known(HealthStatus::Unhealthy { reason: exit.to_string() }, None);
+        }
         return not_yet("did not start before the health deadline", None);
     };
     if let Some(cause) = memory.paused {

@@ -120,7 +120,7 @@ pub(super) fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUn
     let ended = match &unit.state {
         UnitState::Ended { result } => {
             let reason = match unit.last_exit {
-                Some(exit) if ["exit-code", "signal", "core-dump"].contains(&result.as_str()) => {
+                Some(exit) if ["exit-code", "signal", "core-dump", "oom-kill"].contains(&result.as_str()) => {
                     exit.to_string()
                 }
                 Some(exit) => format!("{exit}; systemd's result is `{result}`"),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::model::Role;
+use blixard_core::model::{NodeFacts, Role};
 use blixard_core::problems::ClusterView;
 use blixard_proto::hint::with_hint;
 use blixard_proto::host_loads;
@@ -86,7 +86,7 @@ pub(super) fn rows(view: &ClusterView<'_>, request: &UsageRequest) -> Result<Vec
         let mut usage = NodeUsage {
             node: node.name.to_string(),
             cpus: facts.map_or(0, |facts| facts.cpus.into()),
-            memory_mib: facts.map_or(0, |facts| facts.memory_mib),
+            memory_mib: facts.map_or(0, NodeFacts::installed_memory_mib),
             vms: loads.get(&id).map_or(0, |load| load.vms),
             ..NodeUsage::default()
         };
