@@ -44,6 +44,8 @@ let
         boot_args = bootArguments;
       }
       // own.boot-source or { };
+      # Firecracker logs to the guest's console, where its messages would hide the last lines of a task.
+      logger = own.logger or { level = "Error"; };
       machine-config = lib.optionalAttrs hasOddVcpus { smt = false; } // own.machine-config or { };
     };
 in

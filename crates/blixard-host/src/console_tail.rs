@@ -44,9 +44,17 @@ async fn output(journal: &dyn Journal, vm: &VmId) -> Result<Vec<LogLine>, Journa
 
 fn append_tail(reason: String, output: &[LogLine], since: UnixMillis) -> String {
     let tail = output.iter().filter(|line| line.at >= since && !line.text.trim().is_empty());
-    let tail: Vec<&str> = tail.map(|line| cut(line.text.trim_end())).collect();
+    let tail = without_firecracker_log(tail.map(|line| cut(line.text.trim_end())).collect());
     let tail = tail.get(tail.len().saturating_sub(LINES)..).unwrap_or_default();
     if tail.is_empty() { reason } else { format!("{reason}{CONSOLE_TAIL}{}", tail.join("\n")) }
+}
+
+/// Firecracker logs to the console, such as an error for each device that a guest resets. Only its lines after the guest's
+/// last one can explain an exit.
+fn without_firecracker_log(mut lines: Vec<&str>) -> Vec<&str> {
+    let is_guests = |line: &&str| !line.contains(" [anonymous-instance:");
+    let last = lines.split_off(lines.iter().rposition(is_guests).unwrap_or(0));
+    lines.into_iter().filter(is_guests).chain(last).collect()
 }
 
 fn cut(line: &str) -> &str {
@@ -70,6 +78,16 @@ mod tests {
         assert_eq!(lines.len(), 9);
         assert_eq!((lines[0], lines[1]), ("it ended; last console output:", "line 0"));
         assert_eq!(lines[8], "line 7");
+    }
+
+    #[test]
+    fn only_last_words_of_firecracker_remain() {
+        let logged = "13:17 [anonymous-instance:fc_vcpu 0] error";
+        assert_eq!(
+            without_firecracker_log(vec!["result", logged, "reboot", logged]),
+            ["result", "reboot", logged]
+        );
+        assert_eq!(without_firecracker_log(vec![logged; 2]), [logged; 2]);
     }
 
     #[test]
