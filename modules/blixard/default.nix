@@ -54,6 +54,7 @@ in
     ./ingress.nix
     ./monitoring.nix
     ./network.nix
+    ./removal.nix
   ];
 
   config = lib.mkIf cfg.enable {

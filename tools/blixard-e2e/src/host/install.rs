@@ -123,12 +123,14 @@ mod tests {
 
     use super::*;
 
-    /// Returns a unit's settings, independent of line order and list formatting. `X-` keys are only for NixOS
-    /// activation.
+    /// Returns a unit's settings, independent of line order and list formatting. `X-` keys and the removal are
+    /// only for NixOS activation.
     fn words(unit: &str) -> BTreeSet<(String, String, String)> {
         let mut section = "";
         let mut words = BTreeSet::new();
-        for line in unit.lines().filter(|line| !line.starts_with('#') && !line.starts_with("X-")) {
+        for line in unit.lines().filter(|line| {
+            !line.starts_with('#') && !line.starts_with("X-") && !line.ends_with("-blixard-remove")
+        }) {
             let Some((key, value)) = line.split_once('=') else {
                 section = line;
                 continue;
