@@ -16,7 +16,10 @@ pub const STREAMS_MAX: u32 = 64;
 /// The flow control window of one operation, which bounds the memory that it needs.
 const STREAM_WINDOW: u32 = 256 << 10;
 /// The window of the connection has room for every operation, so that a stalled one cannot block health checks.
-const CONNECTION_WINDOW: u32 = STREAMS_MAX * STREAM_WINDOW;
+///
+/// The HTTP/2 layer also counts an unread small frame as 256 bytes, and closes the connection when those exceed half of
+/// this window. The factor lets three stalled operations fill their windows with single bytes.
+const CONNECTION_WINDOW: u32 = 4 * STREAMS_MAX * STREAM_WINDOW;
 const HTTP2_FRAME_MAX: u32 = 128 << 10;
 const HEADERS_MAX: u32 = 4096;
 /// Maximum number of stale bytes before a greeting or a reply.
@@ -81,6 +84,32 @@ mod tests {
             pong = pings.ping(h2::Ping::opaque()) => drop(pong.unwrap()),
             ended = connection => panic!("{ended:?}"),
             _ = accepted.accept() => panic!("the agent's connection ended"),
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_stream_of_single_bytes_keeps_the_connection() {
+        let (host, guest) = tokio::io::duplex(4096);
+        let (connected, accepted) = tokio::join!(connect(host, [2; 8]), accept(guest));
+        let ((mut client, connection), mut accepted) = (connected.unwrap(), accepted.unwrap());
+        let head = http::Request::post("http://guest/").body(()).unwrap();
+        let (_response, mut stream) = client.send_request(head, false).unwrap();
+        let frame = crate::wire::Frame::Data(Bytes::from_static(b"x")).encode().unwrap();
+        let count = STREAM_WINDOW as usize / frame.len();
+        (0..count).for_each(|_| stream.send_data(frame.clone(), false).unwrap());
+        let receive = async {
+            let (mut request, _responder) = accepted.accept().await.unwrap().unwrap();
+            while request.body_mut().flow_control().used_capacity() < count * frame.len() {
+                tokio::select! {
+                    biased;
+                    ended = accepted.accept() => panic!("{:?}", ended.map(Result::err)),
+                    () = tokio::task::yield_now() => {}
+                }
+            }
+        };
+        tokio::select! {
+            () = receive => {}
+            ended = connection => panic!("{ended:?}"),
         }
     }
 }
