@@ -253,6 +253,22 @@ def replace_secret(output: Output) -> Files:
     return {"bin/replace-secret": Text(f"#!/usr/libexec/python3\n{text}", executable=True)}
 
 
+def switch_to_configuration() -> Files:
+    program = MOUNTED_PROGRAMS / "switch-to-configuration"
+    missing = script("echo 'set BLIXARD_SWITCH_TO_CONFIGURATION' >&2; exit 1")
+    return {f"bin/{program.name}": program if program.exists() else missing}
+
+
+def nixos_rebuild(output: Output) -> Files:
+    """nixpkgs' own Python package."""
+    files: Files = {}
+    for path in Path(output.derivation.text("src"), "nixos_rebuild").iterdir():
+        text = path.read_text(encoding="utf-8").replace("@executable@", "nixos-rebuild")
+        files[f"bin/nixos_rebuild/{path.name}"] = Text(text)
+    main = "#!/usr/libexec/python3 -B\nimport nixos_rebuild\nnixos_rebuild.main()\n"
+    return files | {"bin/nixos-rebuild": Text(main, executable=True)}
+
+
 def remarshal() -> Files:
     return own("json2x.py") | {"bin/json2yaml": script('exec "${0%/*}/json2x" yaml "$@"')}
 
@@ -284,7 +300,8 @@ RECIPES: dict[str, Recipe] = {
     "nginx-config-formatter-*": fixed(nginx_formatter),
     "mailcap-*": fixed(lambda: {"etc/nginx/mime.types": Path("/etc/nginx/mime.types")}),
     "nixos-init-*": fixed(lambda: own("resolve-in-root.sh", "env-generator.sh") | stubs("find-etc")),
-    "switch-to-configuration-*": fixed(lambda: {"bin/switch-to-configuration": script("echo not built >&2; exit 1")}),
+    "switch-to-configuration-*": fixed(switch_to_configuration),
+    "nixos-rebuild-ng-*": nixos_rebuild,
     "json2x-*": fixed(lambda: own("json2x.py")),
     "qemu-utils-*": fixed(lambda: programs("qemu-utils")),
     "qemu-*": fixed(lambda: own("qemu-system-x86_64.sh") | {"libexec/qemu": Path("/usr/bin/qemu-system-x86_64")}),

@@ -10,6 +10,7 @@ in
 {
   firstHour = import ./first-hour.nix inputs;
   apps = import ./apps inputs;
+  switch = import ./switch inputs;
   tutorial = import ./tutorial.nix inputs;
   # The machines of each test in checks/nixos.
   tests = lib.mapAttrs' (

@@ -181,6 +181,7 @@ lib.fix (
         export PATH="${lib.makeBinPath runtimeInputs}:$PATH"
         ${text}
       '';
+    writers.writeJSON = name: value: pkgs.writeText name (builtins.toJSON value);
     writers.writePython3 =
       name: _: text:
       written {
@@ -342,12 +343,18 @@ lib.fix (
       "/usr/bin/busctl"
       "/usr/bin/systemctl"
     ];
-    util-linux = linked "util-linux" [ "/usr/bin/flock" ];
+    util-linux = linked "util-linux" [
+      "/usr/bin/flock"
+      "${pkgs.writeShellScriptBin "waitpid" "exec tail --pid $1 --follow /dev/null"}/bin/waitpid"
+    ];
+    curl = linked "curl" [ "/usr/bin/curl" ];
+    # The scenario `hypervisors` installs these. microvm.nix chooses arguments by their versions.
+    firecracker = linked "firecracker" [ "/usr/local/bin/firecracker" ] // { version = "1.15.1"; };
+    cloud-hypervisor = linked "cloud-hypervisor" [ "/usr/local/bin/cloud-hypervisor" ] // { version = "52.0"; };
     python3Packages.supervisor = nothing "supervisor";
   }
   // lib.genAttrs [
     "bubblewrap"
-    "curl"
     "erofs-utils"
     "gitMinimal"
     "haproxy"

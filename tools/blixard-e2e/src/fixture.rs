@@ -54,6 +54,8 @@ pub enum Fixture {
     Network,
     /// Runners that are expensive to evaluate, and cannot be built.
     Heavy,
+    /// Guests of the guest module for an emulated host with KVM.
+    Kvm,
     /// A flake without VMs.
     Empty,
 }
@@ -80,6 +82,7 @@ impl Fixture {
             Self::GuestUnits => "guest-units",
             Self::Network => "network",
             Self::Heavy => "heavy",
+            Self::Kvm => "kvm",
             Self::Empty => "empty",
         }
     }
@@ -122,6 +125,7 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         | Fixture::RealGuest
         | Fixture::GuestUnits
         | Fixture::Heavy
+        | Fixture::Kvm
         | Fixture::Empty => {}
     }
     Ok(there)

@@ -24,6 +24,7 @@
 mod browser;
 pub mod checkouts;
 pub mod conda;
+mod emulated;
 pub mod fixture;
 pub mod forge;
 mod harness;

@@ -54,7 +54,7 @@ mod profiles_boot;
 mod quotas;
 mod real_apps;
 mod real_guest;
-mod real_kernel;
+mod real_hosts;
 mod real_nixos;
 mod remote_access;
 mod rolling_update;
@@ -144,7 +144,6 @@ const UNGROUPED: &[Scenario] = &[
     ingress::egress::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
-    real_kernel::SCENARIO,
     generic_client::SCENARIO,
     observability::SCENARIO,
     guest_monitoring::SCENARIO,
@@ -203,6 +202,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
         failover::SCENARIOS,
         data::SCENARIOS,
         automation::SCENARIOS,
+        real_hosts::SCENARIOS,
     ];
     groups.into_iter().flatten().copied()
 }
@@ -274,7 +274,13 @@ impl Context {
     fn nixos_sources(&self) -> anyhow::Result<Sources> {
         let nixpkgs = self.beside("BLIXARD_NIXPKGS", "NixOS/nixpkgs")?;
         let microvm = self.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
-        Ok(Sources { nixpkgs, microvm, binaries: self.binaries()?, inputs: Vec::new(), programs: Vec::new() })
+        Ok(Sources {
+            nixpkgs,
+            microvm,
+            binaries: self.binaries()?,
+            inputs: Vec::new(),
+            programs: Self::switch_program().into_iter().collect(),
+        })
     }
 
     /// Boots a new test cluster of NixOS machines, which are members of `systems`.
@@ -311,6 +317,25 @@ impl Context {
         let dir = PathBuf::from(dir);
         anyhow::ensure!(dir.is_dir(), "{variable} is {}, which is not a directory", dir.display());
         Ok(dir)
+    }
+
+    /// Returns a program that no package registry has, which `variable` names.
+    ///
+    /// # Errors
+    /// [`Skipped`] if the variable is not set.
+    fn program(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
+        let path = std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let path = path.ok_or_else(|| Skipped(format!("set {variable} to the path of {name}")))?;
+        anyhow::ensure!(
+            path.is_file() && path.ends_with(name),
+            "{variable} is {}; expected a file named {name}",
+            path.display()
+        );
+        Ok(path)
+    }
+
+    fn switch_program() -> anyhow::Result<PathBuf> {
+        Self::program("BLIXARD_SWITCH_TO_CONFIGURATION", "switch-to-configuration")
     }
 
     /// Returns the programs to install. They must have been built.

@@ -17,13 +17,14 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 use crate::step;
 
 /// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
-const ALONE: [&str; 10] = [
+const ALONE: [&str; 11] = [
     "systemd_adapter",
     "all_killed_under_load",
     "fence_under_load",
     "server_disk_full",
     "nix_package_builds",
     "nix_package_tests",
+    "kvm_move",
     "real_apps",
     "real_nixos",
     "real_nixos_tests",

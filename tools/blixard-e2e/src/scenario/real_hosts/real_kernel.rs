@@ -1,74 +1,46 @@
 //! A host on the test image's own kernel, which has WireGuard and the memory controller.
-//!
-//! The second test host boots that kernel under QEMU, with a copy of its files as the root, and hands over its address.
 
 use anyhow::ensure;
 
-use super::cluster::{Kind, LIMIT, bootstrap_config, config, token};
-use super::network_repair::traffic::{Pings, address_of, on_node};
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::{add_host, await_ready, start_server};
+use crate::emulated::{EmulatedHost, SPARE_DISK};
 use crate::host::Host;
 use crate::runners::{self, Runner};
+use crate::scenario::cluster::Kind;
+use crate::scenario::network_repair::traffic::{Pings, address_of, on_node};
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::tap_guest;
-use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "real_kernel",
-    shows: "the kernel's WireGuard carries the tunnel and updates a peer without loss; a VM's memory is limited, without swap",
+    shows: "the kernel's WireGuard carries the tunnel and updates a peer without loss; a VM's memory is limited, and overcommit kills only a VM",
     tier: Tier::Long,
     area: Area::Network,
     needs: Needs::Blixard,
     run,
 };
 
-/// Needs more memory than its limit once the file `grow` exists. With swap, it would survive.
-const GREEDY: &str = "until [ -e grow ]; do sleep 1; done; rm -f grow; \
-                      head -c 128M /dev/zero | tail -c 128M >/dev/null && touch survived; exec sleep infinity";
+/// Takes as many MiB as the file `grow` says. One process allocates and reports, because the kernel kills a group's
+/// processes one after another, and a shell would take the end of a pipeline for its success.
+const GREEDY: &str = r#"until [ -s grow ]; do sleep 1; done; size=$(cat grow); rm -f grow
+    exec perl -e '$held = "x"; $held x= $ARGV[0] << 20; open my $mark, ">", "survived"; sleep' $size"#;
+/// More than the host has.
+const LARGE: &str =
+    "resources = { vcpus = 1; memoryMib = 1900; overheadMib = 16; }; restart.delayMs = 10000;";
 const GREEDY_UNIT: &str = "blixard-vm-default-greedy-run.service";
-
-/// The emulated host, to which `via` sends commands.
-struct Machine<'a> {
-    via: &'a Host,
-    address: &'a str,
-}
-
-impl Machine<'_> {
-    fn shell(&self, script: &str) -> anyhow::Result<String> {
-        let input = format!("(set -euo pipefail\n{script}\n) </dev/null 2>&1; echo status $?\n");
-        let target = format!("TCP:{}:7000,connect-timeout=2", self.address);
-        let output =
-            self.via.run_within(LIMIT, &["socat", "-t", "120", "-", &target], input.as_bytes())?.ok()?;
-        let printed = output.strip_suffix("status 0\n").map(|printed| printed.trim().to_owned());
-        printed.ok_or_else(|| anyhow::anyhow!("`{script}` failed on the emulated host: {output}"))
-    }
-
-    fn await_success(&self, script: &str) -> anyhow::Result<String> {
-        wait::until(&format!("`{script}` to succeed on the emulated host"), 3 * LIMIT, || {
-            Ok(self.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
-        })
-    }
-}
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, emulator] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    // An emulated host on a busy machine cannot renew a short lease in time.
-    let relaxed = bootstrap_config(server, Kind::AllRoles)
-        + "[fencing]\nprofile = \"relaxed\"\nlease_ms = 300000\nsilence_ms = 400000\n";
-    server.install_blixard_with(&binaries, &relaxed)?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
-    emulator.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-    emulator.place_blixard(&binaries, &config(emulator, Kind::Host))?;
+    start_server(server, &binaries, Kind::AllRoles)?;
     for host in [server, emulator] {
         tap_guest::install(host)?;
     }
-    emulator.shell(include_str!("real_kernel/boot.sh"))?;
-    let machine = Machine { via: server, address: emulator.address() };
-    machine
-        .await_success("true")
-        .map_err(|error| error.context(emulator.journal("machine").unwrap_or_default()))?;
-    machine.shell("mkswap /dev/vda; swapon /dev/vda; systemctl start blixardd")?;
-    server.await_success(&format!("blixard node list | grep -w {} | grep -w ready", emulator.name()))?;
+    let machine =
+        add_host(server, emulator, &binaries, "memory_reserve_mib = 256\nmemory_overcommit_percent = 200")?;
+    machine.power_on("")?;
+    machine.start(&format!("mkswap {SPARE_DISK} 524288; swapon {SPARE_DISK}"))?;
+    await_ready(server, emulator)?;
 
     let script = &format!("exec perl {} one", tap_guest::SERVER);
     let (here, there) = (on_node("constraints", server), on_node("constraints", emulator));
@@ -80,14 +52,16 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
             Runner { name: "near", build: "", script, spec: &(here.clone() + &published(8080)) },
             Runner { name: "far", build: "", script, spec: &(there.clone() + &published(8081)) },
             Runner { name: "greedy", build: "", script: GREEDY, spec: &there },
+            Runner { name: "large", build: "", script: GREEDY, spec: &(there.clone() + LARGE) },
         ],
     )?;
-    tunnel_is_the_kernels(server, &machine)?;
-    peer_update_drops_no_packet(server, &machine)?;
-    memory_is_limited_without_swap(&machine)
+    tunnel_is_the_kernels(server, machine)?;
+    peer_update_drops_no_packet(server, machine)?;
+    memory_is_limited_without_swap(machine)?;
+    machine.explain(overcommit_kills_one_vm(server, machine))
 }
 
-fn tunnel_is_the_kernels(server: &Host, machine: &Machine<'_>) -> anyhow::Result<()> {
+fn tunnel_is_the_kernels(server: &Host, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
     server.await_success("blixard network check")?;
     machine.shell(
         "ip -details link show blixard-wg | grep -w wireguard; [ ! -e /run/wireguard/blixard-wg.sock ]",
@@ -99,7 +73,7 @@ fn tunnel_is_the_kernels(server: &Host, machine: &Machine<'_>) -> anyhow::Result
     machine.await_success(fetch).map(drop)
 }
 
-fn peer_update_drops_no_packet(server: &Host, machine: &Machine<'_>) -> anyhow::Result<()> {
+fn peer_update_drops_no_packet(server: &Host, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
     let changing = address_of(server, "changing")?;
     let pings = Pings::start(server, &address_of(server, "far")?, 0.2)?;
     server.shell("blixard vm stop changing")?;
@@ -113,12 +87,12 @@ fn peer_update_drops_no_packet(server: &Host, machine: &Machine<'_>) -> anyhow::
     pings.stop_without_loss()
 }
 
-fn memory_is_limited_without_swap(machine: &Machine<'_>) -> anyhow::Result<()> {
+fn memory_is_limited_without_swap(machine: EmulatedHost<'_>) -> anyhow::Result<()> {
     let group = format!("/sys/fs/cgroup$(systemctl show --value --property=ControlGroup {GREEDY_UNIT})");
     let limits = machine.shell(&format!(r#"cd "{group}"; cat memory.max memory.swap.max"#))?;
     ensure!(limits == format!("{}\n0", 32 << 20), "memory.max and memory.swap.max are {limits:?}");
     let directory = "/var/lib/blixard/vms/default/greedy";
-    machine.shell(&format!("touch {directory}/grow"))?;
+    machine.shell(&format!("echo 128 > {directory}/grow"))?;
     machine.await_success(&format!(
         "[ -e {directory}/survived ] || dmesg | grep 'Memory cgroup out of memory'"
     ))?;
@@ -127,4 +101,14 @@ fn memory_is_limited_without_swap(machine: &Machine<'_>) -> anyhow::Result<()> {
     let swapped = machine.shell("cat /sys/fs/cgroup/blixard.slice/memory.swap.peak")?;
     ensure!(swapped == "0", "the VMs used {swapped} bytes of swap");
     Ok(())
+}
+
+fn overcommit_kills_one_vm(server: &Host, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
+    let others = "systemctl show --value --property=MainPID blixardd blixard-vm-default-far-run";
+    let before = machine.shell(others)?;
+    machine.shell(&format!("swapoff {SPARE_DISK}; sysctl vm.overcommit_memory=1; echo 1800 > /var/lib/blixard/vms/default/large/grow"))?;
+    server.await_success("blixard events | grep 'large.*killed for lack of memory'")?;
+    machine.shell("dmesg | grep global_oom; grep -x -- -900 /proc/$(pgrep -ox blixardd)/oom_score_adj")?;
+    ensure!(machine.shell(others)? == before, "the daemon or another VM has restarted");
+    server.await_success("blixard vm list | grep -w large | grep -w healthy").map(drop)
 }

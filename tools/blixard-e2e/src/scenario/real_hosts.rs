@@ -1,0 +1,116 @@
+//! What containers on one bridge lack: a kernel with KVM, a power supply, distance, and `nixos-rebuild`.
+
+mod distant_host;
+mod hypervisors;
+mod kvm;
+mod nixos_switch;
+mod power_cut;
+mod real_kernel;
+
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::cluster::{Kind, bootstrap_config, config, token};
+use super::{Context, Scenario};
+use crate::checkouts;
+use crate::emulated::EmulatedHost;
+use crate::fixture::{self, Fixture};
+use crate::host::{Binaries, Host};
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    distant_host::SCENARIO,
+    real_kernel::SCENARIO,
+    kvm::SCENARIO,
+    kvm::MOVE,
+    hypervisors::SCENARIO,
+    power_cut::SCENARIO,
+    nixos_switch::SCENARIO,
+];
+
+const FLAKE: &str = "/root/fixtures/kvm";
+/// An emulated host on a busy machine cannot renew a short lease in time.
+const LONG_LEASE: &str = "[fencing]\nprofile = \"relaxed\"\nlease_ms = 300000\nsilence_ms = 400000\n";
+
+/// Boots hosts, of which the first can build [`FLAKE`].
+fn hosts_with_flake<const COUNT: usize>(context: &mut Context) -> anyhow::Result<[Host; COUNT]> {
+    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
+    let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
+    let test_cluster = context.test_cluster(COUNT)?;
+    let builder = test_cluster.host(0)?;
+    checkouts::prepare(builder, &lib, &microvm)?;
+    checkouts::prepare_ours(builder)?;
+    builder.run_ok(&["nix", "flake", "lock", &fixture::prepare(builder, Fixture::Kvm)?])?;
+    Ok(<&[Host; COUNT]>::try_from(test_cluster.hosts())?.clone())
+}
+
+/// The server is not emulated, so builds and commands are fast.
+fn start_server(server: &Host, binaries: &Binaries, kind: Kind) -> anyhow::Result<()> {
+    server.install_blixard_with(binaries, &(bootstrap_config(server, kind) + LONG_LEASE))?;
+    server.shell("blixard cluster init").map(drop)
+}
+
+/// Returns a machine that joins when its daemon starts. `settings` is its table `[host]`.
+fn add_host<'a>(
+    server: &'a Host,
+    emulator: &'a Host,
+    binaries: &Binaries,
+    settings: &str,
+) -> anyhow::Result<EmulatedHost<'a>> {
+    emulator.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
+    emulator.place_blixard(
+        binaries,
+        &format!("{}{LONG_LEASE}[host]\n{settings}\n", config(emulator, Kind::Host)),
+    )?;
+    EmulatedHost::install(emulator, server)
+}
+
+fn await_ready(server: &Host, host: &Host) -> anyhow::Result<()> {
+    server.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name())).map(drop)
+}
+
+/// A guest of [`FLAKE`].
+#[derive(Clone, Copy)]
+struct KvmGuest<'a> {
+    client: &'a Host,
+    name: &'a str,
+}
+
+impl KvmGuest<'_> {
+    fn deploy(self) -> anyhow::Result<String> {
+        let script = format!("blixard deploy {FLAKE}#{} 2>&1", self.name);
+        self.client.run_within(Duration::from_mins(8), &["sh", "-c", &script], &[])?.ok()
+    }
+
+    fn exec(self, script: &str) -> anyhow::Result<String> {
+        let printed =
+            self.client.run_ok(&["blixard", "vm", "exec", "-n", self.name, "--", "sh", "-ec", script])?;
+        Ok(printed.trim().to_owned())
+    }
+
+    fn expect(self, script: &str, expected: &str) -> anyhow::Result<()> {
+        let printed = self.exec(script)?;
+        ensure!(
+            printed == expected,
+            "`{script}` printed {printed:?} in {}; expected {expected:?}",
+            self.name
+        );
+        Ok(())
+    }
+
+    fn boot_id(self) -> anyhow::Result<String> {
+        self.exec("cat /proc/sys/kernel/random/boot_id")
+    }
+
+    /// Makes the guest append synced records to both volumes, as [`crate::ledger`] expects them.
+    fn keep_writing(self) -> anyhow::Result<u64> {
+        Ok(self.exec("append; touch /keep-writing")?.parse()?)
+    }
+
+    fn stop_cleanly(self) -> anyhow::Result<()> {
+        let name = self.name;
+        let printed = self.client.shell(&format!("blixard vm stop {name} 2>&1; blixard vm logs {name}"))?;
+        ensure!(printed.contains("guest is down") && !printed.contains("killed"), "{printed}");
+        Ok(())
+    }
+}

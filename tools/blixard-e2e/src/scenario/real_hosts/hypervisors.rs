@@ -1,0 +1,81 @@
+//! Firecracker and cloud-hypervisor, with the command lines of microvm.nix and the guest module.
+
+use anyhow::ensure;
+
+use super::{FLAKE, KvmGuest, add_host, await_ready, hosts_with_flake, start_server};
+use crate::emulated::{EmulatedHost, LOAD_KVM};
+use crate::host::Host;
+use crate::scenario::cluster::Kind;
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "hypervisors",
+    shows: "Firecracker and cloud-hypervisor: console, agent, network, a synced write, a reboot, a stop, and the result of a task",
+    tier: Tier::Long,
+    area: Area::Host,
+    needs: Needs::Blixard,
+    run,
+};
+
+const PROGRAMS: [(&str, &str); 2] =
+    [("BLIXARD_FIRECRACKER", "firecracker"), ("BLIXARD_CLOUD_HYPERVISOR", "cloud-hypervisor")];
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let paths = PROGRAMS.iter().map(|(variable, name)| Ok((name, Context::program(variable, name)?)));
+    let paths = paths.collect::<anyhow::Result<Vec<_>>>()?;
+    let (binaries, [server, emulator]) = (context.binaries()?, &hosts_with_flake(context)?);
+    for (name, path) in paths {
+        emulator.copy_in(&path, &format!("/usr/local/bin/{name}"), 0o755)?;
+    }
+    start_server(server, &binaries, Kind::Builds)?;
+    let machine = add_host(server, emulator, &binaries, "")?;
+    machine.power_on("")?;
+    // Without periodic writeback, only the guest's flush brings its data to the disk.
+    machine.start(&format!("{LOAD_KVM}; sysctl vm.dirty_writeback_centisecs=0"))?;
+    await_ready(server, emulator)?;
+    PROGRAMS.iter().try_for_each(|(_, name)| {
+        machine.explain(service(KvmGuest { client: server, name }, machine).and_then(|()| task(server, name)))
+    })
+}
+
+fn service(guest @ KvmGuest { client, name }: KvmGuest<'_>, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
+    guest.deploy()?;
+    guest.expect("cat /run/credentials/@system/system.hostname", name)?;
+    client.shell(&format!("curl -sS {}:8080 | grep 'it works'", machine.emulator.address()))?;
+    client.shell(&format!(
+        r"{{ for _ in $(seq 40); do sleep 3; echo hello; ! grep -q 'typed hello' {name}.log || break; done; printf '\035'; }} |
+            timeout 150 script -qfc 'blixard vm console {name}' {name}.log
+        grep 'typed hello' {name}.log"
+    ))?;
+
+    guest.expect("append", "1")?;
+    let image = format!("/var/lib/blixard/vms/default/{name}/first.img");
+    // The file system begins after 256 blocks.
+    let block = machine.shell(&format!("filefrag -v {image} | awk '$1 == \"0:\" {{ print $4 + 256 }}'"))?;
+    machine
+        .emulator
+        .shell(&format!("dd if=/srv/root.img bs=32 skip=$(({block} * 128)) count=1 | grep -x '0*1'"))?;
+
+    let restarts =
+        format!("journalctl | grep -c 'default-{}.*run.service: Scheduled restart'", name.replace('-', ".*"));
+    let boot = guest.boot_id()?;
+    guest.exec("touch /reboot")?;
+    machine.await_success(&format!("sleep 10; {restarts}"))?;
+    client.await_success(&format!(
+        "blixard vm exec -n {name} -- grep -v {boot} /proc/sys/kernel/random/boot_id"
+    ))?;
+    guest.expect("append", "2")?;
+    guest.stop_cleanly()?;
+    ensure!(machine.shell(&restarts)? == "1", "systemd has restarted the stopped guest");
+    client.run_ok(&["blixard", "vm", "delete", name]).map(drop)
+}
+
+fn task(client: &Host, hypervisor: &str) -> anyhow::Result<()> {
+    let name = format!("{hypervisor}-task");
+    let shown = client.shell(&format!(
+        "blixard deploy --no-wait {FLAKE}#{name}; ! blixard task wait {name} 2>&1; blixard vm show {name}"
+    ))?;
+    let reason = shown.rsplit_once("exited with status 42 (").unwrap_or_default().1;
+    ensure!(reason.contains("the argument is seven") && !reason.contains("anonymous-instance"), "{shown}");
+    Ok(())
+}

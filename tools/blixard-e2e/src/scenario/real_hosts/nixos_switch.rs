@@ -1,0 +1,27 @@
+//! The real `nixos-rebuild` and `switch-to-configuration`. `checks/harness/switch` has the systems and the steps.
+
+use std::time::Duration;
+
+use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "nixos_switch",
+    shows: "`nixos-rebuild switch` installs, updates and rolls back under traffic, and removes Blixard without killing a guest",
+    tier: Tier::Long,
+    area: Area::Install,
+    needs: Needs::Blixard,
+    run,
+};
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    Context::switch_program()?;
+    let systems = context.build_nixos(&["switch"])?;
+    let script = context.workspace.root().join("checks/harness/switch/steps.sh");
+    let host = context.nixos_cluster(&systems, &["switch.host"])?.host(0)?;
+    // Stands in for a binary cache.
+    host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+    host.copy_in(&script, "/root/steps.sh", 0o644)?;
+    host.run_within(Duration::from_mins(20), &["bash", "steps.sh", systems.path("switch.inputs")?], &[])?
+        .ok()
+        .map(drop)
+}
