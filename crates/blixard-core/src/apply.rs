@@ -81,8 +81,8 @@ impl ClusterState {
     /// Takes the steps that a change has made due, so that none waits for the next command.
     fn settle(&mut self, context: ApplyContext) {
         self.settle_operations(context);
-        while self.settle_names(context) {
-            self.settle_operations(context);
+        // A rename that still waits may have cancelled an operation or stopped a VM, so operations always follow.
+        while self.settle_names(context) | (self.has(Feature::Handovers) && self.settle_operations(context)) {
         }
         self.settle_secrets(context);
         if self.settle_surges(context) {

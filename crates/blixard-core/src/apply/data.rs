@@ -156,13 +156,18 @@ impl ClusterState {
     }
 
     /// Takes every step of an operation or a trial that needs no host. They are the cluster's own decisions.
-    pub(super) fn settle_operations(&mut self, context: ApplyContext) {
+    /// Returns whether there were any.
+    pub(super) fn settle_operations(&mut self, context: ApplyContext) -> bool {
+        let mut has_changed = false;
         let context = ApplyContext { by: None, ..context };
         let vms: Vec<VmId> = self.data.trials.keys().chain(self.data.operations.keys()).cloned().collect();
         for id in &vms {
             // Each step advances a trial or an operation, and both have few stages.
-            while self.settle_trial(id, context) || self.settle_operation(id, context) {}
+            while self.settle_trial(id, context) || self.settle_operation(id, context) {
+                has_changed = true;
+            }
         }
+        has_changed
     }
 }
 

@@ -26,8 +26,8 @@ use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 const STEPS_PER_SEED: u64 = 40;
 
 /// Sequences with a rare combination: a rename or a restore that a recovery forgets, a restore over an import, a rename before
-/// the first start, and `volume forget` during a restore.
-const RARE_SEEDS: [u64; 5] = [326, 1398, 598, 1124, 1576];
+/// the first start, `volume forget` during a restore, and a backup during the revert of a rename.
+const RARE_SEEDS: [u64; 6] = [151, 326, 1398, 598, 1124, 1576];
 
 type Contents = BTreeMap<VolumeName, Content>;
 
@@ -49,7 +49,9 @@ impl World {
         let mut cluster = Cluster::with_hosts(&[(1, 4096), (2, 4096), (3, 4096)]);
         cluster.state.machine_version = version;
         cluster.add_repository();
-        let flake = [App::new(["db", "pg"], true), App::new(["web", "site"], false)];
+        // Half of the sequences move their VMs while stopped.
+        let label = if seed.is_multiple_of(2) { "plain" } else { "blixard/no-qmp" };
+        let flake = [App::new(["db", "pg"], true, label), App::new(["web", "site"], false, label)];
         let hosts = (1..=3).map(|node| (node, Host::default())).collect();
         Self {
             cluster,

@@ -28,10 +28,11 @@ pub(super) struct App {
     is_removed: bool,
     has_log: bool,
     rolls_back: bool,
+    label: &'static str,
 }
 
 impl App {
-    pub(super) const fn new(names: [&'static str; 2], rolls_back: bool) -> Self {
+    pub(super) const fn new(names: [&'static str; 2], rolls_back: bool, label: &'static str) -> Self {
         Self {
             names,
             volumes: ["data", "state"],
@@ -41,6 +42,7 @@ impl App {
             is_removed: false,
             has_log: false,
             rolls_back,
+            label,
         }
     }
 
@@ -51,6 +53,7 @@ impl App {
         let keys = json!({
             "volumes": volumes, "renamedFrom": self.renames[0].then_some(self.names[1]), "placement": { "onPartition": "stop" },
             "update": { "rollbackData": self.rolls_back }, "backup": { "to": "offsite", "keep": { "last": 1 } },
+            "labels": { self.label: "true" },
         });
         (self.names[0], format!("{}-{}", self.version, if self.is_broken { "broken" } else { "good" }), keys)
     }
