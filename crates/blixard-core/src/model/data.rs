@@ -11,7 +11,7 @@ mod snapshot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use blixard_types::spec::DataSettings;
-use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
+use blixard_types::{Epoch, GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -61,6 +61,9 @@ pub struct Data {
     /// The volumes that a deployment has left unused, each with a volume that it has started empty.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub displaced: BTreeMap<VolumeId, VolumeId>,
+    /// The volumes that were found after a recovery, by their instances. One may be the copy of a move that had failed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub found: BTreeSet<(VmId, Epoch)>,
     /// The host on which each VM has last written to its shares. It outlives the VM.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub share_hosts: BTreeMap<VmId, NodeId>,

@@ -64,6 +64,9 @@ impl ClusterState {
         self.data
             .displaced
             .retain(|old, _| self.volumes.get(&old.vm).is_some_and(|own| own.contains_key(&old.name)));
+        self.data.found.retain(|(id, instance)| {
+            self.volumes.get(id).is_some_and(|own| own.values().any(|own| own.instance == *instance))
+        });
         self.data.holds.retain(|id, hold| match hold {
             Hold::ForeignBackup(_) => self.vms.contains_key(id),
             Hold::InterruptedRestore | Hold::UnfinishedUpdate(_) | Hold::FoundAs(_) => {

@@ -95,7 +95,11 @@ impl ClusterState {
         });
         let floor = Epoch(floor_of(self.incarnation()));
         let current = self.volumes.get(id).and_then(|own| own.get(name));
-        let is_older = current.is_some_and(|own| image.instance < own.instance && own.instance <= floor);
+        let is_older = current.is_some_and(|own| {
+            image.instance < own.instance
+                && own.instance <= floor
+                && !self.data.found.contains(&(id.clone(), own.instance))
+        });
         let is_only = current.is_none()
             && self.data_owner(id) == id
             && self.volumes_of(id).all(|(_, own)| own.stored_on() == Some(node) && own.image != image.image);
@@ -111,6 +115,7 @@ impl ClusterState {
             before_import: None,
         };
         if is_only {
+            self.data.found.insert((id.clone(), image.instance));
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), found);
         } else {
             self.abandoned.entry(id.clone()).or_default().push((name.clone(), found));

@@ -143,7 +143,9 @@ impl ClusterState {
             self.rollouts.handovers.remove(old);
             // Nothing would keep them from starting beside the VM that they have failed to replace.
             for id in own.successors.iter().filter(|id| !defined.contains_key(id)) {
-                if self.vms.get(id).is_some_and(|vm| vm.last_healthy().is_none()) {
+                let would_start_empty =
+                    own.heir.as_ref() == Some(id) && own.is_exclusive && !self.has_data(id);
+                if self.vms.get(id).is_some_and(|vm| would_start_empty || vm.last_healthy().is_none()) {
                     self.delete_vm(id, Files::Keep, context)?;
                 }
             }

@@ -25,9 +25,18 @@ use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 /// The commands of one sequence. Short ones keep a failure readable.
 const STEPS_PER_SEED: u64 = 40;
 
-/// Sequences with a rare combination: a rename or a restore that a recovery forgets, a restore over an import, a rename before
-/// the first start, `volume forget` during a restore, and a backup during the revert of a rename.
-const RARE_SEEDS: [u64; 6] = [151, 326, 1398, 598, 1124, 1576];
+/// Sequences with a rare combination.
+const RARE_SEEDS: [u64; 9] = [
+    151,  // a backup during the revert of a rename
+    326,  // a rename that a recovery forgets
+    598,  // a restore over an import
+    840,  // the loss of the source of a cancelled move
+    1124, // a rename before the first start
+    1340, // pruning after the revert of a rename
+    1398, // a restore that a recovery forgets
+    1536, // a recovery that finds the copy of a failed move
+    1576, // `volume forget` during a restore
+];
 
 type Contents = BTreeMap<VolumeName, Content>;
 

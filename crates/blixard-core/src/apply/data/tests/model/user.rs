@@ -271,6 +271,18 @@ impl World {
                     .filter(|((volume, instance), _)| (&volume.vm, *instance) == (id, moved.epoch));
                 self.oracle.released.extend(copies.map(|(_, own)| own.line));
             }
+            // Nor has that of a cancelled one.
+            for (other, host) in &self.hosts {
+                for ((volume, instance), content) in &host.images {
+                    let mut abandoned = self.cluster.state.abandoned.get(&volume.vm).into_iter().flatten();
+                    if abandoned.any(|(_, own)| {
+                        (own.node.0, own.instance) == (*other, *instance)
+                            && own.made != crate::model::Creation::Created
+                    }) {
+                        self.oracle.released.insert(content.line);
+                    }
+                }
+            }
             for content in self.hosts.remove(&node).iter().flat_map(Host::contents) {
                 self.oracle.latest.remove(&content.line);
             }
