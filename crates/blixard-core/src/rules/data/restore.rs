@@ -155,6 +155,10 @@ impl ClusterState {
         }
         let volumes = self.restored_images(id, node, &operation.volumes)?;
         self.check_complete(&operation, node)?;
+        // A restore ends the doubt about all images, so it must replace each of them.
+        if self.rivals_of(id).any(|(name, _)| !volumes.contains_key(name)) {
+            return Err(Refused::Blocked { vm: id.clone() }.into());
+        }
         let operation = Operation { volumes, ..operation };
         let replaced: u64 = self.replaced_images(&operation).values().map(|image| image.size_mib).sum();
         if replaced > 0 {

@@ -26,8 +26,9 @@ use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 const STEPS_PER_SEED: u64 = 40;
 
 /// Sequences with a rare combination.
-const RARE_SEEDS: [u64; 9] = [
+const RARE_SEEDS: [u64; 10] = [
     151,  // a backup during the revert of a rename
+    253,  // a restore that lacks a volume with a rival image
     326,  // a rename that a recovery forgets
     598,  // a restore over an import
     840,  // the loss of the source of a cancelled move
