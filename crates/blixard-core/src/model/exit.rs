@@ -51,7 +51,10 @@ impl fmt::Display for ProcessExit {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Status(status) => write!(out, "{EXITED}{status}"),
-Self::OutOfMemory => out.write_str("killed for lack of memory: its host had none left, or its hypervisor needs more `resources.overheadMib`"),
+            Self::OutOfMemory => out.write_str(
+                "killed for lack of memory: its host had none left, or its hypervisor needs more \
+                 `resources.overheadMib`",
+            ),
             Self::Signal(6) => out.write_str("killed by signal 6 (SIGABRT)"),
             Self::Signal(9) => out.write_str("killed by signal 9 (SIGKILL)"),
             Self::Signal(11) => out.write_str("killed by signal 11 (SIGSEGV)"),
