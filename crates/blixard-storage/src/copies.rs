@@ -16,6 +16,7 @@ mod moves;
 pub(crate) mod qemu;
 mod rbd;
 mod rename;
+mod sparse;
 #[cfg(test)]
 mod tests;
 

@@ -14,10 +14,10 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Extent, ImageReader, ProgressSink};
 use blixard_types::VolumeName;
 use reflink_copy::ReflinkBlockBuilder;
-use rustix::fs::{Advice, Mode, OFlags, SeekFrom};
-use rustix::io::Errno;
+use rustix::fs::{Advice, Mode, OFlags};
 
 use super::image_in;
+use super::sparse::DataRanges;
 use crate::disk::{blocking, failed, names, set_mode, sync};
 use crate::image::disable_copy_on_write;
 use crate::import::RESERVE_MIB;
@@ -108,15 +108,6 @@ pub(super) fn finish(dir: &Path) -> Result<(), CopyError> {
     sync(dir)
 }
 
-/// The first range from `offset` that may have data. It begins at a whole chunk, and has at most `max` bytes.
-pub(super) fn next_data(file: &File, offset: u64, size: u64, max: u64) -> io::Result<Option<Range<u64>>> {
-    let start = match rustix::fs::seek(file, SeekFrom::Data(offset)) {
-        Err(Errno::NXIO) => return Ok(None),
-        found => found? / CHUNK_BYTES * CHUNK_BYTES,
-    };
-    Ok(Some(start.max(offset)..size.min(start + max)).filter(|range| !range.is_empty()))
-}
-
 fn read(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
@@ -141,6 +132,7 @@ pub(super) fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
 #[derive(Debug)]
 pub(super) struct Pair {
     source: File,
+    ranges: DataRanges,
     target: File,
     pub(super) path: PathBuf,
     pub(super) size: u64,
@@ -158,7 +150,14 @@ impl Pair {
     pub(super) fn of(source: File, target: File, path: &Path) -> Result<Self, CopyError> {
         let found = source.metadata().map_err(failed("inspect the source of", path))?;
         let size = target.metadata().map_err(failed("inspect", path))?.len();
-        Ok(Self { source, target, path: path.to_owned(), size, allocated: found.blocks() * 512 })
+        Ok(Self {
+            source,
+            ranges: DataRanges::default(),
+            target,
+            path: path.to_owned(),
+            size,
+            allocated: found.blocks() * 512,
+        })
     }
 
     fn clone_range(&self, range: &Range<u64>) -> io::Result<()> {
@@ -177,7 +176,7 @@ impl Pair {
 
     /// Clones the next range with data. Returns where to continue.
     pub(super) fn clone_from(&self, offset: u64) -> io::Result<u64> {
-        let Some(range) = next_data(&self.source, offset, self.size, CLONE_BYTES)? else {
+        let Some(range) = self.ranges.next(&self.source, offset, self.size, CLONE_BYTES)? else {
             return Ok(self.size);
         };
         self.clone_range(&range).map(|()| range.end)
@@ -198,7 +197,7 @@ impl Pair {
         let mut memory = vec![0; CHUNK + BLOCK_BYTES];
         let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
         for _ in 0..SYNC_BYTES / CHUNK_BYTES {
-            let Some(range) = next_data(&self.source, offset, self.size, CHUNK_BYTES)? else {
+            let Some(range) = self.ranges.next(&self.source, offset, self.size, CHUNK_BYTES)? else {
                 return Ok(self.size);
             };
             let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
@@ -248,7 +247,7 @@ pub(super) async fn copy_all(pairs: Vec<Pair>, progress: ProgressSink) -> Result
 
 /// Reads an image for an export.
 pub(super) struct Reader {
-    file: Arc<File>,
+    file: Arc<(File, DataRanges)>,
     path: PathBuf,
     size: u64,
     offset: u64,
@@ -259,7 +258,7 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(file: File, path: PathBuf) -> Result<Self, CopyError> {
         let size = file.metadata().map_err(failed("inspect", &path))?.len();
-        Ok(Self { file: Arc::new(file), path, size, offset: 0, pending: Vec::new() })
+        Ok(Self { file: Arc::new((file, DataRanges::default())), path, size, offset: 0, pending: Vec::new() })
     }
 }
 
@@ -274,11 +273,12 @@ impl ImageReader for Reader {
                 let (file, offset, size, unreadable) =
                     (Arc::clone(&self.file), self.offset, self.size, failed("read", &self.path));
                 (self.offset, self.pending) = blocking(move || {
-                    let Some(range) = next_data(&file, offset, size, CHUNK_BYTES).map_err(&unreadable)?
+                    let (file, ranges) = &*file;
+                    let Some(range) = ranges.next(file, offset, size, CHUNK_BYTES).map_err(&unreadable)?
                     else {
                         return Ok((size, Vec::new()));
                     };
-                    let bytes = read(&file, &range).map_err(&unreadable)?;
+                    let bytes = read(file, &range).map_err(&unreadable)?;
                     let extent = |run: Range<usize>| Extent {
                         offset: range.start + run.start as u64,
                         data: bytes.get(run).unwrap_or_default().to_vec(),

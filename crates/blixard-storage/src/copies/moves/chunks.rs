@@ -10,7 +10,8 @@ use blixard_core::model::data::Image;
 use blixard_core::ports::copies::CopyError;
 use blixard_types::{Sha256Hash, VmId, VolumeName};
 
-use crate::copies::file::{BLOCK_BYTES, CHUNK, CHUNK_BYTES, next_data, reopen_direct, runs};
+use crate::copies::file::{BLOCK_BYTES, CHUNK, CHUNK_BYTES, reopen_direct, runs};
+use crate::copies::sparse::DataRanges;
 use crate::disk::{blocking, failed};
 use crate::image::VmDir;
 use crate::register::Register;
@@ -24,6 +25,7 @@ pub(super) struct Chunks {
     pub(super) file: File,
     /// Reads the disk itself, and fills no page cache.
     direct: Option<File>,
+    ranges: DataRanges,
     pub(super) path: PathBuf,
 }
 
@@ -40,7 +42,7 @@ impl Chunks {
         let path = vm_dir.path_of(&image.image);
         let file = vm_dir.open(&image.image)?.filter(|_| is_own);
         let file = file.ok_or_else(|| CopyError::Missing { volume: name.clone(), path: path.clone() })?;
-        Ok(Self { direct: reopen_direct(&file), file, path: path.into() })
+        Ok(Self { direct: reopen_direct(&file), ranges: DataRanges::default(), file, path: path.into() })
     }
 
     /// The size, and the disk space that the image uses.
@@ -68,7 +70,7 @@ impl Chunks {
     ) -> io::Result<Option<T>> {
         let (offset, size) = (chunk.saturating_mul(CHUNK_BYTES), self.file.metadata()?.len());
         let Some(range) =
-            next_data(&self.file, offset, size, CHUNK_BYTES)?.filter(|range| range.start == offset)
+            self.ranges.next(&self.file, offset, size, CHUNK_BYTES)?.filter(|range| range.start == offset)
         else {
             return Ok(None);
         };
@@ -88,7 +90,7 @@ impl Chunks {
     /// The first chunk from `chunk` on that is not all zeros.
     pub(super) fn next(&self, mut chunk: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
         let (size, mut memory) = (self.file.metadata()?.len(), vec![0; CHUNK + BLOCK_BYTES]);
-        while let Some(range) = next_data(&self.file, chunk * CHUNK_BYTES, size, CHUNK_BYTES)? {
+        while let Some(range) = self.ranges.next(&self.file, chunk * CHUNK_BYTES, size, CHUNK_BYTES)? {
             chunk = range.start / CHUNK_BYTES;
             if let Some(data) = self.inspect(chunk, &mut memory, <[u8]>::to_vec)? {
                 return Ok(Some((chunk, data)));
@@ -100,10 +102,23 @@ impl Chunks {
 
     pub(super) fn digests(&self, chunks: &[u64]) -> io::Result<Vec<Sha256Hash>> {
         let mut memory = vec![0; CHUNK + BLOCK_BYTES];
-        chunks
-            .iter()
-            .map(|&chunk| Ok(self.inspect(chunk, &mut memory, Sha256Hash::of)?.unwrap_or(ZEROS)))
-            .collect()
+        let (size, mut hole) = (self.file.metadata()?.len(), 0..0);
+        let digest = |&chunk: &u64| {
+            let offset = chunk.saturating_mul(CHUNK_BYTES);
+            if !hole.contains(&offset) {
+                hole = offset
+                    ..self
+                        .ranges
+                        .next(&self.file, offset, size, CHUNK_BYTES)?
+                        .map_or(size, |data| data.start);
+            }
+            Ok(if hole.contains(&offset) {
+                ZEROS
+            } else {
+                self.inspect(chunk, &mut memory, Sha256Hash::of)?.unwrap_or(ZEROS)
+            })
+        };
+        chunks.iter().map(digest).collect()
     }
 
     /// Writes the blocks of a chunk that are not zero.
