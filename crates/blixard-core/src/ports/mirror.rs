@@ -33,8 +33,54 @@ pub struct MirrorProgress {
     pub is_ready: bool,
 }
 
+/// Where the hypervisor writes the changed blocks of one disk.
+#[derive(Debug)]
+pub struct ChangeTarget {
+    pub image: String,
+    /// An empty qcow2 file. A failed write to it also fails the guest's write, so its space must be reserved.
+    pub file: OwnedFd,
+    /// The mark after which the blocks have changed.
+    pub since: String,
+}
+
+/// Records which blocks of a running guest's disks change after a named instant, its mark. Marks end with the hypervisor.
+pub trait ChangedBlocks: Send + Sync + 'static {
+    /// Sets the mark `name` on these images. Removes their other marks except `kept`, and the guest's mirrors.
+    fn mark(
+        &self,
+        guest: RunningGuest,
+        images: Vec<String>,
+        name: String,
+        kept: Option<String>,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+
+    /// `None` if the image lacks the mark.
+    fn changed_bytes(
+        &self,
+        guest: RunningGuest,
+        image: String,
+        since: String,
+    ) -> BoxFuture<'_, Result<Option<u64>, HypervisorError>>;
+
+    /// Begins to copy the changed blocks as they are now, and sets `mark` at the same instant. [`Mirrors::remove`] closes
+    /// the files.
+    fn copy_changes(
+        &self,
+        guest: RunningGuest,
+        targets: Vec<ChangeTarget>,
+        mark: String,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+
+    /// It is ready once `count` copies have ended without an error.
+    fn changes_progress(
+        &self,
+        guest: RunningGuest,
+        count: usize,
+    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
+}
+
 /// A guest has at most one set of mirrors. Every call returns within a few seconds.
-pub trait Mirrors: Send + Sync + 'static {
+pub trait Mirrors: ChangedBlocks {
     /// Starts one mirror for each target, after removing those of an earlier attempt.
     fn start(
         &self,

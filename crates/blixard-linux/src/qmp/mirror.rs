@@ -1,6 +1,8 @@
 //! Mirrors a running guest's disks to NBD servers. QEMU gets each connection as a file descriptor, so it needs no access
 //! to the copies.
 
+mod changes;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd as _;
@@ -112,6 +114,27 @@ struct Node {
     file: String,
     #[serde(default)]
     drv: String,
+    #[serde(default)]
+    dirty_bitmaps: Vec<Bitmap>,
+}
+
+#[derive(Deserialize)]
+struct Bitmap {
+    #[serde(default)]
+    name: String,
+    /// The changed bytes.
+    count: u64,
+    recording: bool,
+}
+
+/// The name by which commands address the disk of an image, and its node.
+fn find<'a>(disks: &'a [Disk], directory: &str, image: &str) -> io::Result<(&'a String, &'a Node)> {
+    let paths = [image.to_owned(), format!("./{image}"), format!("{directory}/{image}")];
+    let found = disks.iter().find_map(|disk| {
+        let node = disk.inserted.as_ref().filter(|node| node.drv == "raw" && paths.contains(&node.file))?;
+        Some((if disk.device.is_empty() { &node.name } else { &disk.device }, node))
+    });
+    found.ok_or_else(|| io::Error::other(format!("{NO_DISK} {image}")))
 }
 
 #[derive(Deserialize)]
@@ -141,13 +164,7 @@ impl QmpSession {
         self.remove_mirrors().await?;
         let disks: Vec<Disk> = self.execute("query-block").await?;
         for (index, MirrorTarget { image, socket, scope }) in targets.into_iter().enumerate() {
-            let paths = [image.clone(), format!("./{image}"), format!("{directory}/{image}")];
-            let device = disks.iter().find_map(|disk| {
-                let node =
-                    disk.inserted.as_ref().filter(|node| node.drv == "raw" && paths.contains(&node.file))?;
-                Some(if disk.device.is_empty() { &node.name } else { &disk.device })
-            });
-            let device = device.ok_or_else(|| io::Error::other(format!("{NO_DISK} {image}")))?;
+            let (device, _) = find(&disks, directory, &image)?;
             let name = format!("{PREFIX}{index}");
             self.request::<IgnoredAny>("getfd", json!({ "fdname": name }), Some(socket.as_fd())).await?;
             let server = json!({ "type": "fd", "str": name });

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
 use blixard_core::model::data::{Image, OperationPhase};
-use blixard_core::ports::mirror::{MirrorProgress, MirrorTarget};
+use blixard_core::ports::mirror::{ChangeTarget, ChangedBlocks, MirrorProgress, MirrorTarget};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_core::time::UnixMillis;
 use blixard_fakes::migration::FakeMigrations;
@@ -18,6 +18,44 @@ use super::*;
 const VOLUMES: [&str; 2] = ["data", "log"];
 
 pub(super) struct NoHypervisor;
+
+impl ChangedBlocks for NoHypervisor {
+    fn mark(
+        &self,
+        guest: RunningGuest,
+        _: Vec<String>,
+        _: String,
+        _: Option<String>,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        self.remove(guest)
+    }
+
+    fn changed_bytes(
+        &self,
+        _: RunningGuest,
+        _: String,
+        _: String,
+    ) -> BoxFuture<'_, Result<Option<u64>, HypervisorError>> {
+        Box::pin(async { Err(HypervisorError::NoSocket) })
+    }
+
+    fn copy_changes(
+        &self,
+        guest: RunningGuest,
+        _: Vec<ChangeTarget>,
+        _: String,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        self.remove(guest)
+    }
+
+    fn changes_progress(
+        &self,
+        guest: RunningGuest,
+        count: usize,
+    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
+        self.progress(guest, count)
+    }
+}
 
 impl Mirrors for NoHypervisor {
     fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> BoxFuture<'_, Result<(), HypervisorError>> {
