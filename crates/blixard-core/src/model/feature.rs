@@ -130,6 +130,7 @@ features! {
         Handovers: "`renamedFrom`, and pruning at the end of a deployment",
         Problems: "reporting crash loops and failed retention, and notifications of every problem",
         MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
+        Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
 }
@@ -198,6 +199,7 @@ impl Command {
             {
                 Feature::GitopsInputs
             }
+            Self::Data(command) if command.needs_upkeep() => Feature::Upkeep,
             Self::Data(command) if command.needs_identities() => Feature::DataIdentity,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.data.is_default()) => {
                 Feature::DataIdentity

@@ -18,6 +18,9 @@ use crate::model::data::{FoundVolume, Images, Repository, SnapshotKey};
 /// Receives the bytes that are done, and their total. It must not block.
 pub type ProgressSink = Arc<dyn Fn(u64, u64) + Send + Sync>;
 
+/// Receives the reason why a phase makes no progress. It must not block.
+pub type WaitSink = Arc<dyn Fn(String) + Send + Sync>;
+
 /// A repository, and the values of its secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryAccess {
@@ -41,6 +44,20 @@ pub struct Job {
     /// Set for a download and an upload.
     pub repository: Option<RepositoryAccess>,
     pub progress: ProgressSink,
+    pub waits: WaitSink,
+}
+
+impl Job {
+    /// A job that reports nothing.
+    pub fn new(vm: &VmId, order: &OperationOrder) -> Self {
+        Self {
+            vm: vm.clone(),
+            order: order.clone(),
+            repository: None,
+            progress: Arc::new(|_, _| ()),
+            waits: Arc::new(drop),
+        }
+    }
 }
 
 /// A request for a repository that is no part of an operation.

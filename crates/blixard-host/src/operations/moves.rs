@@ -27,10 +27,6 @@ pub struct Mover {
     pub links: MoveLinks,
 }
 
-fn job(vm: &VmId, order: &OperationOrder) -> Job {
-    Job { vm: vm.clone(), order: order.clone(), repository: None, progress: Arc::new(|_, _| ()) }
-}
-
 fn report_of(order: &OperationOrder, phase: OperationPhase, status: PhaseStatus) -> DataReport {
     DataReport::Phase { operation: order.key.operation, phase, status }
 }
@@ -38,7 +34,7 @@ fn report_of(order: &OperationOrder, phase: OperationPhase, status: PhaseStatus)
 impl Worker {
     /// Serves the source until the order changes.
     pub(super) async fn receive(&self, mover: &Mover, vm: &VmId, order: &OperationOrder, part: &Transfer) {
-        let (target, full) = mover.moves.receive(job(vm, order));
+        let (target, full) = mover.moves.receive(Job::new(vm, order));
         let reception = mover.links.expect(order.key.operation, part.peer, target);
         let reason = format!("{}: {}", self.host.name, chain(&full.await));
         let report = report_of(order, order.phase, PhaseStatus::Failed(reason));
@@ -70,7 +66,7 @@ impl Worker {
             self.check_stopped(vm).await?;
         }
         let mut transfer =
-            mover.moves.transfer(job(vm, order), mover.links.open(order.key.operation, part.peer));
+            mover.moves.transfer(Job::new(vm, order), mover.links.open(order.key.operation, part.peer));
         let phases = part.method.transfer_phases();
         for &phase in phases {
             let result: PhaseResult = self

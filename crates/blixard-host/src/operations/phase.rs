@@ -27,8 +27,14 @@ impl Worker {
         let (operation, phase) = (order.key.operation, order.phase);
         let report = |status| DataReport::Phase { operation, phase, status };
         loop {
-            let job = |progress| Job { vm: vm.clone(), order: order.clone(), repository: None, progress };
-            let result = self.with_progress(&order, phase, |progress| self.execute(job(progress))).await;
+            let (sender, reasons) = watch::channel(String::new());
+            let waits = Arc::new(move |reason| drop(sender.send_replace(reason)));
+            let job = |progress| Job { progress, waits, ..Job::new(&vm, &order) };
+            let result = tokio::select! {
+                biased;
+                result = self.with_progress(&order, phase, |progress| self.execute(job(progress))) => result,
+                never = self.report_waits(reasons, report) => match never {},
+            };
             match result {
                 Ok(result) => {
                     tracing::info!(%vm, %operation, ?phase, "finished a phase of an operation");
@@ -111,6 +117,20 @@ impl Worker {
                 }
             }
         }
+    }
+
+    async fn report_waits(
+        &self,
+        mut reasons: watch::Receiver<String>,
+        report: impl Fn(PhaseStatus) -> DataReport,
+    ) -> Infallible {
+        while reasons.changed().await.is_ok() {
+            let status = PhaseStatus::Waiting(reasons.borrow_and_update().clone());
+            // An older server rejects it.
+            drop(self.try_report(&report(status)).await);
+            tokio::time::sleep(PROGRESS_INTERVAL_MAX).await;
+        }
+        std::future::pending().await
     }
 
     async fn report_progress(

@@ -102,7 +102,7 @@ pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
         rbd: [].into(),
         step: Some(step),
     };
-    Job { vm: vm(), order, repository: None, progress: Arc::new(|_, _| ()) }
+    Job::new(&vm(), &order)
 }
 
 fn capture() -> Step {

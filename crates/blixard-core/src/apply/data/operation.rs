@@ -81,7 +81,13 @@ impl ClusterState {
     ) -> Result<(), Refused> {
         let operation = self.data.operations.get_mut(id).ok_or(Refused::Outdated)?;
         match status {
-            PhaseStatus::Running(progress) => operation.progress = *progress,
+            PhaseStatus::Running(progress) => {
+                if operation.repository_in_use().is_some() && progress.bytes_per_second > 0 {
+                    operation.error = None;
+                }
+                operation.progress = *progress;
+            }
+            PhaseStatus::Waiting(reason) => operation.error = Some(cut(reason)),
             PhaseStatus::Failed(reason) if operation.is_committed() => operation.error = Some(cut(reason)),
             PhaseStatus::Failed(reason) => {
                 self.end_operation(id, OperationResult::Failed(cut(reason)), context);

@@ -66,6 +66,10 @@ pub enum DataChoice {
 }
 
 impl DataCommand {
+    pub(crate) const fn needs_upkeep(&self) -> bool {
+        matches!(self, Self::Report { report: DataReport::Phase { status: PhaseStatus::Waiting(_), .. }, .. })
+    }
+
     /// Whether the command needs state machine version 11.
     pub(crate) fn needs_identities(&self) -> bool {
         match self {
@@ -167,6 +171,8 @@ pub enum DataReport {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum PhaseStatus {
     Running(CopyProgress),
+    /// Why the phase makes no progress.
+    Waiting(String),
     Done(PhaseResult),
     Failed(String),
 }

@@ -58,7 +58,7 @@ pub struct Operation {
     pub copied: Option<UnixMillis>,
     /// The progress of the current phase.
     pub progress: CopyProgress,
-    /// Why a committed phase is being repeated, or why the rehearsed VM has failed.
+    /// Why a phase waits or is being repeated, or why the rehearsed VM has failed.
     pub error: Option<String>,
     /// A limit of the result that the user should know.
     pub warning: Option<String>,
