@@ -13,6 +13,8 @@ use crate::time::UnixMillis;
 #[serde(rename_all = "camelCase", default)]
 pub struct ListedBackup {
     pub id: String,
+    /// Its ID before it was unpinned.
+    pub first_id: Option<String>,
     pub taken: UnixMillis,
     /// How much it added to the repository.
     pub added_bytes: u64,
@@ -28,6 +30,10 @@ pub struct ListedBackup {
 }
 
 impl ListedBackup {
+    pub fn has_had_id(&self, prefix: &str) -> bool {
+        self.first_id.iter().chain([&self.id]).any(|id| id.starts_with(prefix))
+    }
+
     pub fn belongs_to(&self, series: &[NameSpan]) -> bool {
         series.iter().any(|span| {
             self.vm.as_ref() == Some(&span.vm)

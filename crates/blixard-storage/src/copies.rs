@@ -1,15 +1,14 @@
-//! Snapshots, the working files of operations, and the files of each VM's last backup.
+//! Snapshots, the working files of operations, and the hashes of each VM's last backup.
 //!
 //! ```text
 //! <state>/copies/<tenant>/<vm>/work/<operation>.<time>/<volume>.img    the copy that an operation makes
 //! <state>/copies/<tenant>/<vm>/snapshots/<name>.<time>/<volume>.img
-//! <state>/copies/<tenant>/<vm>/backup/                                 the last backup; see `chain`
+//! <state>/copies/<tenant>/<vm>/chain/                                  see `backup`
 //! ```
 //! Only root can enter `copies`. Everything in it is readable, for the confined programs that get one directory mounted.
 
+pub(crate) mod backup;
 mod capture;
-mod chain;
-mod download;
 pub(crate) mod file;
 mod install;
 mod moves;
@@ -27,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_core::backups::ListedBackup;
-use blixard_core::fencing::assignment::data::{Step, Upload, WorkKey};
+use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::{FoundVolume, Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
@@ -138,12 +137,6 @@ impl DiskCopies {
         .await
     }
 
-    async fn upload(&self, job: &Job, upload: &Upload) -> Result<PhaseResult, CopyError> {
-        let (repository, dir) = (repository_of(job)?, self.dir_of(&job.vm).join("backup"));
-        self.extend_chain(job, &dir).await?;
-        self.restic.back_up(repository, &job.vm.to_string(), &dir, upload, &job.progress).await
-    }
-
     /// Fails if a volume's image is not the data that the VM will start with.
     async fn check_no_import(&self, job: &Job) -> Result<(), CopyError> {
         let files = job.order.volumes.keys().map(crate::import::import_name);
@@ -161,6 +154,13 @@ impl DiskCopies {
             Some(Step::Capture { attached }) => {
                 self.check_no_import(&job).await?;
                 self.capture(&job, attached).await?;
+            }
+            Some(Step::CaptureChanges { attached, upload }) => {
+                self.check_no_import(&job).await?;
+                return self
+                    .prepare_backup(&job, Some(attached), upload)
+                    .await
+                    .map(|()| PhaseResult::default());
             }
             Some(Step::Rename(rename)) => {
                 return self.rename(&job, rename).await.map(|()| PhaseResult::default());
@@ -196,7 +196,9 @@ impl DiskCopies {
         blocking(move || {
             let mut others = names(&work)?.into_iter().filter(|name| Some(name) != kept.as_ref());
             others.try_for_each(|name| remove(&work.join(name)))?;
-            if keeps_backup { Ok(()) } else { remove(&unused.join("backup")) }
+            // Release 0.2 kept a whole copy of the last backup.
+            remove(&unused.join("backup"))?;
+            if keeps_backup { Ok(()) } else { remove(&unused.join(backup::CHAIN)) }
         })
         .await?;
         if has_mirrors {

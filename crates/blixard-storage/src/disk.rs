@@ -1,12 +1,17 @@
 //! File operations in the directories that only the daemon writes to.
 
 use std::fs::{self, File, Permissions};
+use std::io::Write as _;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
-use blixard_core::ports::copies::CopyError;
+use atomic_write_file::AtomicWriteFile;
+use blixard_core::ports::copies::{CopyError, ProgressSink};
 use blixard_core::ports::volumes::VolumeError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 pub(crate) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> CopyError + use<> {
     let path = path.display().to_string();
@@ -18,6 +23,34 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, CopyError> {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|panic| Err(failed("update", Path::new("the copies"))(io::Error::other(panic))))
+}
+
+/// Reports the bytes that are done and their total. Fails once the work is cancelled.
+pub(crate) type Pulse = dyn Fn(u64, u64) -> io::Result<()>;
+
+/// Runs long blocking work, which ends at its next pulse when the future is dropped.
+pub(crate) async fn cancellable<T: Send + 'static>(
+    progress: &ProgressSink,
+    work: impl FnOnce(&Pulse) -> Result<T, CopyError> + Send + 'static,
+) -> Result<T, CopyError> {
+    let progress = Arc::new(Arc::clone(progress));
+    let weak = Arc::downgrade(&progress);
+    let pulse = move |done, total| {
+        weak.upgrade().map(|report| report(done, total)).ok_or_else(|| io::Error::other("it was cancelled"))
+    };
+    blocking(move || work(&pulse)).await
+}
+
+/// `None` if the file is missing or damaged.
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let mut file = AtomicWriteFile::open(path)?;
+    file.write_all(&serde_json::to_vec_pretty(value)?)?;
+    file.commit()
 }
 
 pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<(), CopyError> {

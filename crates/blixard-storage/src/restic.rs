@@ -18,14 +18,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, UNIX_EPOCH};
 
+use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Uploaded;
-use blixard_core::ports::copies::{CopyError, ProgressSink, RepositoryAccess};
+use blixard_core::ports::copies::{BackupQuery, CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::{Mount, MountMode};
 use blixard_types::chain;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::disk::{failed, make_dir, names};
 use crate::program::Programs;
@@ -34,6 +36,8 @@ use session::{Call, FILES, ResticSession};
 
 /// How long a backup or a restore waits for a lock.
 const LOCK_WAIT: Duration = Duration::from_hours(2);
+/// A restore that has begun is repeated until it has made no progress for this long.
+const OUTAGE_MAX: Duration = Duration::from_hours(6);
 /// Each call derives a key with scrypt, and any viewer can cause one.
 const QUERIES_AT_ONCE: usize = 2;
 
@@ -84,42 +88,74 @@ impl Restic {
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        let progress: ProgressSink = Arc::new(|_, _| ());
-        self.back_up(repository, host, &session.directory_with(name, bytes)?, upload, &progress).await
+        self.open(repository, host, upload).await?;
+        let backup = NewBackup {
+            host,
+            dir: &session.directory_with(name, bytes)?,
+            parent: None,
+            reused: Vec::new(),
+            job: None,
+        };
+        self.back_up(repository, &backup, upload).await
     }
 
-    /// Backs up the files in a directory, creates the repository if it is new, and applies the retention policy.
-    pub(crate) async fn back_up(
+    /// Lists the backups of a series, and creates the repository if it is new.
+    pub(crate) async fn open(
         &self,
         repository: &RepositoryAccess,
         host: &str,
-        dir: &Path,
         upload: &Upload,
-        progress: &ProgressSink,
+    ) -> Result<Vec<ListedBackup>, CopyError> {
+        let session = ResticSession::open(self, repository)?;
+        match history::list(&session, &[format!("--host={host}")]).await {
+            // A repository that has vanished is more likely unmounted than new.
+            Err(CopyError::NoRepository { .. })
+                if upload.initializes
+                    || !upload.history.has_backups && !session.dir.join("used").exists() =>
+            {
+                self.create(&session).await.map(|()| Vec::new())
+            }
+            listed => listed,
+        }
+    }
+
+    /// Backs up the files in a directory, and applies the upload's retention policy.
+    pub(crate) async fn back_up(
+        &self,
+        repository: &RepositoryAccess,
+        backup: &NewBackup<'_>,
+        upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        let (tag, used) = (history::tags(upload), session.dir.join("used"));
+        let (tag, used) = (history::tags(upload, backup.reused.len()), session.dir.join("used"));
         let time =
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
         let time = time.replace('T', " ").replace('Z', "");
-        let arguments = ["backup", ".", "--json", "--host", host, "--tag", &tag, "--time", &time];
-        let files = Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Read };
-        let call = Call { files: Some(files), progress: Some(progress), ..Call::of(&arguments) };
-        let summary = match session.run_locked(&call, LOCK_WAIT).await {
-            // A repository that has vanished is more likely unmounted than new.
-            Err(CopyError::NoRepository { .. })
-                if upload.initializes || !upload.history.has_backups && !used.exists() =>
-            {
-                self.create(&session).await?;
-                session.run_locked(&call, LOCK_WAIT).await?
-            }
-            result => result?,
+        let mut arguments =
+            vec!["backup", ".", "--json", "--host", backup.host, "--tag", &tag, "--time", &time];
+        match backup.parent.filter(|_| !backup.reused.is_empty()) {
+            Some(id) => arguments.extend(["--parent", id, "--ignore-inode", "--ignore-ctime"]),
+            None => arguments.push("--force"),
+        }
+        let files = Some(Mount { from: backup.dir.to_owned(), to: FILES.into(), mode: MountMode::Read });
+        let call = Call {
+            arguments,
+            files,
+            job: backup.job,
+            skipped_bytes: backup.reused.iter().sum(),
+            ..Call::default()
         };
-        let uploaded = uploaded(summary, dir)?;
+        let summary = session.run_locked(&call, LOCK_WAIT).await?;
+        if !backup.matches(&summary)? {
+            // If this fails, its tag still keeps the backup out of every list.
+            drop(self.query(repository, &BackupQuery::Delete(summary.snapshot_id)).await);
+            return Err(CopyError::Incomplete);
+        }
         fs::write(&used, "").map_err(failed("write", &used))?;
-        let warning = history::expire(&session, host, upload).await.err();
+        let warning = history::expire(&session, backup.host, upload).await.err();
         let warning = warning.map(|error| format!("older backups were not removed: {}", chain(&error)));
-        Ok(PhaseResult { uploaded: Some(uploaded), warning, ..PhaseResult::default() })
+        let uploaded = Some(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed });
+        Ok(PhaseResult { uploaded, warning, ..PhaseResult::default() })
     }
 
     async fn create(&self, session: &ResticSession<'_>) -> Result<(), CopyError> {
@@ -154,40 +190,67 @@ impl Restic {
             .stdout)
     }
 
-    /// Restores a backup into a directory that everyone can write. Its lock keeps a prune from moving the data.
+    /// Restores a backup into a directory that everyone can write. restic keeps the data that is already there.
     pub(crate) async fn restore(
         &self,
         repository: &RepositoryAccess,
         id: &str,
         dir: &Path,
-        progress: &ProgressSink,
+        job: &Job,
     ) -> Result<(), CopyError> {
         let arguments = ["restore", "--json", "--sparse", "--target", FILES, "--", id];
         let files = Some(Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Write });
-        let call = Call { files, progress: Some(progress), reads_backup: true, ..Call::of(&arguments) };
+        let call = Call { files, job: Some(job), reads_backup: true, ..Call::of(&arguments) };
+        let unlocked = Call { arguments: [&["--no-lock"], &arguments[..]].concat(), ..call.clone() };
         let session = ResticSession::open(self, repository)?;
-        match session.run_locked(&call, LOCK_WAIT).await {
-            // A full or read-only repository must still be restorable.
-            Err(error) if session.refuses_locks() && !matches!(error, CopyError::Locked { .. }) => {}
-            result => return result.map(drop),
-        }
-        let call = Call { arguments: [&["--no-lock"], &arguments[..]].concat(), ..call };
-        match session.run(&call).await {
-            // A prune may have moved the data meanwhile.
-            Err(CopyError::Damaged { .. }) => session.run(&call).await.map(drop),
-            result => result.map(drop),
+        let (mut done_bytes, mut moved, mut was_damaged) = (0, Instant::now(), false);
+        loop {
+            // The lock keeps a prune from moving the data, but a full or read-only repository must still be restorable.
+            let result = match session.run_locked(&call, LOCK_WAIT).await {
+                Err(error) if session.refuses_locks() && !matches!(error, CopyError::Locked { .. }) => {
+                    session.run(&unlocked).await.map(drop)
+                }
+                result => result.map(drop),
+            };
+            let Err(error) = result else { return Ok(()) };
+            if session.done_bytes() > done_bytes {
+                (done_bytes, moved, was_damaged) = (session.done_bytes(), Instant::now(), false);
+            }
+            match error {
+                // A prune or a broken connection can look like damage.
+                CopyError::Damaged { .. } if !was_damaged => was_damaged = true,
+                CopyError::Repository { .. } | CopyError::NoRepository { .. }
+                    if moved.elapsed() < OUTAGE_MAX =>
+                {
+                    (job.waits)(format!("retrying: {}", chain(&error)));
+                    tokio::time::sleep(moved.elapsed().clamp(Duration::from_secs(2), Duration::from_mins(1)))
+                        .await;
+                }
+                _ => return Err(error),
+            }
         }
     }
 }
 
-/// restic can succeed without having read every file, so its totals are compared with the directory.
-fn uploaded(summary: Summary, dir: &Path) -> Result<Uploaded, CopyError> {
-    let sizes: Vec<u64> =
-        names(dir)?.iter().map(|name| fs::metadata(dir.join(name)).map_or(0, |found| found.len())).collect();
-    if (summary.total_files_processed, summary.total_bytes_processed)
-        != (sizes.len() as u64, sizes.iter().sum())
-    {
-        return Err(session::RESTIC.failed("it has not stored every file; try again"));
+/// A directory to back up.
+pub(crate) struct NewBackup<'a> {
+    /// restic's name for the series of backups.
+    pub(crate) host: &'a str,
+    pub(crate) dir: &'a Path,
+    pub(crate) parent: Option<&'a str>,
+    /// The size of each placeholder, whose contents restic must take from the parent.
+    pub(crate) reused: Vec<u64>,
+    pub(crate) job: Option<&'a Job>,
+}
+
+impl NewBackup<'_> {
+    /// Whether restic has stored every file, and has read exactly those that are no placeholders.
+    fn matches(&self, summary: &Summary) -> Result<bool, CopyError> {
+        let sizes: Vec<u64> = names(self.dir)?
+            .iter()
+            .map(|name| fs::metadata(self.dir.join(name)).map_or(0, |found| found.len()))
+            .collect();
+        Ok((summary.total_files_processed, summary.total_bytes_processed, summary.files_unmodified)
+            == (sizes.len() as u64, sizes.iter().sum(), self.reused.len() as u64))
     }
-    Ok(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed })
 }

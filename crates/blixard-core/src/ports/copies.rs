@@ -41,7 +41,7 @@ impl fmt::Debug for RepositoryAccess {
 pub struct Job {
     pub vm: VmId,
     pub order: OperationOrder,
-    /// Set for a download and an upload.
+    /// Set for a download and a backup.
     pub repository: Option<RepositoryAccess>,
     pub progress: ProgressSink,
     pub waits: WaitSink,
@@ -91,9 +91,16 @@ pub trait ImageReader: Send {
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     #[error(
-        "the disk of {path} is too full: the copy must leave {reserve_mib} MiB free; free some space or delete a snapshot"
+        "the disk of {path} is too full: the copy{} must leave {reserve_mib} MiB free; free some space or delete a snapshot",
+        .needed_mib.map(|size| format!(" of {size} MiB")).unwrap_or_default()
     )]
-    NoSpace { path: String, reserve_mib: u64 },
+    NoSpace { path: String, reserve_mib: u64, needed_mib: Option<u64> },
+    #[error(
+        "volume {volume} is larger than {limit_gib} GiB, the limit for backups; spread its data over several volumes"
+    )]
+    TooLarge { volume: VolumeName, limit_gib: u64 },
+    #[error("restic has not stored every file, so the backup was discarded; the next one begins a new base")]
+    Incomplete,
     #[error("the image of volume {volume} is missing from {path}")]
     Missing { volume: VolumeName, path: String },
     #[error(
@@ -158,7 +165,7 @@ pub trait Copies: Send + Sync + 'static {
     fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>>;
 
     /// Removes a VM's work directories except `kept`, with their mirrors, and resumes a guest that
-    /// another move than `kept` has paused. Also removes the files of its last backup,
+    /// another move than `kept` has paused. Also removes the hashes of its last backup,
     /// unless `keeps_backup`.
     fn tidy(
         &self,

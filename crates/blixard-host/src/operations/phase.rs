@@ -82,7 +82,7 @@ impl Worker {
     async fn execute(&self, mut job: Job) -> Result<PhaseResult, String> {
         match &job.order.step {
             Some(Step::Send(_)) => return self.send(job).await.map(|()| PhaseResult::default()),
-            Some(Step::Download(_) | Step::Upload(_)) => {
+            Some(Step::Download(_) | Step::CaptureChanges { .. } | Step::Upload(_)) => {
                 job.repository = Some(self.repository(job.order.key.operation).await?);
             }
             Some(Step::Install { vm, .. } | Step::Rename(Rename { from: vm, .. })) => {

@@ -4,13 +4,17 @@
 //! writes, while the daemon clones the rest. A mirror writes its source first, so either order gives the same data.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::model::data::Image;
+use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
-use blixard_core::ports::mirror::{MirrorScope, MirrorTarget};
-use blixard_types::VolumeName;
+use blixard_core::ports::hypervisor::HypervisorError;
+use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget};
+use blixard_types::{VmId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -31,6 +35,20 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 pub(super) type Disk = (String, Arc<Pair>);
 
 const CANNOT_CLONE: &str = "clone";
+
+/// Fails unless the register has this instance of the volume.
+pub(super) fn open_image(
+    state_dir: &Path,
+    vm: &VmId,
+    name: &VolumeName,
+    image: &Image,
+) -> Result<File, CopyError> {
+    let (vm_dir, register) = (VmDir::make(state_dir, vm)?, Register::read(state_dir, vm)?);
+    let is_own =
+        register.get(name).is_some_and(|entry| entry.kind == Kind::Local && entry.instance == image.instance);
+    let missing = || CopyError::Missing { volume: name.clone(), path: vm_dir.path_of(&image.image) };
+    vm_dir.open(&image.image)?.filter(|_| is_own).ok_or_else(missing)
+}
 
 impl DiskCopies {
     pub(super) async fn capture(&self, job: &Job, attached: &BTreeSet<VolumeName>) -> Result<(), CopyError> {
@@ -58,15 +76,9 @@ impl DiskCopies {
         let may_clone = may_clone && in_ceph.is_empty();
         let state_dir = self.volumes.state_dir.clone();
         let (live, idle, clones) = blocking(move || {
-            let (vm_dir, register) = (VmDir::make(&state_dir, &vm)?, Register::read(&state_dir, &vm)?);
             let (mut live, mut idle, mut allocated, mut clones) = (in_ceph, Vec::new(), 0, may_clone);
             for (name, image) in volumes {
-                let is_own = register
-                    .get(&name)
-                    .is_some_and(|entry| entry.kind == Kind::Local && entry.instance == image.instance);
-                let missing =
-                    || CopyError::Missing { volume: name.clone(), path: vm_dir.path_of(&image.image) };
-                let source = vm_dir.open(&image.image)?.filter(|_| is_own).ok_or_else(missing)?;
+                let source = open_image(&state_dir, &vm, &name, &image)?;
                 let pair = Pair::new(source, &image_in(&dir, &name))?;
                 allocated += pair.allocated;
                 clones = clones && pair.can_clone();
@@ -135,22 +147,29 @@ impl DiskCopies {
         count: usize,
         report: &ProgressSink,
     ) -> Result<(), CopyError> {
-        let (mut delay, mut done_bytes, mut moved) = (POLL_INTERVAL, 0, Instant::now());
-        loop {
-            let progress = self.mirrors.progress(self.guest(&job.vm), count).await?;
-            report(progress.done_bytes, progress.total_bytes);
-            if progress.is_ready {
-                return Ok(());
-            }
-            if progress.done_bytes != done_bytes {
-                (done_bytes, moved) = (progress.done_bytes, Instant::now());
-            } else if moved.elapsed() > STALL_TIMEOUT {
-                return Err(CopyError::Mirror {
-                    reason: format!("it has made no progress for {} s", STALL_TIMEOUT.as_secs()),
-                });
-            }
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(POLL_INTERVAL_MAX);
+        await_ready(report, || self.mirrors.progress(self.guest(&job.vm), count)).await
+    }
+}
+
+pub(super) async fn await_ready<'a>(
+    report: &ProgressSink,
+    poll: impl Fn() -> BoxFuture<'a, Result<MirrorProgress, HypervisorError>>,
+) -> Result<(), CopyError> {
+    let (mut delay, mut done_bytes, mut moved) = (POLL_INTERVAL, 0, Instant::now());
+    loop {
+        let progress = poll().await?;
+        report(progress.done_bytes, progress.total_bytes);
+        if progress.is_ready {
+            return Ok(());
         }
+        if progress.done_bytes != done_bytes {
+            (done_bytes, moved) = (progress.done_bytes, Instant::now());
+        } else if moved.elapsed() > STALL_TIMEOUT {
+            return Err(CopyError::Mirror {
+                reason: format!("it has made no progress for {} s", STALL_TIMEOUT.as_secs()),
+            });
+        }
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(POLL_INTERVAL_MAX);
     }
 }

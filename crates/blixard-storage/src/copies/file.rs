@@ -14,7 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Extent, ImageReader, ProgressSink};
 use blixard_types::VolumeName;
 use reflink_copy::ReflinkBlockBuilder;
-use rustix::fs::{Advice, Mode, OFlags};
+use rustix::fs::{Advice, FallocateFlags, Mode, OFlags};
 
 use super::image_in;
 use super::sparse::DataRanges;
@@ -29,18 +29,22 @@ pub(super) const CHUNK: usize = 1 << 20;
 pub(super) const CHUNK_BYTES: u64 = CHUNK as u64;
 pub(super) const BLOCK_BYTES: usize = 4096;
 /// A copy is synced after this much, so that a guest's own sync never waits behind much of it.
-const SYNC_BYTES: u64 = 32 << 20;
+pub(super) const SYNC_BYTES: u64 = 32 << 20;
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn no_space(dir: &Path) -> CopyError {
-    CopyError::NoSpace { path: dir.display().to_string(), reserve_mib: RESERVE_MIB }
+    CopyError::NoSpace { path: dir.display().to_string(), reserve_mib: RESERVE_MIB, needed_mib: None }
 }
 
 /// Fails unless `bytes` more leave the reserve free.
 pub(super) fn check_space(dir: &Path, bytes: u64) -> Result<(), CopyError> {
     let space = rustix::fs::statvfs(dir).map_err(|cause| failed("inspect", dir)(cause.into()))?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    if free.saturating_sub(bytes) < RESERVE_MIB << 20 { Err(no_space(dir)) } else { Ok(()) }
+    if free.saturating_sub(bytes) >= RESERVE_MIB << 20 {
+        return Ok(());
+    }
+    let needed_mib = (bytes > SYNC_BYTES).then(|| bytes.div_ceil(1 << 20));
+    Err(CopyError::NoSpace { path: dir.display().to_string(), reserve_mib: RESERVE_MIB, needed_mib })
 }
 
 /// Cancels another program's work before it fills the disk, which would pause the guests.
@@ -81,6 +85,17 @@ pub(crate) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
     disable_copy_on_write(&file);
     file.set_len(size).map_err(failed("create", path))?;
     set_mode(path, 0o666).map(|()| file)
+}
+
+/// Turns a range into a hole.
+pub(super) fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
+    Ok(rustix::fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)?)
+}
+
+/// Syncs a file, and removes it from the page cache.
+pub(super) fn flush(file: &File) -> io::Result<()> {
+    file.sync_data()?;
+    Ok(rustix::fs::fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
 /// `None` if the file system has no direct I/O.
@@ -216,9 +231,7 @@ impl Pair {
             }
             offset = range.end;
         }
-        self.target.sync_data()?;
-        rustix::fs::fadvise(&self.target, 0, None, Advice::DontNeed)?;
-        Ok(offset)
+        flush(&self.target).map(|()| offset)
     }
 }
 

@@ -20,8 +20,6 @@ use crate::program::{Program, Programs};
 const NBD: Program = Program { name: "qemu-nbd", package: "qemu-utils" };
 pub(crate) const IMG: Program = Program { name: "qemu-img", package: "qemu-utils" };
 
-/// Where a program sees the directory that it only reads.
-pub(super) const INPUT: &str = "/run/blixard-data/input";
 /// Where a program sees the directory of the file that it writes. This is also its working directory.
 const OUTPUT: &str = "/run/blixard-data/output";
 
@@ -35,12 +33,6 @@ const AWAIT_CLIENT: &str =
 
 /// Passes standard input as the listening socket, in the form of systemd's socket activation.
 const ACTIVATE: &str = r#"exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec "$@""#;
-
-/// The empty delta reads like the new copy. Moving it onto the chain makes it store what differs. The threads of
-/// `qemu-img` take turns on one buffer, which costs up to ten times the CPU time if they run on different cores.
-const DELTA: &str = r#"taskset -pc "$6" $$ >/dev/null 2>&1
-"$0" create -q -f qcow2 -o cluster_size=4096 -b "$2" -F raw "$1" &&
-exec "$0" rebase -p -T "$5" -t unsafe -f qcow2 -b "$3" -F "$4" "$1""#;
 
 type Pending<'a, T> = blixard_core::ports::BoxFuture<'a, Result<T, CopyError>>;
 
@@ -68,80 +60,9 @@ pub(crate) fn access(output: &Path) -> Access {
     Access { mounts, directory: Some(OUTPUT), merges_output: true, ..Access::default() }
 }
 
-/// Runs a command that reads the directory `input`, and writes to a file in `output`.
-async fn run_img(
-    programs: &Programs,
-    input: &Path,
-    output: &Path,
-    argv: &[&str],
-    progress: impl Fn(u64) + Send,
-) -> Result<(), CopyError> {
-    let mut access = access(output);
-    access.mounts.push(Mount { from: input.to_owned(), to: INPUT.into(), mode: MountMode::Read });
-    let argv = argv.iter().map(|&argument| argument.to_owned()).collect();
-    run(programs, IMG, programs.command("image", argv, access), progress).await
-}
-
 /// The directory of a file, and its name.
 pub(crate) fn split(path: &Path) -> (&Path, String) {
     (path.parent().unwrap_or(path), path.file_name().unwrap_or_default().display().to_string())
-}
-
-/// Writes the image that `source` describes in `input` to an empty raw file. `progress` gets hundredths of a percent.
-pub(super) async fn convert(
-    programs: &Programs,
-    input: &Path,
-    source: &str,
-    target: &Path,
-    progress: impl Fn(u64) + Send,
-) -> Result<(), CopyError> {
-    let ((output, name), cache) = (split(target), cache_mode(target));
-    let argv = [
-        &programs.find(IMG)?,
-        "convert",
-        "-p",
-        "-T",
-        cache,
-        "-t",
-        cache,
-        "-n",
-        "--target-is-zero",
-        "-O",
-        "raw",
-        source,
-        &name,
-    ];
-    run_img(programs, input, output, &argv, progress).await
-}
-
-/// A qcow2 file at `path` that stores how a raw copy differs from the file `below` in the same directory.
-pub(super) struct Delta<'a> {
-    pub(super) copy: &'a Path,
-    pub(super) below: &'a str,
-    pub(super) format: &'a str,
-    pub(super) path: &'a Path,
-}
-
-pub(super) async fn delta(
-    programs: &Programs,
-    delta: Delta<'_>,
-    progress: impl Fn(u64) + Send,
-) -> Result<(), CopyError> {
-    let ((input, copy), (output, name)) = (split(delta.copy), split(delta.path));
-    let (copy, cpu) = (format!("{INPUT}/{copy}"), rustix::thread::sched_getcpu().to_string());
-    let argv = [
-        "/bin/sh",
-        "-c",
-        DELTA,
-        &programs.find(IMG)?,
-        &name,
-        &copy,
-        delta.below,
-        delta.format,
-        cache_mode(delta.copy),
-        &cpu,
-    ];
-    run_img(programs, input, output, &argv, progress).await
 }
 
 /// An image in a VM's directory, which an NBD server gets as an open file, because a runner can replace any path there.

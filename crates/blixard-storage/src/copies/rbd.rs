@@ -20,7 +20,17 @@ fn images(job: &Job) -> impl Iterator<Item = (&VolumeName, &String)> {
     job.order.rbd.iter().filter(|(name, _)| job.order.volumes.contains_key(*name))
 }
 
+/// The file name by which a hypervisor knows a volume.
+pub(super) fn disk_of(name: &VolumeName) -> String {
+    format!("nbd+unix:///{name}?socket={RBD_DIR}/nbd.sock")
+}
+
 impl DiskCopies {
+    pub(super) async fn rbd_size(&self, image: &str) -> Result<u64, CopyError> {
+        let ceph = self.ceph(image)?;
+        ceph.size(image).await?.ok_or_else(|| ceph.missing(image))
+    }
+
     fn ceph(&self, image: &str) -> Result<&Ceph, CopyError> {
         let reason = "this host has no `host.ceph` in its configuration".to_owned();
         self.ceph.as_deref().ok_or_else(|| CopyError::Ceph { image: image.to_owned(), reason })
@@ -36,14 +46,14 @@ impl DiskCopies {
         let mut live = Vec::new();
         for (name, image) in images(job) {
             let (ceph, path) = (self.ceph(image)?, image_in(work, name));
-            let size = ceph.size(image).await?.ok_or_else(|| ceph.missing(image))?;
+            let size = self.rbd_size(image).await?;
             let copy = blocking(move || {
                 let target = file::create(&path, size)?;
                 Pair::of(target.try_clone().map_err(failed("open", &path))?, target, &path)
             })
             .await?;
             if attached.contains(name) {
-                live.push((format!("nbd+unix:///{name}?socket={RBD_DIR}/nbd.sock"), Arc::new(copy)));
+                live.push((disk_of(name), Arc::new(copy)));
             } else {
                 let progress = |part| (job.progress)(size / 10_000 * part, size);
                 file::within_space(work, ceph.download(image, &copy.path, progress)).await?;

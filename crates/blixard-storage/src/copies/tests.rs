@@ -12,7 +12,7 @@ use blixard_fakes::migration::FakeMigrations;
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_types::{Epoch, OperationId};
 
-use super::chain::Manifest;
+use super::backup::manifest::Manifest;
 use super::*;
 
 const VOLUMES: [&str; 2] = ["data", "log"];
@@ -294,7 +294,7 @@ fn manifest_names_only_its_own_files() {
     );
     let parse = |from, to| Manifest::parse(MANIFEST.replace(from, to).as_bytes()).unwrap_err();
     assert!(matches!(parse("data.1.qcow2", "../../etc/shadow"), CopyError::Damaged { .. }));
-    assert!(matches!(parse(r#""version": 1"#, r#""version": 2"#), CopyError::NewerBackup { version: 2 }));
+    assert!(matches!(parse(r#""version": 1"#, r#""version": 3"#), CopyError::NewerBackup { version: 3 }));
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tags backups with their origin, lists them, and removes them.
 //!
-//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, and `pinned`.
+//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `reused:N` and `pinned`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,6 @@ use blixard_core::backups::{self, ListedBackup};
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::ports::copies::{BackupQuery, CopyError, RepositoryAccess};
 use blixard_core::time::UnixMillis;
-use blixard_types::VmId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -30,6 +29,7 @@ const COMMAND_WAIT: Duration = Duration::from_mins(1);
 #[derive(Deserialize)]
 struct Listed {
     id: String,
+    original: Option<String>,
     time: jiff::Timestamp,
     #[serde(default)]
     hostname: String,
@@ -39,16 +39,31 @@ struct Listed {
     summary: Summary,
 }
 
+impl Listed {
+    /// Whether restic has read a placeholder, or has left one out.
+    fn is_incomplete(&self) -> bool {
+        let reused = self.tags.iter().find_map(|tag| tag.strip_prefix("reused:")?.parse::<u64>().ok());
+        self.summary.backup_start.is_some()
+            && reused.is_some_and(|count| count != self.summary.files_unmodified)
+    }
+}
+
 fn cluster_tag(upload: &Upload) -> String {
     format!("cluster:{}", upload.cluster)
 }
 
 /// The value of `--tag` for a new backup.
-pub(super) fn tags(upload: &Upload) -> String {
+pub(super) fn tags(upload: &Upload, reused: usize) -> String {
     let data = upload.history.identities.iter().map(|(volume, id)| format!("data:{volume}={id}"));
     let pin = upload.history.is_pinned.then(|| PINNED.to_owned());
     let recovery = upload.history.recovery.map(|number| format!("recovery:{number}"));
-    [cluster_tag(upload)].into_iter().chain(data).chain(pin).chain(recovery).collect::<Vec<_>>().join(",")
+    [cluster_tag(upload), format!("reused:{reused}")]
+        .into_iter()
+        .chain(data)
+        .chain(pin)
+        .chain(recovery)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn parse<T: DeserializeOwned + Default>(output: &[u8]) -> Result<T, CopyError> {
@@ -58,12 +73,14 @@ fn parse<T: DeserializeOwned + Default>(output: &[u8]) -> Result<T, CopyError> {
 
 /// Oldest first.
 fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
+    listed.retain(|backup| !backup.is_incomplete());
     listed.sort_by_key(|backup| (backup.time, backup.summary.backup_start));
     let identity = |tag: &String| {
         let (volume, id) = tag.strip_prefix("data:")?.split_once('=')?;
         Some((volume.parse().ok()?, id.parse().ok()?))
     };
-    let backup = |Listed { id, time, hostname, tags, summary }| ListedBackup {
+    let backup = |Listed { id, original, time, hostname, tags, summary }| ListedBackup {
+        first_id: original,
         id,
         taken: UnixMillis(time.as_millisecond().try_into().unwrap_or_default()),
         added_bytes: summary.data_added_packed,
@@ -84,27 +101,30 @@ impl Restic {
     ) -> Result<Vec<ListedBackup>, CopyError> {
         let session = ResticSession::open(self, repository)?;
         let change = match query {
-            BackupQuery::List(vms) => return self.list(&session, vms).await,
+            BackupQuery::List(vms) => {
+                let hosts: Vec<String> = vms.iter().map(|vm| format!("--host={vm}")).collect();
+                return match list(&session, &hosts).await {
+                    Err(CopyError::NoRepository { .. }) if !session.dir.join("used").exists() => {
+                        Ok(Vec::new())
+                    }
+                    listed => listed,
+                };
+            }
             BackupQuery::Unpin(id) => Call::of(&["tag", "--remove", PINNED, "--", id]),
             BackupQuery::Delete(id) => Call::of(&["forget", "--quiet", "--", id]),
         };
         session.run_locked(&change, COMMAND_WAIT).await.map(|_| Vec::new())
     }
+}
 
-    async fn list(
-        &self,
-        session: &ResticSession<'_>,
-        vms: &BTreeSet<VmId>,
-    ) -> Result<Vec<ListedBackup>, CopyError> {
-        let hosts: Vec<String> = vms.iter().map(|vm| format!("--host={vm}")).collect();
-        let mut call = Call::query(&["snapshots", "--json", "--no-lock"]);
-        call.arguments.extend(hosts.iter().map(String::as_str));
-        let _turn = self.queries.acquire().await;
-        match session.run(&call).await {
-            Err(CopyError::NoRepository { .. }) if !session.dir.join("used").exists() => Ok(Vec::new()),
-            output => Ok(backups_of(parse(&output?.stdout)?)),
-        }
-    }
+pub(super) async fn list(
+    session: &ResticSession<'_>,
+    filters: &[String],
+) -> Result<Vec<ListedBackup>, CopyError> {
+    let mut call = Call::query(&["snapshots", "--json", "--no-lock"]);
+    call.arguments.extend(filters.iter().map(String::as_str));
+    let _turn = session.restic.queries.acquire().await;
+    Ok(backups_of(parse(&session.run(&call).await?.stdout)?))
 }
 
 /// Applies `keep`. restic decides which backups have expired, and [`backups::removable`] which of those must stay.

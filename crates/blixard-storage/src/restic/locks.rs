@@ -112,10 +112,16 @@ impl ResticSession<'_> {
             Call { arguments: [&["--retry-lock=20s"], &call.arguments[..]].concat(), ..call.clone() };
         let mut result = self.run(call).await;
         while matches!(result, Err(CopyError::Locked { .. })) && Instant::now() < deadline {
+            if let Some(job) = call.job {
+                (job.waits)(
+                    "waiting for the repository, which retention or another program has locked".to_owned(),
+                );
+            }
             self.unlock().await?;
             result = self.run(&waiting).await;
         }
-        if !self.was_killed() {
+        // Without its connection, restic cannot remove its lock either.
+        if !self.was_killed() && !matches!(result, Err(CopyError::Repository { .. })) {
             unlocker.0.take();
         }
         Ok(result?.summary)

@@ -1,12 +1,13 @@
 //! Reads restic's progress, its summary and its errors.
 
 use blixard_core::model::data::{Backend, Repository};
-use blixard_core::ports::copies::{CopyError, ProgressSink};
+use blixard_core::ports::copies::CopyError;
 use serde::Deserialize;
 
 use super::session::DIRECTORY;
 
 /// The exit statuses of restic 0.17.1 and later.
+const INCOMPLETE: i32 = 3;
 const NO_REPOSITORY: i32 = 10;
 const LOCKED: i32 = 11;
 const WRONG_PASSWORD: i32 = 12;
@@ -36,6 +37,7 @@ const DAMAGED: [&str; 8] = [
 pub(super) struct Summary {
     pub(super) snapshot_id: String,
     pub(super) data_added_packed: u64,
+    pub(super) files_unmodified: u64,
     pub(super) total_files_processed: u64,
     pub(super) total_bytes_processed: u64,
     pub(super) backup_start: Option<jiff::Timestamp>,
@@ -66,6 +68,8 @@ struct Text {
 #[derive(Debug, Default)]
 pub(super) struct Output {
     pub(super) summary: Summary,
+    /// The bytes that are done, and their total.
+    pub(super) progress: Option<(u64, u64)>,
     /// The seconds that restic waits before its latest retry.
     pub(super) retry_delay: f64,
     /// Whether the latest error is about storing a lock.
@@ -76,10 +80,10 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn read(&mut self, line: &str, progress: Option<&ProgressSink>) {
+    pub(super) fn read(&mut self, line: &str) {
         let text = match serde_json::from_str(line) {
             Ok(Message::Status { bytes_done, total_bytes }) => {
-                return progress.into_iter().for_each(|report| report(bytes_done, total_bytes));
+                return self.progress = Some((bytes_done, total_bytes));
             }
             Ok(Message::Summary(summary)) => return self.summary = summary,
             Ok(Message::Error { error: text } | Message::ExitError(text)) => text.message,
@@ -96,7 +100,6 @@ impl Output {
             let seconds = delay.strip_suffix('s').and_then(|seconds| seconds.parse().ok());
             self.retry_delay = seconds.unwrap_or(if delay.ends_with("ms") { 0.0 } else { f64::MAX });
             // The cause of an earlier retry may have passed.
-
             self.errors.clear();
         }
         if self.errors.len() < ERRORS_MAX && !text.is_empty() {
@@ -109,8 +112,16 @@ impl Output {
         self.errors.iter().any(|text| text.contains("bucket does not exist"))
     }
 
+    /// Whether the latest error is one that waiting does not cure.
+    pub(super) fn is_hopeless(&self) -> bool {
+        let phrases = || FULL.iter().chain(&["denied", "does not exist", "no such file"]);
+        self.errors.iter().any(|text| phrases().any(|phrase| text.to_lowercase().contains(phrase)))
+    }
+
     pub(super) const fn has_failed(&self, status: i32) -> bool {
-        status != 0 || self.ignored_failure.is_some()
+        // The summary of an incomplete backup shows what it lacks.
+        status != 0 && (status != INCOMPLETE || self.summary.snapshot_id.is_empty())
+            || self.ignored_failure.is_some()
     }
 
     /// Explains a failure.
@@ -134,7 +145,13 @@ impl Output {
                 .take(REASON_MAX)
                 .collect::<String>()
         };
+        let chown = format!("if another user has run restic there, run `chown -R blixard-backup: {url}`");
         let remedy = match repository.backend() {
+            Backend::Directory
+                if find(&["permission denied"]).is_some_and(|text| !text.contains("create repository")) =>
+            {
+                &chown
+            }
             Backend::Directory => {
                 "its parent must exist, and the directory must be missing, empty or belong to the user blixard-backup"
             }
@@ -176,7 +193,7 @@ mod tests {
     fn output(lines: &[&str]) -> Output {
         let mut output = Output::default();
         for line in lines {
-            output.read(line, None);
+            output.read(line);
         }
         output
     }

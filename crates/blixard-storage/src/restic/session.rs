@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blixard_core::model::data::{Backend, Repository};
-use blixard_core::ports::copies::{CopyError, ProgressSink, RepositoryAccess};
+use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::{Access, Mount, MountMode, Network, SandboxedProgram};
 use blixard_launcher::SecretFile;
 use blixard_types::Sha256Hash;
@@ -31,7 +31,8 @@ const SSH_OPTIONS: &str = "sftp.args=-F /dev/null -o IdentityFile=${SSH_KEY} -o 
     -o StrictHostKeyChecking=yes -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=15 -o LogLevel=ERROR";
 
 const QUERY_TIME_MS: u64 = 120_000;
-/// restic retries a failed request for 15 minutes, with growing delays. It is stopped at a delay of this many seconds.
+/// restic retries a failed request for 15 minutes, with growing delays. Before any data has moved, it is stopped at a
+/// delay of this many seconds.
 const RETRY_DELAY_MAX: f64 = 15.0;
 const QUERY_RETRY_DELAY_MAX: f64 = 2.0;
 
@@ -39,7 +40,10 @@ const QUERY_RETRY_DELAY_MAX: f64 = 2.0;
 pub(super) struct Call<'a> {
     pub(super) arguments: Vec<&'a str>,
     pub(super) files: Option<Mount>,
-    pub(super) progress: Option<&'a ProgressSink>,
+    /// Receives the progress.
+    pub(super) job: Option<&'a Job>,
+    /// The size of the files that restic counts, but does not read.
+    pub(super) skipped_bytes: u64,
     /// Whether a user waits for its output.
     pub(super) is_query: bool,
     /// Whether it creates the repository.
@@ -72,6 +76,7 @@ pub(super) struct ResticSession<'a> {
     pub(super) secrets: PathBuf,
     was_killed: AtomicBool,
     refuses_locks: AtomicBool,
+    done_bytes: AtomicU64,
     files: Vec<SecretFile>,
 }
 
@@ -131,6 +136,7 @@ impl<'a> ResticSession<'a> {
             secrets,
             was_killed: false.into(),
             refuses_locks: false.into(),
+            done_bytes: 0.into(),
             files: values,
         })
     }
@@ -185,12 +191,25 @@ impl<'a> ResticSession<'a> {
 
     pub(super) async fn run(&self, call: &Call<'_>) -> Result<Finished, CopyError> {
         let (mut output, stuck) = (Output::default(), Notify::new());
-        let delay_max = if call.is_query { QUERY_RETRY_DELAY_MAX } else { RETRY_DELAY_MAX };
+
         let read = |line: &str| {
-            output.read(line, call.progress);
+            output.read(line);
+            if let Some(((done, total), job)) = output.progress.take().zip(call.job) {
+                let [done, total] = [done, total].map(|bytes| bytes.saturating_sub(call.skipped_bytes));
+                self.done_bytes.fetch_max(done, Ordering::Relaxed);
+                (job.progress)(done, total);
+            } else if let Some(job) = call.job.filter(|_| line.contains("retrying after ")) {
+                (job.waits)(format!("retrying: {}", output.error(1, &self.access.repository, false)));
+            }
             // A restore can do without its lock.
             let delay_max =
-                if call.reads_backup && output.cannot_lock { QUERY_RETRY_DELAY_MAX } else { delay_max };
+                if call.is_query || call.reads_backup && output.cannot_lock && self.done_bytes() == 0 {
+                    QUERY_RETRY_DELAY_MAX
+                } else if self.done_bytes() == 0 || output.is_hopeless() {
+                    RETRY_DELAY_MAX
+                } else {
+                    f64::INFINITY
+                };
             if output.retry_delay >= delay_max || output.lacks_bucket() && !call.creates {
                 stuck.notify_one();
             }
@@ -206,6 +225,11 @@ impl<'a> ResticSession<'a> {
             return Err(output.error(status, &self.access.repository, call.reads_backup));
         }
         Ok(Finished { stdout, summary: output.summary })
+    }
+
+    /// The greatest progress of any call.
+    pub(super) fn done_bytes(&self) -> u64 {
+        self.done_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether a call has ended in a way that may leave its lock behind.

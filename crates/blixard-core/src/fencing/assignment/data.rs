@@ -24,7 +24,7 @@ pub struct DataOrders {
     /// The volumes to delete, with their instances, by the names of their images in Ceph.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub deleted_rbd: BTreeMap<String, (VolumeId, Epoch)>,
-    /// The VMs whose last backup the host keeps, so that the next one is a delta.
+    /// The VMs whose last backup's hashes the host keeps, so that the next one is a delta.
     pub backed_up: BTreeSet<VmId>,
     /// Set if the host could not decode the orders. It then leaves everything as it is.
     #[serde(skip)]
@@ -71,13 +71,18 @@ impl fmt::Display for WorkKey {
     }
 }
 
-/// The work of one phase. The first three fill the work directory, and the others use it. Each can be repeated.
+/// The work of one phase. The first four fill the work directory, and the others use it. Each can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Step {
     /// Copies the VM's own images. Its hypervisor has those in `attached` open.
     Capture {
         attached: BTreeSet<VolumeName>,
+    },
+    /// Opens the repository, and copies only what differs from the last backup.
+    CaptureChanges {
+        attached: BTreeSet<VolumeName>,
+        upload: Upload,
     },
     CopySnapshot(SnapshotKey),
     /// Restores the backup with this ID.
@@ -144,6 +149,8 @@ pub struct History {
     /// The backups that are subject to `keep`. If it is empty, they are those with the same name.
     pub series: Vec<NameSpan>,
     pub is_pinned: bool,
+    /// Whether it goes to another repository than the VM's own, so that the next backup does not build on it.
+    pub is_extra: bool,
     /// Whether the cluster knows of an earlier backup, so that a missing repository is not a new one.
     pub has_backups: bool,
     /// The incarnation of a cluster that has been recovered.
@@ -259,34 +266,20 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
     let snapshot = |name: &SnapshotName| state.data.snapshots.get(id)?.get(name);
     let key = |name: &SnapshotName| Some(snapshot(name)?.key(name));
     Some(match (operation.phase, &operation.kind, &operation.source) {
-        (OperationPhase::Copying, _, CopySource::Running { .. } | CopySource::Stopped) => Step::Capture {
-            attached: operation.volumes.keys().filter(|name| state.uses(id, name)).cloned().collect(),
-        },
+        (OperationPhase::Copying, _, CopySource::Running { .. } | CopySource::Stopped) => {
+            let attached = operation.volumes.keys().filter(|name| state.uses(id, name)).cloned().collect();
+            match upload(state, operation) {
+                Some(upload) if state.check_host_has_identities(operation.node?).is_ok() => {
+                    Step::CaptureChanges { attached, upload }
+                }
+                _ => Step::Capture { attached },
+            }
+        }
         (OperationPhase::Copying, _, CopySource::Snapshot { name }) => Step::CopySnapshot(key(name)?),
         (OperationPhase::Copying, _, CopySource::Backup(backup)) => Step::Download(backup.id.clone()),
         (OperationPhase::Sending, _, CopySource::Snapshot { name }) => Step::Send(Some(key(name)?)),
         (OperationPhase::Sending, ..) => Step::Send(None),
-        (OperationPhase::Uploading, OperationKind::Backup { repository, initializes, is_pinned, .. }, _) => {
-            let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());
-            let settings = settings.filter(|backup| backup.to == *repository);
-            // An older host would also remove pinned backups, and the last ones of other data.
-            let may_remove =
-                !state.has(Feature::DataIdentity) || state.check_host_has_identities(operation.node?).is_ok();
-            let history = History {
-                identities: operation.identities.clone(),
-                series: state.backup_series(id),
-                is_pinned: *is_pinned,
-                recovery: Some(state.incarnation().0).filter(|number| *number > 1),
-                has_backups: settings.is_some() && state.backup_age_ms(id, operation.started).is_some(),
-            };
-            Step::Upload(Upload {
-                history,
-                cluster: state.identity?.cluster,
-                taken: operation.copied?,
-                keep: settings.filter(|_| may_remove).map(|backup| backup.keep).unwrap_or_default(),
-                initializes: *initializes,
-            })
-        }
+        (OperationPhase::Uploading, ..) => Step::Upload(upload(state, operation)?),
         (OperationPhase::Installing, OperationKind::Snapshot { name }, _) => Step::Keep(key(name)?),
         (OperationPhase::Installing, OperationKind::Restore { kept, .. }, _) => {
             let kept = kept.as_ref().and_then(|name| {
@@ -300,5 +293,33 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
         (OperationPhase::Installing, OperationKind::Rename(rename), _) => Step::Rename(rename.clone()),
         (OperationPhase::Installing, ..) => Step::Install { vm: operation.clone_vm()?.clone(), kept: None },
         _ => return None,
+    })
+}
+
+fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
+    let OperationKind::Backup { repository, initializes, is_pinned, .. } = &operation.kind else {
+        return None;
+    };
+    let id = &operation.vm;
+    let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());
+    let is_extra = settings.is_some_and(|backup| backup.to != *repository);
+    let settings = settings.filter(|backup| backup.to == *repository);
+    // An older host would also remove pinned backups, and the last ones of other data.
+    let may_remove =
+        !state.has(Feature::DataIdentity) || state.check_host_has_identities(operation.node?).is_ok();
+    let history = History {
+        identities: operation.identities.clone(),
+        series: state.backup_series(id),
+        is_pinned: *is_pinned,
+        is_extra,
+        recovery: Some(state.incarnation().0).filter(|number| *number > 1),
+        has_backups: settings.is_some() && state.backup_age_ms(id, operation.started).is_some(),
+    };
+    Some(Upload {
+        history,
+        cluster: state.identity?.cluster,
+        taken: operation.copied.unwrap_or(operation.started),
+        keep: settings.filter(|_| may_remove).map(|backup| backup.keep).unwrap_or_default(),
+        initializes: *initializes,
     })
 }

@@ -248,7 +248,7 @@ impl Operation {
     /// The repository that the current phase uses.
     pub const fn repository_in_use(&self) -> Option<&RepositoryName> {
         match (self.phase, &self.kind, &self.source) {
-            (OperationPhase::Uploading, OperationKind::Backup { repository, .. }, _) => Some(repository),
+            (_, OperationKind::Backup { repository, .. }, _) => Some(repository),
             (OperationPhase::Copying, _, CopySource::Backup(backup)) => Some(&backup.repository),
             _ => None,
         }

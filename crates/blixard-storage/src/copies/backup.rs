@@ -1,0 +1,187 @@
+//! Backups that cost their change. docs/design/backups.md explains why they are complete.
+//!
+//! ```text
+//! <work>/files/                  what restic reads: the new files, and placeholders for the earlier ones
+//! <work>/backup.json             exists once those are complete
+//! <VM>/chain/backup.json         the last uploaded backup
+//! <VM>/chain/<volume>.hashes     the hashes of its blocks, and `.digests` those of their sections
+//! ```
+
+mod changes;
+mod delta;
+mod download;
+mod hashes;
+pub(super) mod manifest;
+pub(crate) mod qcow2;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use blixard_core::fencing::assignment::data::Upload;
+use blixard_core::model::command::PhaseResult;
+use blixard_core::ports::copies::{CopyError, Job};
+use blixard_core::ports::volumes::VolumeError;
+use blixard_core::time::UnixMillis;
+use blixard_types::VolumeName;
+use serde::{Deserialize, Serialize};
+
+use super::{DiskCopies, file, repository_of};
+use crate::disk::{blocking, failed, make_dir, names, read_json, remove, set_mode, sync, write_json};
+use crate::restic::NewBackup;
+use changes::Attempt;
+use delta::NeedsBase;
+use manifest::{MANIFEST, Manifest};
+
+pub(super) const CHAIN: &str = "chain";
+const RECORD: &str = "backup.json";
+const FILES: &str = "files";
+/// A scan also finds the writes that have bypassed the hypervisor.
+const SCAN_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
+
+/// What the host knows about one backup. Its operation names the hypervisor's mark.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    url: String,
+    manifest: Manifest,
+    /// When all volumes were last read in full.
+    scanned: UnixMillis,
+    /// The ID of the backup that has the earlier files.
+    parent: Option<String>,
+    /// Set once it is uploaded.
+    result: Option<PhaseResult>,
+}
+
+fn needs_base(error: &CopyError) -> Option<&NeedsBase> {
+    let CopyError::Volume(VolumeError::Disk { cause, .. }) = error else { return None };
+    cause.get_ref()?.downcast_ref()
+}
+
+/// Gives each file its recorded time, and creates the placeholders. restic must be unable to read their zeros.
+fn lay_out(manifest: &Manifest, dir: &Path) -> io::Result<()> {
+    for chain in manifest.volumes.values() {
+        for (age, part) in chain.files.iter().rev().enumerate() {
+            let file =
+                File::options().write(true).create_new(age > 0).mode(0o600).open(dir.join(&part.name))?;
+            if age > 0 {
+                file.set_len(part.size_bytes)?;
+            } else {
+                file.set_permissions(Permissions::from_mode(0o644))?;
+            }
+            file.set_modified(UNIX_EPOCH + Duration::from_millis(part.modified_ms))?;
+            file.sync_all()?;
+        }
+    }
+    write_json(&dir.join(MANIFEST), manifest)
+}
+
+impl DiskCopies {
+    /// Writes a backup's files. Without `attached`, they come from whole copies in the work directory.
+    pub(super) async fn prepare_backup(
+        &self,
+        job: &Job,
+        attached: Option<&BTreeSet<VolumeName>>,
+        upload: &Upload,
+    ) -> Result<(), CopyError> {
+        let (repository, work, now) = (repository_of(job)?, self.work_dir(job), job.order.key.started);
+        let listed = self.restic.open(repository, &job.vm.to_string(), upload).await?;
+        let (url, last) = (
+            repository.repository.url.clone(),
+            read_json::<Record>(&self.dir_of(&job.vm).join(CHAIN).join(RECORD)),
+        );
+        let mark = last.as_ref().map(|last| last.manifest.operation.clone());
+        let (parent, last) = last
+            .filter(|last| last.url == url)
+            .and_then(|last| {
+                let id = &last.result.as_ref()?.uploaded.as_ref()?.id;
+                Some((listed.iter().find(|own| own.has_had_id(id))?.id.clone(), last))
+            })
+            .unzip();
+        let scanned =
+            last.as_ref().map(|last| last.scanned).filter(|at| now.0.abs_diff(at.0) < SCAN_INTERVAL_MS);
+        let chains = last.map(|last| last.manifest.volumes).unwrap_or_default();
+        let mut attempt = Attempt {
+            copies: self,
+            job,
+            attached,
+            chains,
+            mark,
+            must_scan: scanned.is_none(),
+            current: None,
+        };
+        make_dir(&self.root(), &work)?;
+        let volumes = loop {
+            let error = match file::within_space(&self.root(), attempt.run()).await {
+                Ok(volumes) => break volumes,
+                Err(error) => error,
+            };
+            let ended = attempt.current.take().and_then(|volume| attempt.chains.remove_entry(&volume));
+            let Some((reason, (volume, _))) = needs_base(&error).zip(ended) else { return Err(error) };
+            tracing::info!(vm = %job.vm, %volume, %reason, "beginning a new base for a volume");
+        };
+        let manifest = Manifest::new(job.order.key.to_string(), volumes);
+        let record = Record { url, manifest, scanned: scanned.unwrap_or(now), parent, result: None };
+        blocking(move || {
+            let files = work.join(FILES);
+            lay_out(&record.manifest, &files).map_err(failed("write to", &files))?;
+            set_mode(&files.join(MANIFEST), 0o644).and_then(|()| sync(&files.join(MANIFEST)))?;
+            write_json(&work.join(RECORD), &record).map_err(failed("write to", &work))
+        })
+        .await
+    }
+
+    pub(super) async fn upload(&self, job: &Job, upload: &Upload) -> Result<PhaseResult, CopyError> {
+        let (work, kept) = (self.work_dir(job), self.dir_of(&job.vm).join(CHAIN));
+        if !work.join(RECORD).exists() {
+            // An older leader orders whole copies.
+            self.prepare_backup(job, None, upload).await?;
+        }
+        let mut record: Record = read_json(&work.join(RECORD))
+            .ok_or_else(|| failed("read", &work.join(RECORD))(io::ErrorKind::InvalidData.into()))?;
+        if record.result.is_none() {
+            let earlier = record.manifest.volumes.values().flat_map(|chain| chain.files.iter().rev().skip(1));
+            let backup = NewBackup {
+                host: &job.vm.to_string(),
+                dir: &work.join(FILES),
+                parent: record.parent.as_deref(),
+                reused: earlier.map(|part| part.size_bytes).collect(),
+                job: Some(job),
+            };
+            let result = self.restic.back_up(repository_of(job)?, &backup, upload).await;
+            if matches!(result, Err(CopyError::Incomplete)) {
+                remove(&kept.join(RECORD))?;
+            }
+            record.result = Some(result?);
+        }
+        let (root, is_extra, vm) = (self.root(), upload.history.is_extra, job.vm.clone());
+        blocking(move || {
+if !is_extra && let Err(error) = make_dir(&root, &kept).and_then(|()| keep(&record, &work, &kept)) {
+tracing::warn!(%vm, error = blixard_types::chain(&error), "the next backup may need a new base");
+}
+Ok(record.result.unwrap_or_default())
+}).await
+    }
+}
+
+/// Makes an uploaded backup the parent of the next. Until its record is replaced, updated hashes count as damaged.
+fn keep(record: &Record, work: &Path, kept: &Path) -> Result<(), CopyError> {
+    write_json(&work.join(RECORD), record).map_err(failed("write to", work))?;
+    remove(&work.join(FILES))?;
+    let mut used = vec![kept.join(RECORD)];
+    for (volume, chain) in &record.manifest.volumes {
+        delta::keep_hashes(work, kept, volume, chain.files.len() == 1).map_err(failed("write to", kept))?;
+        used.extend(delta::hash_files(kept, volume));
+    }
+    write_json(&kept.join(RECORD), record).map_err(failed("write to", kept))?;
+    names(kept)?
+        .iter()
+        .map(|name| kept.join(name))
+        .filter(|path| !used.contains(path))
+        .try_for_each(|path| remove(&path))
+}

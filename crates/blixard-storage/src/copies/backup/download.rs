@@ -1,0 +1,199 @@
+//! Turns a backup into raw images. Anyone who has a repository's password can write its files, so none is trusted.
+//!
+//! Each downloaded file is freed while it is applied, so the data is on the disk only once. A repetition continues where the
+//! last attempt stopped.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+
+use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
+use blixard_types::VolumeName;
+use rustix::fs::{Mode, OFlags};
+
+use super::hashes::{Scan, checksum};
+use super::manifest::{Chain, MANIFEST, Manifest, Part};
+use super::qcow2::{Layer, Run, SECTION, SECTION_BYTES};
+use crate::copies::sparse::DataRanges;
+use crate::copies::{DiskCopies, file, image_in, repository_of};
+use crate::disk::{
+    Pulse, blocking, cancellable, failed, make_dir, read_json, remove, set_mode, sync, write_json,
+};
+
+pub(super) const DOWNLOAD: &str = "download";
+/// A file in the work directory that exists once the download is durable.
+const DOWNLOADED: &str = "downloaded";
+
+fn damaged(reason: String) -> CopyError {
+    CopyError::Damaged { reason }
+}
+
+fn open(dir: &Path, part: &Part) -> Result<File, CopyError> {
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::open(dir.join(&part.name), flags, Mode::empty()).ok().map(File::from);
+    let is_whole =
+        |file: &File| file.metadata().is_ok_and(|found| found.is_file() && found.len() == part.size_bytes);
+    file.filter(is_whole).ok_or_else(|| damaged(format!("its file {} is missing or incomplete", part.name)))
+}
+
+impl DiskCopies {
+    pub(crate) async fn manifest_of(
+        &self,
+        repository: &RepositoryAccess,
+        id: &str,
+    ) -> Result<Manifest, CopyError> {
+        Manifest::parse(&self.restic.read(repository, id, MANIFEST).await?)
+    }
+
+    pub(crate) async fn download(&self, job: &Job, id: &str) -> Result<(), CopyError> {
+        let (repository, work) = (repository_of(job)?, self.work_dir(job));
+        let dir = work.join(DOWNLOAD);
+        let manifest = if let Some(known) = read_json(&work.join(MANIFEST)) {
+            known
+        } else {
+            let manifest = self.manifest_of(repository, id).await?;
+            self.fresh_work_dir(job).await?;
+            write_json(&work.join(MANIFEST), &manifest).map_err(failed("write to", &work))?;
+            manifest
+        };
+        if !work.join(DOWNLOADED).exists() {
+            make_dir(&self.root(), &dir).and_then(|()| set_mode(&dir, 0o777))?;
+            let missing = |part: &Part| {
+                part.size_bytes.saturating_sub(
+                    dir.join(&part.name).symlink_metadata().map_or(0, |found| found.blocks() * 512),
+                )
+            };
+            // The size of a raw base includes its holes.
+            file::check_space(
+                &work,
+                manifest.parts().filter(|part| !part.is_raw()).map(missing).fold(0, u64::saturating_add),
+            )?;
+            file::within_space(&work, self.restic.restore(repository, id, &dir, job)).await?;
+            let (manifest, dir, marker) = (manifest.clone(), dir.clone(), work.join(DOWNLOADED));
+            blocking(move || {
+                manifest
+                    .parts()
+                    .try_for_each(|part| open(&dir, part)?.sync_all().map_err(failed("sync", &dir)))?;
+                set_mode(&dir, 0o755).and_then(|()| sync(&dir))?;
+                write_json(&marker, &()).map_err(failed("write", &marker))
+            })
+            .await?;
+        }
+        for (name, image) in job.order.volumes.clone() {
+            let chain = manifest
+                .volumes
+                .get(job.order.stored_name(&name))
+                .filter(|chain| chain.size_bytes <= image.size_mib << 20);
+            let (chain, own) = (
+                chain
+                    .cloned()
+                    .ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?,
+                work.clone(),
+            );
+            file::within_space(
+                &work,
+                cancellable(&job.progress, move |pulse| assemble(&chain, &own, &name, pulse)),
+            )
+            .await?;
+        }
+        blocking(move || remove(&dir)).await
+    }
+}
+
+/// Applies a downloaded chain to the volume's image in the work directory, and checks the result.
+pub(super) fn assemble(
+    chain: &Chain,
+    work: &Path,
+    volume: &VolumeName,
+    pulse: &Pulse,
+) -> Result<(), CopyError> {
+    let (path, position) = (image_in(work, volume), work.join(format!("{volume}.position")));
+    let image = File::options().read(true).write(true).open(&path).or_else(|_| file::create(&path, 0))?;
+    let (first, mut section): (usize, u64) = read_json(&position).unwrap_or_default();
+    for (index, part) in chain.files.iter().enumerate().skip(first) {
+        let applied = part.layer(open(&work.join(DOWNLOAD), part)?).and_then(|mut layer| {
+            // A volume of a version 1 backup may have shrunk.
+            layer.size = layer.size.min(chain.size_bytes);
+            image.set_len(layer.size)?;
+            loop {
+                let used = apply_some(&mut layer, part, &image, &mut section, pulse)?;
+                let is_done = section >= layer.sections();
+                file::flush(&image)?;
+                write_json(&position, &if is_done { (index + 1, 0) } else { (index, section) })?;
+                if is_done {
+                    return layer.file.set_len(0);
+                }
+                for (offset, length) in used {
+                    drop(file::punch(&layer.file, offset, length));
+                }
+            }
+        });
+        applied.map_err(|cause| match cause.kind() {
+            ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+                damaged(format!("its file {} is invalid", part.name))
+            }
+            _ => failed("write", &path)(cause),
+        })?;
+        section = 0;
+    }
+    image.set_len(chain.size_bytes).map_err(failed("write", &path))?;
+    let Some(expected) = chain.checksum else { return Ok(()) };
+    let digests = Scan::new(&image).and_then(|mut scan| {
+        let sections = 0..chain.size_bytes.div_ceil(SECTION_BYTES);
+        sections
+            .map(|section| {
+                pulse(section * SECTION_BYTES, chain.size_bytes).and_then(|()| scan.digest(section))
+            })
+            .collect::<io::Result<Vec<_>>>()
+    });
+    if checksum(&digests.map_err(failed("read", &path))?) == expected {
+        Ok(())
+    } else {
+        Err(damaged(format!("volume {volume} does not match its checksum")))
+    }
+}
+
+/// Applies the next sections. Returns the offset and the length of each range of the file that they have used.
+fn apply_some(
+    layer: &mut Layer<File>,
+    part: &Part,
+    image: &File,
+    section: &mut u64,
+    pulse: &Pulse,
+) -> io::Result<Vec<(u64, u64)>> {
+    let (mut used, mut memory, ranges) = (Vec::new(), vec![0; SECTION], DataRanges::default());
+    let mut left = (part.size_bytes / 64).clamp(4 << 20, 64 << 20);
+    while left > 0 && *section < layer.sections() {
+        let start = *section * SECTION_BYTES;
+        let is_hole = part.is_raw()
+            && ranges
+                .next(&layer.file, start, layer.size, SECTION_BYTES)?
+                .is_none_or(|data| data.start >= start + SECTION_BYTES);
+        for Run { range, source } in if is_hole { Vec::new() } else { layer.runs(*section)? } {
+            let (offset, length) = (start + range.start as u64, range.len() as u64);
+            let bytes = memory.get_mut(range).unwrap_or_default();
+            let Some(source) = source else {
+                file::punch(image, offset, length)
+                    .or_else(|_| image.write_all_at(&vec![0; bytes.len()], offset))?;
+                continue;
+            };
+            layer.file.read_exact_at(bytes, source)?;
+            if part.is_raw() {
+                for run in file::runs(bytes) {
+                    image.write_all_at(
+                        bytes.get(run.clone()).unwrap_or_default(),
+                        offset + run.start as u64,
+                    )?;
+                }
+            } else {
+                image.write_all_at(bytes, offset)?;
+            }
+            used.push((source, length));
+            left = left.saturating_sub(length);
+        }
+        *section += 1;
+        pulse(start, layer.size)?;
+    }
+    Ok(used)
+}
