@@ -26,6 +26,22 @@ let
     loginSecret = optional "s3" "The name of the secret with `ACCESS_KEY_ID:SECRET_ACCESS_KEY` for S3, or with the private key for SFTP.";
     hostKey = optional "ssh-ed25519 AAAA…" "The public key of the SFTP server.";
     region = optional "eu-central-1" "The region of the S3 bucket, if its server needs one.";
+    uploadKibPerSecond = mkOption {
+      type = types.nullOr types.ints.positive;
+      default = null;
+      example = 2000;
+      description = "The highest rate of each upload, in KiB per second. A host runs up to two scheduled backups at once.";
+    };
+    check.schedule = mkOption {
+      type = types.nullOr (types.submodule { options = schedule; });
+      default.cron = "0 12 * * 0";
+      description = "When `restic check` runs. If null, only `blixard backup check` runs it.";
+    };
+    check.parts = mkOption {
+      type = types.ints.between 1 256;
+      default = 12;
+      description = "Each check downloads one of this many parts of the data, in turn.";
+    };
   };
 
   schedule = schema.sectionOptions "Schedule";

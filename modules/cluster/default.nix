@@ -34,6 +34,14 @@ let
         networks = [ ];
       } tenant.allow;
     };
+  repositoryOf = withoutUnused {
+    uploadKibPerSecond = null;
+    check = {
+      schedule.cron = "0 12 * * 0";
+      schedule.timeZone = "UTC";
+      parts = 12;
+    };
+  };
   policy =
     withoutUnused
       {
@@ -49,6 +57,8 @@ let
         cluster
         // {
           tenants = lib.mapAttrs (_: tenantOf) cluster.tenants;
+          backupRepositories = lib.mapAttrs (_: lib.mapAttrs (_: repositoryOf)) cluster.backupRepositories;
+          backup = lib.mapNullable (own: own // { repository = repositoryOf own.repository; }) cluster.backup;
           gitops = lib.mapAttrs (_: withoutUnused { credentialForInputs = false; }) cluster.gitops;
           users = lib.mapAttrs (_: withoutUnused { tokenRenewalLimitMs = null; }) cluster.users;
         }

@@ -2,3 +2,4 @@
 
 pub mod backups;
 pub mod cron;
+pub mod upkeep;

@@ -15,6 +15,7 @@ mod operations;
 pub(crate) mod retention;
 mod schedules;
 mod standbys;
+pub(crate) mod upkeep;
 
 use std::time::Duration;
 

@@ -142,6 +142,7 @@ impl Restic {
             arguments,
             files,
             job: backup.job,
+            limit_kib: upload.limit_kib,
             skipped_bytes: backup.reused.iter().sum(),
             ..Call::default()
         };
@@ -152,7 +153,7 @@ impl Restic {
             return Err(CopyError::Incomplete);
         }
         fs::write(&used, "").map_err(failed("write", &used))?;
-        let warning = history::expire(&session, backup.host, upload).await.err();
+        let warning = history::expire(&session, &[(backup.host.to_owned(), upload)]).await.err();
         let warning = warning.map(|error| format!("older backups were not removed: {}", chain(&error)));
         let uploaded = Some(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed });
         Ok(PhaseResult { uploaded, warning, ..PhaseResult::default() })

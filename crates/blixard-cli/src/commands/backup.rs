@@ -88,6 +88,17 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         restore: RestoreArgs,
     },
+    /// Check the structure of a VM's repository, and read the next part of its data.
+    ///
+    /// This also happens every week. Run it after a repair, to end the problem that a check has reported.
+    #[command(after_help = "Example:\n  blixard backup check shop/db")]
+    Check {
+        /// A VM that is backed up to the repository.
+        #[arg(value_name = "VM")]
+        vm: VmId,
+        #[command(flatten)]
+        place: Place,
+    },
     /// Let `backup.keep` remove a pinned backup.
     ///
     /// The backup gets another ID.
@@ -186,6 +197,17 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
         }
         BackupCommand::List { vm: None, .. } => statuses(session).await,
         BackupCommand::List { vm: Some(vm), place } => history::list(session, &vm, &place).await,
+        BackupCommand::Check { vm, place } => {
+            let v1::RepositoryCheck { repository, part, parts, error } =
+                client.check(place.of(&vm)).await.requires(Feature::Upkeep)?;
+            if !error.is_empty() {
+                return Err(crate::error::Failure::unfinished(error));
+            }
+            let line = format!(
+                "repository {repository}: no errors in its structure, or in part {part} of {parts} of its data"
+            );
+            session.print_line(&json!({ "repository": repository, "part": part, "parts": parts }), line)
+        }
         BackupCommand::Unpin(backup) => history::unpin(session, &backup).await,
         BackupCommand::Delete { backup, dry_run, confirm } => {
             history::delete(session, &backup, dry_run || !confirm).await?;

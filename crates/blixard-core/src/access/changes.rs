@@ -125,8 +125,23 @@ fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
     warnings
 }
 
-fn repository_facts(Repository { url, secret, login_secret, host_key, region }: &Repository) -> Vec<String> {
-    let optional = [("login in secret", login_secret), ("host key", host_key), ("region", region)];
+fn repository_facts(repository: &Repository) -> Vec<String> {
+    let Repository { url, secret, login_secret, host_key, region, upload_kib_per_second, check } = repository;
+    let rate = upload_kib_per_second.map(|rate| format!("{rate} KiB/s"));
+    let checks = (!check.is_default()).then(|| {
+        let when = check
+            .schedule
+            .as_ref()
+            .map_or("on request".to_owned(), |own| format!("at {} {}", own.cron, own.time_zone));
+        format!("1/{} of the data {when}", check.parts)
+    });
+    let optional = [
+        ("login in secret", login_secret),
+        ("host key", host_key),
+        ("region", region),
+        ("uploads at most", &rate),
+        ("checks", &checks),
+    ];
     let optional =
         optional.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
     [url.clone(), format!("password in secret {secret}")].into_iter().chain(optional).collect()

@@ -81,6 +81,7 @@ impl ClusterState {
             DataCommand::EndClusterRetention(error) => {
                 self.data.cluster_backup.retention_error = error.as_deref().map(cut);
             }
+            DataCommand::EndUpkeep { key, task, attempt } => self.record_upkeep(key, *task, attempt),
             DataCommand::EndClusterBackup(result) => {
                 self.record_backup(None, result.as_ref().copied().map_err(|reason| cut(reason)), context);
             }

@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::ClusterState;
 use crate::time::UnixMillis;
 
-pub use backup::{BackupFailure, BackupStatus, Protected, StoredBackup, Uploaded};
+pub use backup::{
+    Attempt, BackupFailure, BackupStatus, Protected, StoredBackup, Upkeep, UpkeepTask, Uploaded,
+};
 pub(crate) use identity::declares;
 pub use identity::{DataId, FoundVolume, Hold, Identities, Lineage, NameSpan};
 pub use moves::{Move, MoveMethod};
@@ -25,7 +27,9 @@ pub use operation::{
     CopyProgress, CopySource, Image, Images, Operation, OperationEnd, OperationKind, OperationPhase,
     OperationResult, Rename,
 };
-pub use repository::{Backend, BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories, Repository};
+pub use repository::{
+    Backend, BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories, Repository, RepositoryCheck,
+};
 pub use snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotKey, SnapshotReason, Trial, TrialStage};
 
 /// Number of ended operations whose records are kept.
@@ -70,6 +74,9 @@ pub struct Data {
     /// The shared directories that are the same on all hosts, for each host that has reported them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub portable: BTreeMap<NodeId, BTreeSet<String>>,
+    /// By the repository's URL. That of a tenant's directory is followed by a space and its host's ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub upkeep: BTreeMap<String, Upkeep>,
 }
 
 impl Data {

@@ -199,6 +199,11 @@ impl Command {
             {
                 Feature::GitopsInputs
             }
+            Self::Access(AccessCommand::ApplyPolicy { policy })
+                if policy.backups().all().any(|(.., own)| own.location() != *own) =>
+            {
+                Feature::Upkeep
+            }
             Self::Data(command) if command.needs_upkeep() => Feature::Upkeep,
             Self::Data(command) if command.needs_identities() => Feature::DataIdentity,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.data.is_default()) => {

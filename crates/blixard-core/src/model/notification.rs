@@ -90,6 +90,7 @@ pub enum TopicKind {
     Operation,
     Data,
     CrashLoop,
+    BackupCheck,
 }
 
 impl TopicKind {

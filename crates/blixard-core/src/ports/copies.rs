@@ -1,6 +1,6 @@
 //! The copies of volumes: work directories and snapshots on a host, and backups in repositories.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::BoxFuture;
 use super::hypervisor::HypervisorError;
 use super::volumes::VolumeError;
 use crate::backups::ListedBackup;
-use crate::fencing::assignment::data::{OperationOrder, WorkKey};
+use crate::fencing::assignment::data::{OperationOrder, Upload, WorkKey};
 use crate::model::command::PhaseResult;
 use crate::model::data::{FoundVolume, Images, Repository, SnapshotKey};
 
@@ -69,6 +69,13 @@ pub enum BackupQuery {
     /// Lets retention remove the backup with this ID, which gives it another ID.
     Unpin(String),
     Delete(String),
+    /// Applies the `keep` of these VMs, and frees the space once a day.
+    Expire(BTreeMap<VmId, Upload>),
+    /// Checks the repository's structure, and one part of its data.
+    Check {
+        part: u32,
+        parts: u32,
+    },
 }
 
 /// A range of an image that is not a hole.
@@ -143,6 +150,8 @@ pub enum CopyError {
     Repository { url: String, reason: String },
     #[error("the backup is damaged: {reason}; choose another with `blixard backup list`")]
     Damaged { reason: String },
+    #[error("the repository {url} is damaged: {reason}; run `restic check` there, and follow its advice")]
+    CheckFailed { url: String, reason: String },
     #[error(transparent)]
     Volume(#[from] VolumeError),
 }

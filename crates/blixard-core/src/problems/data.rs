@@ -2,11 +2,12 @@
 
 use blixard_types::VmId;
 
-use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Severity, Subject, because};
+use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, because};
 use crate::deploy::notes::remedy;
 use crate::model::ClusterState;
 use crate::model::data::{BackupStatus, OperationPhase, TrialStage, declares};
 use crate::schedule::backups::{BackupHealth, cluster_health, health_of};
+use crate::schedule::upkeep;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     let state = view.state;
@@ -28,7 +29,47 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
                 .held(LASTING_MS),
         );
     }
+    repositories(view, found);
     volumes(state, found);
+}
+
+fn repositories(view: &ClusterView<'_>, found: &mut Problems) {
+    let data = &view.state.data;
+    let own = data.policy.own().filter(|_| view.grants.admin).and_then(|(_, own)| data.upkeep.get(&own.url));
+    if let Some(error) = own.and_then(|own| own.check.as_ref()?.error.as_ref()) {
+        let summary = because("the cluster's own repository has failed its check", error);
+        found.add(
+            Problem::new(Kind::BackupCheck, Subject::Cluster, summary, "backup list")
+                .with(Severity::Critical),
+        );
+    }
+    for used in upkeep::used(view.state) {
+        let name = format!("repository {}/{}", used.vm.tenant(), used.name);
+        let problem = |kind, text: &str, error: &str, verb: &str| Problem {
+            tenant: Some(used.vm.tenant().clone()),
+            ..Problem::new(
+                kind,
+                Subject::Cluster,
+                because(&format!("{name} {text}"), error),
+                &format!("backup {verb} {}", used.vm),
+            )
+            .about(&name)
+        };
+        let status = used.status().cloned().unwrap_or_default();
+        if let Some(error) = status.check.and_then(|last| last.error) {
+            found.add(
+                problem(Kind::BackupCheck, "has failed its check", &error, "check").with(Severity::Critical),
+            );
+        }
+        if let Some(error) =
+            status.retention.and_then(|last| last.error).filter(|_| used.unretained().next().is_some())
+        {
+            found.add(problem(Kind::Retention, "has failing retention", &error, "list"));
+        } else if used.is_retention_overdue(view.now) {
+            let reason = "for two days it has not been idle, or has had no upgraded host";
+            found.add(problem(Kind::Retention, "has overdue retention", reason, "list").held(MAINTENANCE_MS));
+        }
+    }
 }
 
 /// Without `vm`, they are the cluster's own.
@@ -36,11 +77,7 @@ fn backups(vm: Option<&VmId>, health: BackupHealth, status: &BackupStatus, found
     let subject = vm.cloned().map_or(Subject::Cluster, Subject::Vm);
     let command = vm.map_or_else(|| "backup list".to_owned(), |vm| format!("backup create {vm}"));
     if let Some(error) = &status.retention_error {
-        let summary = if vm.is_some() {
-            "has failing retention"
-        } else {
-            "the cluster's own backup has failing retention"
-        };
+        let summary = "the cluster's own backup has failing retention";
         found.add(Problem::new(Kind::Retention, subject.clone(), because(summary, error), &command));
     }
     let (kind, summary) = match (health, vm) {

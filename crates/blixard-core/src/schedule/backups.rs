@@ -13,7 +13,7 @@ use crate::model::rejection::{DataRejection, Rejection};
 use crate::time::UnixMillis;
 
 /// Delay before a failed backup is repeated, unless the schedule has an earlier due time.
-const RETRY_MS: u64 = 15 * 60_000;
+pub(super) const RETRY_MS: u64 = 15 * 60_000;
 /// How late a backup may be before it is a problem.
 const GRACE_MS: u64 = 3_600_000;
 /// A scheduled backup waits while its host has this many operations.
@@ -34,7 +34,7 @@ pub fn next_due(schedule: &Schedule, status: &BackupStatus) -> Option<UnixMillis
     DueTimes::parse(schedule).ok()?.after(status.last.unwrap_or_default().max(status.since))
 }
 
-fn has_due_time(schedule: &Schedule, after: UnixMillis, until: UnixMillis) -> bool {
+pub(super) fn has_due_time(schedule: &Schedule, after: UnixMillis, until: UnixMillis) -> bool {
     DueTimes::parse(schedule).ok().and_then(|times| times.after(after)).is_some_and(|due| due <= until)
 }
 

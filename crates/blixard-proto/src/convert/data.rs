@@ -10,6 +10,7 @@ use blixard_core::model::data::{
 use blixard_core::model::{ClusterState, DataChange};
 use blixard_core::ports::copies::RepositoryAccess;
 use blixard_core::schedule::backups::{self, BackupHealth};
+use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
 use blixard_types::spec::Schedule;
 use blixard_types::{SnapshotName, VmId};
@@ -44,7 +45,7 @@ pub(super) fn orders_from(json: &str) -> DataOrders {
 
 /// Encodes a repository and its secrets for a host.
 pub fn encode_repository(access: RepositoryAccess) -> Result<v1::OpenRepository, ConvertError> {
-    let repository = encode_json("repository", &access.repository)?;
+    let repository = encode_json("repository", &access.repository.location())?;
     Ok(v1::OpenRepository { repository, password: access.password.into(), login: access.login.into() })
 }
 
@@ -205,7 +206,9 @@ pub fn backup_status_view(
     let own = state.data.protected.get(vm)?;
     let backup = own.settings.backup.as_ref()?;
     let view = status_view(backup.schedule.as_ref(), &own.backups, backups::health_of(state, vm, now)?);
-    Some(v1::BackupStatus { vm: vm.to_string(), repository: backup.to.to_string(), ..view })
+    let error = upkeep::status_of(state, vm).and_then(|found| found.retention.as_ref()?.error.clone());
+    let reason = error.filter(|_| view.reason.is_empty()).unwrap_or(view.reason);
+    Some(v1::BackupStatus { reason, vm: vm.to_string(), repository: backup.to.to_string(), ..view })
 }
 
 fn status_view(schedule: Option<&Schedule>, status: &BackupStatus, health: BackupHealth) -> v1::BackupStatus {

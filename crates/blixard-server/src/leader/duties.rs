@@ -13,7 +13,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{certificates, digest_check, gitops, members, notifications, retention};
+use super::{certificates, digest_check, gitops, members, notifications, retention, upkeep};
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::{Server, status};
@@ -77,6 +77,7 @@ pub fn all(DutyPorts { builds, hosts, acme, webhook, keep_generations }: DutyPor
         Duty::new("members", members::run),
         Duty::new("digest-check", digest_check::run),
         retention::duty(keep_generations),
+        upkeep::duty(Arc::clone(&hosts)),
         gitops::duty(builds, Arc::clone(&hosts)),
         notifications::duty(hosts, webhook),
     ]);

@@ -56,6 +56,15 @@ impl AccessService for AccessApi {
         let id = server.request_id(&request.request_id)?;
         let policy =
             Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        for (key, _, own) in policy.backups().all() {
+            let checked = own
+                .check
+                .schedule
+                .iter()
+                .try_for_each(|schedule| DueTimes::check(schedule, server.clock.wall()));
+            checked
+                .map_err(|error| Status::invalid_argument(format!("blixard.cluster.{key}.check.{error}")))?;
+        }
         if let Some(own) = &policy.backup {
             let checked = DueTimes::check(&own.schedule, server.clock.wall());
             checked.map_err(|error| Status::invalid_argument(format!("blixard.cluster.backup.{error}")))?;

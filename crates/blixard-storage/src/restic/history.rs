@@ -1,4 +1,4 @@
-//! Tags backups with their origin, lists them, and removes them.
+//! Tags backups with their origin, lists them, checks them, and removes them.
 //!
 //! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `reused:N` and `pinned`.
 
@@ -94,7 +94,8 @@ fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
 }
 
 impl Restic {
-    pub(crate) async fn query(
+    /// Only a list has a result.
+    pub async fn query(
         &self,
         repository: &RepositoryAccess,
         query: &BackupQuery,
@@ -109,6 +110,13 @@ impl Restic {
                     }
                     listed => listed,
                 };
+            }
+            BackupQuery::Expire(vms) => {
+                let all: Vec<_> = vms.iter().map(|(vm, upload)| (vm.to_string(), upload)).collect();
+                return expire(&session, &all).await.map(|()| Vec::new());
+            }
+            BackupQuery::Check { part, parts } => {
+                return check(&session, *part, *parts).await.map(|()| Vec::new());
             }
             BackupQuery::Unpin(id) => Call::of(&["tag", "--remove", PINNED, "--", id]),
             BackupQuery::Delete(id) => Call::of(&["forget", "--quiet", "--", id]),
@@ -127,12 +135,53 @@ pub(super) async fn list(
     Ok(backups_of(parse(&session.run(&call).await?.stdout)?))
 }
 
-/// Applies `keep`. restic decides which backups have expired, and [`backups::removable`] which of those must stay.
-pub(super) async fn expire(
-    session: &ResticSession<'_>,
-    host: &str,
-    upload: &Upload,
-) -> Result<(), CopyError> {
+/// Without a lock, a check delays no backup or restore. But another program's prune can then look like damage.
+async fn check(session: &ResticSession<'_>, part: u32, parts: u32) -> Result<(), CopyError> {
+    let subset = format!("--read-data-subset={part}/{parts}");
+    let call = |more: &[&'static str]| Call {
+        reads_backup: true,
+        ..Call::of(&[&["check", "--quiet", &subset], more].concat())
+    };
+    let first = session.run(&call(&["--no-lock"])).await;
+    let Err(CopyError::Damaged { reason }) = first else { return first.map(drop) };
+    let url = session.access.repository.url.clone();
+    session
+        .run_locked(&call(&[]), RETENTION_WAIT)
+        .await
+        .map(drop)
+        .map_err(|_| CopyError::CheckFailed { url, reason })
+}
+
+/// Applies `keep` to each named series.
+pub(super) async fn expire(session: &ResticSession<'_>, all: &[(String, &Upload)]) -> Result<(), CopyError> {
+    let Some((_, upload)) = all.iter().find(|(_, own)| own.keep.rules().next().is_some()) else {
+        return Ok(());
+    };
+    let mut ids = Vec::new();
+    for (host, own) in all {
+        ids.extend(expired(session, host, own).await?);
+    }
+    for some in ids.chunks(500) {
+        let mut call = Call::of(&["forget", "--quiet", "--"]);
+        call.arguments.extend(some.iter().map(String::as_str));
+        session.run_locked(&call, RETENTION_WAIT).await?;
+    }
+    let marker = session.dir.join("pruned");
+    let pruned = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
+    if pruned.is_none_or(|at| upload.taken.0.abs_diff(at) >= PRUNE_INTERVAL_MS) {
+        session
+            .run_locked(
+                &Call { limit_kib: upload.limit_kib, ..Call::of(&["prune", "--quiet"]) },
+                RETENTION_WAIT,
+            )
+            .await?;
+        fs::write(&marker, upload.taken.0.to_string()).map_err(failed("write", &marker))?;
+    }
+    Ok(())
+}
+
+/// restic decides which backups have expired, and [`backups::removable`] which of those must stay.
+async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Result<Vec<String>, CopyError> {
     #[derive(Deserialize)]
     struct Group {
         keep: Option<Vec<Listed>>,
@@ -141,7 +190,7 @@ pub(super) async fn expire(
     let mut options: Vec<String> =
         upload.keep.rules().map(|(rule, count)| format!("--keep-{rule}={count}")).collect();
     if options.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let series = &upload.history.series;
     options.extend(series.iter().map(|span| format!("--host={}", span.vm)));
@@ -152,6 +201,12 @@ pub(super) async fn expire(
         let mut call = Call::query(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
         call.arguments.extend(options.iter().map(String::as_str));
         let groups: Vec<Group> = parse(&session.run(&call).await?.stdout)?;
+        // An incomplete backup may have taken the place of a good one, so the others wait for the next round.
+        let listed = groups.iter().flat_map(|group| group.keep.iter().chain(&group.remove).flatten());
+        let incomplete: Vec<_> = listed.filter(|own| own.is_incomplete()).map(|own| own.id.clone()).collect();
+        if !incomplete.is_empty() {
+            return Ok(incomplete);
+        }
         expired =
             groups.iter().flat_map(|group| group.remove.iter().flatten()).map(|own| own.id.clone()).collect();
         all = backups_of(
@@ -161,17 +216,8 @@ pub(super) async fn expire(
             break;
         }
     }
-    for some in backups::removable(&all, series, |backup| expired.contains(&backup.id)).chunks(500) {
-        let mut call = Call::of(&["forget", "--quiet", "--"]);
-        call.arguments.extend(some.iter().map(|backup| backup.id.as_str()));
-        session.run_locked(&call, RETENTION_WAIT).await?;
-    }
-    let marker = session.dir.join("pruned");
-    let pruned = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
-    if pruned.is_none_or(|at| upload.taken.0.abs_diff(at) >= PRUNE_INTERVAL_MS) {
-        // The marker comes first, so that the other VMs of this host do not queue for the same work.
-        fs::write(&marker, upload.taken.0.to_string()).map_err(failed("write", &marker))?;
-        session.run_locked(&Call::of(&["prune", "--quiet"]), RETENTION_WAIT).await?;
-    }
-    Ok(())
+    Ok(backups::removable(&all, series, |backup| expired.contains(&backup.id))
+        .into_iter()
+        .map(|own| own.id.clone())
+        .collect())
 }

@@ -21,7 +21,10 @@ const IGNORED_FAILURES: [&str; 2] = ["unable to remove ", "unable to modify the 
 
 const FULL: [&str; 5] =
     ["no space left", "quota exceeded", "insufficient storage", "storage full", "no writable volumes"];
-const DAMAGED: [&str; 8] = [
+const DAMAGED: [&str; 11] = [
+    "contains errors",
+    "unexpected pack id",
+    "unexpected file size",
     "ciphertext verification failed",
     "not found",
     "does not exist",
@@ -217,7 +220,8 @@ mod tests {
             r#"{{"message_type":"exit_error","code":1,"message":"Fatal: open {DIRECTORY}/keys: \u001b[2Jpermission denied\nmore"}}"#
         );
         assert!(
-            error(&[&line], false).contains(": open /srv/backups/keys: [2Jpermission denied; its parent")
+            error(&[&line], false)
+                .contains(": open /srv/backups/keys: [2Jpermission denied; if another user")
         );
     }
 

@@ -1,6 +1,7 @@
 //! The command line, the secrets and the mounts with which restic reaches one repository.
 
 use std::fs;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -44,6 +45,7 @@ pub(super) struct Call<'a> {
     pub(super) job: Option<&'a Job>,
     /// The size of the files that restic counts, but does not read.
     pub(super) skipped_bytes: u64,
+    pub(super) limit_kib: Option<NonZeroU32>,
     /// Whether a user waits for its output.
     pub(super) is_query: bool,
     /// Whether it creates the repository.
@@ -170,6 +172,7 @@ impl<'a> ResticSession<'a> {
             Backend::Sftp => argv.extend([format!("--repo={url}"), format!("--option={SSH_OPTIONS}")]),
             Backend::S3 => argv.push(format!("--repo={url}")),
         }
+        argv.extend(call.limit_kib.map(|rate| format!("--limit-upload={rate}")));
         argv.extend(call.arguments.iter().map(|&argument| argument.to_owned()));
         let directory = call.files.as_ref().map(|_| FILES);
         let access =

@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::data::{History, Upload};
 use blixard_core::model::command::{Command, DataCommand};
+use blixard_core::model::data::{Attempt, UpkeepTask};
 use blixard_core::model::{ClusterState, Feature};
+use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::backups::is_due;
+use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
 use blixard_proto::hint::hint_of;
 use blixard_server::leader::duties::Duty;
@@ -51,8 +54,35 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
                 proposer.propose(proposer.fresh_request(), Command::Data(command)).await?;
             }
         }
+        check_if_due(&api, &restic).await?;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+async fn check_if_due(BackupApi { server, .. }: &BackupApi, restic: &Restic) -> Result<(), Status> {
+    let at = server.clock.wall();
+    let due = server.state.read(|state| {
+        let ((tenant, own), backups) = (state.data.policy.own()?, &state.data.cluster_backup);
+        let status = state.data.upkeep.get(&own.url);
+        let is_due = state.has(Feature::Upkeep)
+            && backups.last.is_some()
+            && upkeep::is_check_due(own, status, backups.since, at);
+        is_due.then(|| {
+            (
+                tenant,
+                own.clone(),
+                BackupQuery::Check { part: upkeep::next_part(own, status), parts: own.check.parts },
+            )
+        })
+    });
+    let Some((tenant, repository, query)) = due else { return Ok(()) };
+    let access = server.open_repository(&tenant, repository).await?;
+    let attempt = Attempt { at, error: restic.query(&access, &query).await.err().map(|error| chain(&error)) };
+    let (proposer, command) = (
+        server.proposer(),
+        DataCommand::EndUpkeep { key: access.repository.url, task: UpkeepTask::Check, attempt },
+    );
+    Ok(proposer.propose(proposer.fresh_request(), Command::Data(command)).await.map(drop)?)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
@@ -71,6 +101,7 @@ async fn back_up(api: &BackupApi, restic: &Restic) -> Result<(UnixMillis, Option
         // A changed declaration may create the repository again.
         let upload = Upload {
             history: History::default(),
+            limit_kib: repository.upload_kib_per_second,
             cluster: state.identity?.cluster,
             taken,
             keep,

@@ -3,9 +3,11 @@
 use blixard_types::VmId;
 use blixard_types::spec::Protection;
 
-use super::ApplyContext;
+use super::{ApplyContext, cut};
 use crate::model::command::Deploy;
-use crate::model::data::{BackupFailure, BackupPolicy, BackupStatus, Operation, OperationKind, Protected};
+use crate::model::data::{
+    Attempt, BackupFailure, BackupPolicy, BackupStatus, Operation, OperationKind, Protected, UpkeepTask,
+};
 use crate::model::{ClusterState, DataChange, EventKind, Feature};
 use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
@@ -60,7 +62,22 @@ impl ClusterState {
                 own.backups = BackupStatus { since: context.at, ..BackupStatus::default() };
             }
         }
+        self.data
+            .upkeep
+            .retain(|key, _| policy.all().any(|(.., own)| key.split(' ').next() == Some(&own.url)));
         self.data.policy = policy;
+    }
+
+    pub(super) fn record_upkeep(&mut self, key: &str, task: UpkeepTask, Attempt { at, error }: &Attempt) {
+        let own = self.data.upkeep.entry(key.to_owned()).or_default();
+        let attempt = Some(Attempt { at: *at, error: error.as_deref().map(cut) });
+        match task {
+            UpkeepTask::Retention if error.is_some() => own.retention = attempt,
+            UpkeepTask::Retention => (own.retention, own.retained) = (attempt, *at),
+            UpkeepTask::Check => {
+                (own.check, own.checks) = (attempt, own.checks.wrapping_add(error.is_none().into()))
+            }
+        }
     }
 
     /// Whether the operation is a backup to the repository that its VM names.

@@ -40,11 +40,6 @@ impl ClusterState {
         match (&operation.kind, &result) {
             (_, OperationResult::Succeeded) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Ok(operation.copied.unwrap_or(context.at)), context);
-                if self.has(Feature::Problems)
-                    && let Some(own) = self.data.protected.get_mut(id)
-                {
-                    own.backups.retention_error.clone_from(&operation.warning);
-                }
             }
             (_, OperationResult::Failed(reason)) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Err(reason.clone()), context);

@@ -10,6 +10,7 @@ mod restore;
 mod schedule;
 mod shares;
 mod trial;
+mod upkeep;
 
 use blixard_types::spec::{Hypervisor, VolumeKind};
 use blixard_types::{NodeId, OperationId, Spec};
@@ -249,25 +250,6 @@ fn snapshots_are_deleted_with_the_volumes_of_their_vm() {
     );
     cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
     assert!(cluster.state.data.snapshots.is_empty());
-}
-
-#[test]
-fn failed_backup_and_retention_are_problems_until_the_next_backup() {
-    let mut cluster = cluster();
-    cluster.add_repository();
-    cluster.deploy_protected("one", r#"{"backup": {"to": "offsite"}}"#);
-    cluster.ok(Command::Data(DataCommand::MissBackup { vm: vm("db"), reason: "full".to_owned() }));
-    for (kind, words, warning) in
-        [(Kind::Backup, "failed backup: full", Some("denied")), (Kind::Retention, "denied", None)]
-    {
-        cluster.ok(begin(OperationRequest::Backup {
-            repository: "offsite".parse().unwrap(),
-            initializes: false,
-        }));
-        cluster.finish(OperationPhase::Copying);
-        let result = PhaseResult { warning: warning.map(str::to_owned), ..PhaseResult::default() };
-        cluster.clears(kind, words, cluster.phase_report(PhaseStatus::Done(result)));
-    }
 }
 
 #[test]

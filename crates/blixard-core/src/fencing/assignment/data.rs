@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::num::NonZeroU32;
 
 use blixard_types::spec::{Keep, Volume, VolumeKind};
 use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
@@ -136,9 +137,11 @@ pub struct Upload {
     pub keep: Keep,
     /// Whether the repository may be created although this host has used it before.
     pub initializes: bool,
-    /// Older hosts ignore this.
+    /// Older hosts ignore this and the next.
     #[serde(default)]
     pub history: History,
+    #[serde(default)]
+    pub limit_kib: Option<NonZeroU32>,
 }
 
 /// How a backup relates to the earlier ones of its VM.
@@ -304,9 +307,8 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
     let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());
     let is_extra = settings.is_some_and(|backup| backup.to != *repository);
     let settings = settings.filter(|backup| backup.to == *repository);
-    // An older host would also remove pinned backups, and the last ones of other data.
-    let may_remove =
-        !state.has(Feature::DataIdentity) || state.check_host_has_identities(operation.node?).is_ok();
+    // From version 11, retention runs for the whole repository.
+    let may_remove = !state.has(Feature::Upkeep);
     let history = History {
         identities: operation.identities.clone(),
         series: state.backup_series(id),
@@ -321,5 +323,10 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         taken: operation.copied.unwrap_or(operation.started),
         keep: settings.filter(|_| may_remove).map(|backup| backup.keep).unwrap_or_default(),
         initializes: *initializes,
+        limit_kib: state
+            .data
+            .policy
+            .repository(id.tenant(), repository)
+            .and_then(|own| own.upload_kib_per_second),
     })
 }

@@ -8,7 +8,8 @@ use blixard_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{
-    CopyProgress, FoundVolume, Images, OperationPhase, SnapshotKey, StoredBackup, Uploaded,
+    Attempt, CopyProgress, FoundVolume, Images, OperationPhase, SnapshotKey, StoredBackup, UpkeepTask,
+    Uploaded,
 };
 use crate::time::UnixMillis;
 
@@ -43,6 +44,12 @@ pub enum DataCommand {
     EndClusterBackup(Result<UnixMillis, String>),
     /// Records why its expired backups could not be removed.
     EndClusterRetention(Option<String>),
+    /// Records the result of a task for a repository, with the time at which it began.
+    EndUpkeep {
+        key: String,
+        task: UpkeepTask,
+        attempt: Attempt,
+    },
     /// Lets a VM start that waits for a decision about its data.
     Choose {
         vm: VmId,
@@ -67,7 +74,11 @@ pub enum DataChoice {
 
 impl DataCommand {
     pub(crate) const fn needs_upkeep(&self) -> bool {
-        matches!(self, Self::Report { report: DataReport::Phase { status: PhaseStatus::Waiting(_), .. }, .. })
+        matches!(
+            self,
+            Self::EndUpkeep { .. }
+                | Self::Report { report: DataReport::Phase { status: PhaseStatus::Waiting(_), .. }, .. }
+        )
     }
 
     /// Whether the command needs state machine version 11.

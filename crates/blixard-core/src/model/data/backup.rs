@@ -27,7 +27,7 @@ pub struct BackupStatus {
     pub last: Option<UnixMillis>,
     /// The latest failure, unless a backup has succeeded since.
     pub failure: Option<BackupFailure>,
-    /// Why the newest backup could not remove the expired ones. Recorded from state machine version 11.
+    /// Why the cluster's own backup could not remove the expired ones. Recorded from state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_error: Option<String>,
 }
@@ -37,6 +37,33 @@ pub struct BackupStatus {
 pub struct BackupFailure {
     pub at: UnixMillis,
     pub reason: String,
+}
+
+/// The latest run of a scheduled job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Attempt {
+    pub at: UnixMillis,
+    pub error: Option<String>,
+}
+
+/// The retention and the checks of one repository. Recorded from state machine version 11.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Upkeep {
+    pub retention: Option<Attempt>,
+    /// Retention has covered the backups up to this time.
+    pub retained: UnixMillis,
+    pub check: Option<Attempt>,
+    /// The number of checks that have passed. It selects the part that the next one reads.
+    pub checks: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UpkeepTask {
+    Retention,
+    Check,
 }
 
 /// One backup in a repository.

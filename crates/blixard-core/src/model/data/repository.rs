@@ -4,6 +4,7 @@
 //! restic run a program or reach another place comes from the policy.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use blixard_types::spec::{Keep, Schedule, is_plain_directory};
 use blixard_types::{RepositoryName, SecretId, TenantName};
@@ -41,6 +42,32 @@ pub struct Repository {
     /// The region of the S3 bucket.
     #[serde(default)]
     pub region: Option<String>,
+    /// This and the next are set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upload_kib_per_second: Option<NonZeroU32>,
+    #[serde(default, skip_serializing_if = "RepositoryCheck::is_default")]
+    pub check: RepositoryCheck,
+}
+
+/// The scheduled `restic check`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "an attribute set")]
+pub struct RepositoryCheck {
+    pub schedule: Option<Schedule>,
+    /// Each check reads one of this many parts of the data.
+    pub parts: u32,
+}
+
+impl Default for RepositoryCheck {
+    fn default() -> Self {
+        Self { schedule: Some(Schedule { cron: "0 12 * * 0".to_owned(), ..Schedule::nightly() }), parts: 12 }
+    }
+}
+
+impl RepositoryCheck {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The scheduled backup of the cluster's state and keys.
@@ -114,6 +141,12 @@ impl BackupPolicy {
 }
 
 impl Repository {
+    /// The form that hosts get, because older ones reject the other keys.
+    #[must_use]
+    pub fn location(&self) -> Self {
+        Self { upload_kib_per_second: None, check: RepositoryCheck::default(), ..self.clone() }
+    }
+
     pub fn backend(&self) -> Backend {
         match self.url.split_once(':') {
             Some(("sftp", _)) => Backend::Sftp,
@@ -130,6 +163,12 @@ impl Repository {
 
     fn validate(&self, tenant: &TenantName) -> Result<(), (&'static str, String)> {
         let invalid = |key, problem: &str| Err((key, problem.to_owned()));
+        if !(1..=256).contains(&self.check.parts) {
+            return invalid("check.parts", "expected a number from 1 to 256");
+        }
+        if let Some(Err(error)) = self.check.schedule.as_ref().map(|schedule| schedule.check("")) {
+            return Err(("check.schedule", error.problem.to_string()));
+        }
         let backend = self.backend();
         let location = self.url.split_once(':').map_or("", |(_, rest)| rest.trim_start_matches('/'));
         let begins_well =

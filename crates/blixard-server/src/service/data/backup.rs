@@ -1,6 +1,7 @@
 //! `VolumeBackupService`.
 
 use blixard_core::backups::ListedBackup;
+use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
@@ -15,9 +16,11 @@ use blixard_proto::{backup_status_view, vm_id};
 use blixard_types::{RepositoryName, VmId};
 use tonic::{Request, Response, Status};
 
-use super::DataApi;
 use super::repository::repository_of;
+use super::{DataApi, refused};
+use crate::leader::upkeep::UpkeepJob;
 use crate::service::parse_optional;
+use crate::status;
 
 impl DataApi {
     async fn back_up(
@@ -152,6 +155,35 @@ impl VolumeBackupService for DataApi {
         request: Request<v1::ChangeBackupRequest>,
     ) -> Result<Response<v1::BackupDetails>, Status> {
         self.change(request, "backup delete", |backup| Some(BackupQuery::Delete(backup.id.clone()))).await
+    }
+
+    async fn check(&self, request: Request<BackupSource>) -> Result<Response<v1::RepositoryCheck>, Status> {
+        let (source, caller) = self.server.called(request)?;
+        let vm = vm_id(&source.vm)?;
+        caller.require_on(&vm, TenantRole::Operator)?;
+        let reader = self.reader(&source, &vm).await?;
+        let job = self.server.state.read(|state| {
+            status::require(state, Feature::Upkeep)?;
+            let repository = state
+                .check_host_has_identities(reader.node)
+                .and_then(|()| state.usable_repository(vm.tenant(), &reader.name));
+            Ok::<_, Status>(UpkeepJob::check(
+                state,
+                vm.tenant(),
+                repository.map_err(refused)?,
+                reader.node,
+                self.server.clock.wall(),
+            ))
+        })?;
+        let error = job
+            .run(&self.server, &*self.hosts)
+            .await
+            .map_err(|error| reader.failed(&error))?
+            .unwrap_or_default();
+        let BackupQuery::Check { part, parts } = job.query else {
+            return Err(Status::internal("the job is no check"));
+        };
+        Ok(Response::new(v1::RepositoryCheck { repository: reader.name.to_string(), part, parts, error }))
     }
 
     async fn verify(&self, request: Request<VerifyBackupRequest>) -> Result<Response<v1::Operation>, Status> {

@@ -32,6 +32,7 @@ pub(super) struct Reader {
     repository: OpenRepository,
     /// The hosts that may receive the volumes. The first one is asked.
     nodes: Vec<NodeId>,
+    pub(super) node: NodeId,
     pub(super) node_name: String,
     client: HostDataServiceClient<Channel>,
 }
@@ -81,7 +82,7 @@ fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<Vec<NodeId>
 }
 
 impl Reader {
-    fn failed(&self, error: &Status) -> Status {
+    pub(super) fn failed(&self, error: &Status) -> Status {
         if status::is_remote(error) {
             return Status::with_metadata(
                 error.code(),
@@ -234,6 +235,6 @@ impl DataApi {
             own.after = UnixMillis(0);
         }
         let cluster = identity.ok_or_else(|| refused(Rejection::NotInitialised))?.cluster;
-        Ok(Reader { vm, series, cluster, has_identities, name, repository, nodes, node_name, client })
+        Ok(Reader { vm, series, cluster, has_identities, name, repository, nodes, node, node_name, client })
     }
 }

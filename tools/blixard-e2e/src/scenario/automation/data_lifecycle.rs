@@ -105,6 +105,7 @@ fn empty_volumes_expire_nothing(ledger: Ledger<'_>) -> anyhow::Result<()> {
         for name in first second; do blixard volume delete ledger:$name --confirm; done
         blixard vm start ledger; blixard backup create ledger; blixard backup create ledger",
     )?;
+    admin.await_success("[ $(blixard backup list ledger -q | wc -l) -le 3 ]")?;
     let listed = admin.shell("blixard backup list ledger -q | cut -c -8")?;
     let [pinned, last, _empty] = listed.lines().collect::<Vec<_>>()[..] else {
         anyhow::bail!("the backups are {listed}")

@@ -98,7 +98,7 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
     .collect()
 }
 
-fn identity_cases() -> [Case; 8] {
+fn identity_cases() -> Vec<Case> {
     use Code::{FailedPrecondition, NotFound};
     use Level::{Deployer, Operator, Viewer};
     use Scope::{List, Object};
@@ -110,7 +110,7 @@ fn identity_cases() -> [Case; 8] {
     let choice = Some(v1::choose_data_request::Choice::Current(true));
     let choose = v1::ChooseDataRequest { vm: vm(), choice, ..Default::default() };
     let leave = v1::MoveVmRequest { vm: vm(), node: "missing".to_owned(), ..Default::default() };
-    [
+    vec![
         case("VolumeService/ListIdentities", Viewer, List, &()),
         case("VolumeService/Choose", Deployer, Object, &choose).failing(FailedPrecondition),
         case(
@@ -122,6 +122,7 @@ fn identity_cases() -> [Case; 8] {
         case("OperationService/MoveWithoutShares", Deployer, Object, &leave).failing(NotFound),
         case("VolumeBackupService/CreatePinned", Operator, Object, &create).failing(FailedPrecondition),
         case("VolumeBackupService/History", Viewer, Object, &source).failing(FailedPrecondition),
+        case("VolumeBackupService/Check", Operator, Object, &source).failing(FailedPrecondition),
         case("VolumeBackupService/Unpin", Deployer, Object, &change).failing(FailedPrecondition),
         case("VolumeBackupService/Delete", Deployer, Object, &change).failing(FailedPrecondition),
     ]

@@ -1,0 +1,74 @@
+//! The scheduled work on repositories, and its problems.
+
+use super::*;
+use crate::model::data::{Attempt, UpkeepTask};
+use crate::schedule::upkeep;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+fn back_up() -> Command {
+    begin(OperationRequest::Backup { repository: "offsite".parse().unwrap(), initializes: false })
+}
+
+fn backed_up() -> Cluster {
+    let mut cluster = cluster();
+    cluster.add_repository();
+    cluster
+        .deploy_protected("one", r#"{"backup": {"to": "offsite", "schedule": null, "keep": {"last": 1}}}"#);
+    cluster.ok(Command::Data(DataCommand::MissBackup { vm: vm("db"), reason: "full".to_owned() }));
+    cluster.ok(back_up());
+    cluster.finish(OperationPhase::Copying);
+    cluster.clears(
+        Kind::Backup,
+        "failed backup: full",
+        cluster.phase_report(PhaseStatus::Done(PhaseResult::default())),
+    );
+    cluster
+}
+
+fn due_after(cluster: &mut Cluster, ms: u64) -> Option<UpkeepTask> {
+    cluster.at.0 += ms;
+    upkeep::used(&cluster.state).next().unwrap().due(cluster.at)
+}
+
+fn end(cluster: &Cluster, task: UpkeepTask, error: Option<&str>) -> Command {
+    let key = upkeep::used(&cluster.state).next().unwrap().key;
+    Command::Data(DataCommand::EndUpkeep {
+        key,
+        task,
+        attempt: Attempt { at: cluster.at, error: error.map(str::to_owned) },
+    })
+}
+
+#[test]
+fn retention_waits_for_an_idle_repository() {
+    let mut cluster = backed_up();
+    cluster.ok(back_up());
+    assert_ne!(due_after(&mut cluster, 3 * DAY_MS), Some(UpkeepTask::Retention));
+    assert!(cluster.problems(Kind::Retention)[0].contains("overdue"));
+    cluster.finish(OperationPhase::Copying);
+    cluster.finish(OperationPhase::Uploading);
+    assert_eq!(due_after(&mut cluster, 5000), Some(UpkeepTask::Retention));
+}
+
+#[test]
+fn failed_retention_is_repeated_later() {
+    let mut cluster = backed_up();
+    cluster.at.0 += 5000;
+    cluster.ok(end(&cluster, UpkeepTask::Retention, Some("denied")));
+    assert_eq!([60_000, 900_000].map(|ms| due_after(&mut cluster, ms)), [None, Some(UpkeepTask::Retention)]);
+    cluster.clears(Kind::Retention, "failing retention: denied", end(&cluster, UpkeepTask::Retention, None));
+    assert_eq!(due_after(&mut cluster, 8 * DAY_MS), Some(UpkeepTask::Check));
+}
+
+#[test]
+fn failed_check_reads_the_same_part_again() {
+    let mut cluster = backed_up();
+    let part = |cluster: &Cluster| {
+        upkeep::used(&cluster.state).map(|used| upkeep::next_part(used.repository, used.status())).next()
+    };
+    cluster.ok(end(&cluster, UpkeepTask::Check, Some("a pack is missing")));
+    assert_eq!(part(&cluster), Some(1));
+    cluster.clears(Kind::BackupCheck, "a pack is missing", end(&cluster, UpkeepTask::Check, None));
+    assert_eq!(part(&cluster), Some(2));
+}
