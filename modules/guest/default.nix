@@ -180,7 +180,7 @@ let
   rollout =
     withoutNull {
       inherit (cfg) replicas renamedFrom;
-      backup = lib.mapNullable (withoutUnset [ "startEmpty" ]) cfg.backup;
+      backup = lib.mapNullable (withoutUnset [ "startEmpty" "verify" ]) cfg.backup;
       volumes = withKey "renamedFrom" spec.volumes cfg.volumes;
       shares = withKey "disposable" spec.shares cfg.shares;
     }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use blixard_core::backups::ListedBackup;
-use blixard_core::model::data::{NameSpan, StoredBackup};
+use blixard_core::model::data::{Images, NameSpan, StoredBackup};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::time::UnixMillis;
 use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
-use blixard_proto::v1::{HostBackupQuery, HostBackupsRequest, OpenRepository};
+use blixard_proto::v1::{HostBackupQuery, HostBackupRequest, HostBackupsRequest, OpenRepository};
 use blixard_proto::{decode_json, encode_json};
-use blixard_types::VmId;
+use blixard_types::{RepositoryName, VmId};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -44,6 +44,29 @@ pub(crate) async fn list(
     };
     listed.retain(|backup| StoredBackup::is_id(&backup.id) && backup.belongs_to(series));
     Ok(listed)
+}
+
+/// Reads which volumes a backup of a VM has.
+pub(crate) async fn describe(
+    client: &mut Client,
+    repository: &OpenRepository,
+    (vm, name): (&VmId, &RepositoryName),
+    found: &ListedBackup,
+) -> Result<(StoredBackup, Images), Status> {
+    let request = HostBackupRequest { repository: Some(repository.clone()), id: found.id.clone() };
+    let volumes: Images = decode_json("volumes", &client.read_backup(request).await?.get_ref().volumes)?;
+    let identities =
+        volumes.keys().filter_map(|name| Some((name.clone(), found.identity_of(name)?))).collect();
+    Ok((
+        StoredBackup {
+            repository: name.clone(),
+            id: found.id.clone(),
+            taken: found.taken,
+            identities,
+            vm: vm.clone(),
+        },
+        volumes,
+    ))
 }
 
 /// Such a host lists one name at a time, and reads no tags.

@@ -16,6 +16,7 @@ pub(crate) mod retention;
 mod schedules;
 mod standbys;
 pub(crate) mod upkeep;
+mod verifications;
 
 use std::time::Duration;
 

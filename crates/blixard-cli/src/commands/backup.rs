@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::compatibility::Requires as _;
+use crate::compatibility::{Requires as _, lacks_method};
 use crate::error::Result;
 use crate::operation::restore::{self, RestoreArgs};
 use crate::operation::{self, OperationWait};
@@ -258,11 +258,14 @@ struct Status {
     health: &'static str,
     last_at_ms: Option<u64>,
     next_at_ms: Option<u64>,
+    verified_at_ms: Option<u64>,
+    checked_at_ms: Option<u64>,
     reason: Option<String>,
 }
 
-impl From<v1::BackupStatus> for Status {
-    fn from(status: v1::BackupStatus) -> Self {
+impl Status {
+    fn of(status: v1::BackupStatus, checks: &v1::BackupChecks) -> Self {
+        let checks = checks.vms.get(&status.vm).cloned().unwrap_or_default();
         let health = status.health().label();
         let v1::BackupStatus { vm, repository, cron, time_zone, last_at_ms, next_at_ms, reason, .. } = status;
         Self {
@@ -273,7 +276,9 @@ impl From<v1::BackupStatus> for Status {
             health,
             last_at_ms,
             next_at_ms,
-            reason: some(reason),
+            verified_at_ms: checks.verified_at_ms,
+            checked_at_ms: checks.checked_at_ms,
+            reason: some(reason).or(some(checks.reason)),
         }
     }
 }
@@ -284,8 +289,13 @@ async fn statuses(session: &mut Session<'_>) -> Result {
         .status(call(BackupStatusRequest::default()))
         .await
         .requires(Feature::Operations)?;
+    let checks = match session.volume_backups().checks(call(BackupStatusRequest { stale: true })).await {
+        Err(status) if lacks_method(&status) => v1::BackupChecks::default(),
+        checks => checks?.into_inner(),
+    };
+    let status = |own| Status::of(own, &checks);
     let (vms, cluster): (Vec<_>, _) =
-        (response.vms.into_iter().map(Status::from).collect(), response.cluster.map(Status::from));
+        (response.vms.into_iter().map(status).collect(), response.cluster.map(status));
     let rows: Vec<_> = cluster.iter().chain(&vms).collect();
     let names = rows.iter().map(|status| status.vm.as_deref().unwrap_or(CLUSTER));
     let none = "no VM sets `blixard.vm.backup`";
@@ -297,7 +307,17 @@ async fn statuses(session: &mut Session<'_>) -> Result {
 const CLUSTER: &str = "(cluster)";
 
 fn write_statuses(out: &mut Out<'_>, statuses: &[&Status]) -> io::Result<()> {
-    let mut table = Table::new(["VM", "REPOSITORY", "SCHEDULE", "STATUS", "LAST", "NEXT", "REASON"]);
+    let mut table = Table::new([
+        "VM",
+        "REPOSITORY",
+        "SCHEDULE",
+        "STATUS",
+        "LAST",
+        "NEXT",
+        "VERIFIED",
+        "CHECKED",
+        "REASON",
+    ]);
     for status in statuses {
         table.row([
             status.vm.as_deref().unwrap_or(CLUSTER).to_owned(),
@@ -306,11 +326,13 @@ fn write_statuses(out: &mut Out<'_>, statuses: &[&Status]) -> io::Result<()> {
             status.health.to_owned(),
             or_nothing(status.last_at_ms.map(|at| out.time(at))),
             or_nothing(status.next_at_ms.map(utc)),
+            or_nothing(status.verified_at_ms.map(|at| out.time(at))),
+            or_nothing(status.checked_at_ms.map(|at| out.time(at))),
             one_line(status.reason.as_deref().unwrap_or_default()),
         ]);
     }
     if !out.wide {
-        table.hide(&["SCHEDULE"]);
+        table.hide(&["SCHEDULE", "CHECKED"]);
     }
     table.write(out)
 }

@@ -19,7 +19,7 @@ use blixard_types::{DaemonId, NodeId, OperationId, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{DataCommand, DataReport, OperationRequest, Outcome, PhaseStatus};
-use crate::model::data::{Operation, OperationPhase, OperationResult};
+use crate::model::data::{Attempt, Operation, OperationPhase, OperationResult};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
 use crate::model::{ClusterState, DataChange, EventKind, Feature};
 
@@ -78,6 +78,11 @@ impl ClusterState {
                 self.report_data(*node, *daemon, report, context)?;
             }
             DataCommand::MissBackup { vm, reason } => self.record_backup(Some(vm), Err(cut(reason)), context),
+            DataCommand::MissVerification { vm, reason } => {
+                if let Some(own) = self.data.protected.get_mut(vm) {
+                    own.backups.verification = Some(Attempt { at: context.at, error: Some(cut(reason)) });
+                }
+            }
             DataCommand::EndClusterRetention(error) => {
                 self.data.cluster_backup.retention_error = error.as_deref().map(cut);
             }

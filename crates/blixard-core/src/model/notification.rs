@@ -91,6 +91,7 @@ pub enum TopicKind {
     Data,
     CrashLoop,
     BackupCheck,
+    Verification,
 }
 
 impl TopicKind {

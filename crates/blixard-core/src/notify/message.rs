@@ -47,6 +47,7 @@ fn recovery(Topic { kind, subject }: &Topic) -> String {
         TopicKind::Evaluation => format!("{subject} no longer has an outdated evaluation"),
         TopicKind::Retention => format!("removing old backups of {subject} no longer fails"),
         TopicKind::BackupCheck => format!("the check of the backups of {subject} no longer fails"),
+        TopicKind::Verification => format!("verifying the backups of VM {subject} no longer fails"),
         TopicKind::Operation => format!("VM {subject} no longer has an operation that cannot finish"),
         TopicKind::Data => format!("the data of VM {subject} no longer needs a decision"),
         TopicKind::CrashLoop => format!("VM {subject} no longer keeps crashing"),

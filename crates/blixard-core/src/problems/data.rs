@@ -18,6 +18,15 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         if let Some(health) = health_of(state, vm, view.now) {
             backups(Some(vm), health, &own.backups, found);
         }
+        if let Some(error) = own.backups.verification.as_ref().and_then(|last| last.error.as_ref()) {
+            let summary = because("has a failed verification", error);
+            found.add(Problem::new(
+                Kind::Verification,
+                Subject::Vm(vm.clone()),
+                summary,
+                &format!("backup verify {vm}"),
+            ));
+        }
     }
     for open in state.data.operations.values().filter(|open| open.phase == OperationPhase::Installing) {
         let Some(error) = &open.error else { continue };

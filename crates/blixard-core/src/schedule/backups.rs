@@ -128,3 +128,28 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
     };
     due.into_iter().filter_map(command).collect()
 }
+
+/// The VM whose verification has waited longest, with its repository and its host. That host has no other operation.
+pub fn due_verification(
+    state: &ClusterState,
+    now: UnixMillis,
+) -> Option<(VmId, blixard_types::RepositoryName, NodeId)> {
+    let due = state.data.settings.iter().filter_map(|(id, settings)| {
+        let (schedule, own) = (
+            settings.verify.as_ref()?,
+            state.data.protected.get(id).filter(|own| own.backups.last.is_some())?,
+        );
+        let (backup, last) = (
+            own.settings.backup.as_ref()?,
+            own.backups.verification.as_ref().map_or(own.backups.since, |last| last.at),
+        );
+        has_due_time(schedule, last, now).then_some(())?;
+        let (node, _) = state.created_images(id, |_| true).ok()?;
+        let is_free = state.check_idle(id).is_ok()
+            && state.data_host(id, node).is_ok()
+            && state.data.operations.values().all(|open| open.node != Some(node))
+            && !backup.schedule.as_ref().is_some_and(|schedule| is_due(schedule, &own.backups, now));
+        is_free.then(|| (last, (id.clone(), backup.to.clone(), node)))
+    });
+    due.min().map(|(_, found)| found)
+}

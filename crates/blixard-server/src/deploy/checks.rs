@@ -44,7 +44,8 @@ impl Resolved {
             .protection
             .iter()
             .filter_map(|(vm, own)| Some((vm, own.backup.as_ref()?.schedule.as_ref()?)));
-        for (vm, schedule) in of_tasks.chain(of_backups) {
+        let of_verifications = vms.iter().filter_map(|own| Some((&own.vm, own.data.verify.as_ref()?)));
+        for (vm, schedule) in of_tasks.chain(of_backups).chain(of_verifications) {
             DueTimes::check(schedule, self.server.clock.wall())
                 .map_err(|error| DeployError::Schedule(vm.clone(), error))?;
         }

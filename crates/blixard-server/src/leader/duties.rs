@@ -13,7 +13,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{certificates, digest_check, gitops, members, notifications, retention, upkeep};
+use super::{certificates, digest_check, gitops, members, notifications, retention, upkeep, verifications};
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::{Server, status};
@@ -78,6 +78,7 @@ pub fn all(DutyPorts { builds, hosts, acme, webhook, keep_generations }: DutyPor
         Duty::new("digest-check", digest_check::run),
         retention::duty(keep_generations),
         upkeep::duty(Arc::clone(&hosts)),
+        verifications::duty(Arc::clone(&hosts)),
         gitops::duty(builds, Arc::clone(&hosts)),
         notifications::duty(hosts, webhook),
     ]);

@@ -1,4 +1,5 @@
 //! The keys that tell the cluster which data belongs to a VM: `renamedFrom`, `mountPoint`, `disposable` and `startEmpty`.
+//! `backup.verify` is stored with them.
 //!
 //! Like the [rollout settings](super::Rollout), a flake writes them inside a VM's spec, but hosts never receive them.
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::parse::{duplicate, rule_broken};
-use super::{Share, Spec, SpecError, SpecProblem, VolumeKind};
+use super::{Schedule, Share, Spec, SpecError, SpecProblem, VolumeKind};
 use crate::{NameError, VmId, VolumeName};
 
 /// What a flake says about a VM's data. The serde form is the stored one.
@@ -29,6 +30,9 @@ pub struct DataSettings {
     /// Whether the VM may start empty although another cluster has backups of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub starts_empty: bool,
+    /// When the newest backup is verified.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verify: Option<Schedule>,
     /// The host directories of the shares whose files need not be kept.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub disposable: BTreeSet<String>,
@@ -73,14 +77,17 @@ struct WrittenShare {
 struct WrittenBackup {
     /// Lets a new VM start with empty volumes although another cluster has backups of it in the repository.
     start_empty: bool,
+    /// When the newest backup is restored and booted in isolation, as by `blixard backup verify`. By default, never.
+    verify: Option<Schedule>,
 }
 
 /// Each key, with the key of the object or list that has it, and that type's name in the schema.
-const NESTED_KEYS: [(&str, &str, &str); 4] = [
+const NESTED_KEYS: [(&str, &str, &str); 5] = [
     ("renamedFrom", "volumes", "Volume"),
     ("mountPoint", "volumes", "Volume"),
     ("disposable", "shares", "Share"),
     ("startEmpty", "backup", "Backup"),
+    ("verify", "backup", "Backup"),
 ];
 
 impl Spec {
@@ -107,9 +114,12 @@ impl DataSettings {
             SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
         })?;
         let disposable = spec.shares.iter().zip(&written.shares).filter(|(_, own)| own.disposable);
+        let WrittenBackup { start_empty, verify } = written.backup.unwrap_or_default();
+        verify.iter().try_for_each(|schedule| schedule.check("backup.verify"))?;
         let mut settings = Self {
             renamed_from: written.renamed_from.map(|name| former_name(&name, spec)).transpose()?,
-            starts_empty: written.backup.is_some_and(|backup| backup.start_empty),
+            starts_empty: start_empty,
+            verify,
             disposable: disposable.map(|(share, _)| share.source.clone()).collect(),
             has_auto_partition: spec.writable_shares().next().is_some()
                 && json.pointer("/placement/onPartition").is_none_or(|value| value == "auto"),
@@ -144,6 +154,7 @@ impl DataSettings {
         };
         set("", "renamedFrom", json!(self.renamed_from));
         set("/backup", "startEmpty", json!(self.starts_empty));
+        set("/backup", "verify", json!(self.verify));
         set("/placement", "onPartition", json!(self.has_auto_partition.then_some("auto")));
         for (at, share) in spec.shares.iter().enumerate() {
             set(&format!("/shares/{at}"), "disposable", json!(self.disposable.contains(&share.source)));
@@ -212,7 +223,7 @@ mod tests {
     fn written() -> Value {
         json!({
             "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "renamedFrom": "db",
-            "backup": { "to": "main", "startEmpty": true },
+            "backup": { "to": "main", "startEmpty": true, "verify": { "cron": "0 5 * * 0" } },
             "shares": [{ "tag": "cache", "source": "/srv/cache", "protocol": "9p", "disposable": true }],
             "volumes": [
                 { "name": "state", "image": "state.img", "sizeMib": 8, "renamedFrom": "data", "mountPoint": "/var" },
@@ -225,7 +236,7 @@ mod tests {
     fn settings_survive_the_evaluation_cache() {
         let (spec, rollout) = Rollout::parse_with_spec(&written()).unwrap();
         let settings = DataSettings::parse(&written(), &spec).unwrap();
-        assert_eq!(json!(settings).as_object().unwrap().len(), 6);
+        assert_eq!(json!(settings).as_object().unwrap().len(), 7);
         let mut again = rollout.to_json_with_spec(&spec).unwrap();
         settings.write(&mut again, &spec);
         assert_eq!(DataSettings::parse(&again, &spec).unwrap(), settings);

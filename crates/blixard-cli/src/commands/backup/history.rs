@@ -19,6 +19,7 @@ fn json_of(details: &BackupDetails) -> Value {
     json!({
         "id": id, "takenAtMs": taken_at_ms, "addedBytes": added_bytes, "vm": details.vm, "data": details.data,
         "cluster": some(details.cluster.clone()), "ofThisCluster": details.of_this_cluster, "pinned": details.pinned,
+        "verifiedAtMs": details.verified_at_ms,
     })
 }
 
@@ -57,7 +58,8 @@ pub(super) async fn list(session: &mut Session<'_>, vm: &VmId, place: &Place) ->
         rows().map(|(_, backup)| &backup.id).collect::<Vec<_>>().into_iter(),
         &none,
         |out| {
-            let mut table = Table::new(["ID", "TAKEN", "AGE", "ADDED", "DATA", "CLUSTER", "NOTE"]);
+            let mut table =
+                Table::new(["ID", "TAKEN", "AGE", "ADDED", "DATA", "CLUSTER", "VERIFIED", "NOTE"]);
             for (details, backup) in rows() {
                 let id = if out.wide { &backup.id } else { short_backup_id(&backup.id) };
                 let notes = [
@@ -71,6 +73,7 @@ pub(super) async fn list(session: &mut Session<'_>, vm: &VmId, place: &Place) ->
                     size(backup.added_bytes),
                     or_nothing(some(one_line(&details.data.join(",")))),
                     cluster_of(details),
+                    or_nothing(details.verified_at_ms.map(|at| out.time(at))),
                     one_line(&notes.into_iter().flatten().collect::<Vec<_>>().join(", ")),
                 ]);
             }

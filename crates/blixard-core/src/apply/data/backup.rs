@@ -6,11 +6,15 @@ use blixard_types::spec::Protection;
 use super::{ApplyContext, cut};
 use crate::model::command::Deploy;
 use crate::model::data::{
-    Attempt, BackupFailure, BackupPolicy, BackupStatus, Operation, OperationKind, Protected, UpkeepTask,
+    Attempt, BackupFailure, BackupPolicy, BackupStatus, CopySource, Operation, OperationKind,
+    OperationResult, Protected, UpkeepTask,
 };
 use crate::model::{ClusterState, DataChange, EventKind, Feature};
 use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
+
+/// For how many backups of a VM the last healthy boot is remembered.
+const VERIFIED_KEPT: usize = 64;
 
 impl ClusterState {
     /// Stores the settings of a deployment's VMs. This precedes their new generations, so that the deployment which
@@ -75,8 +79,35 @@ impl ClusterState {
             UpkeepTask::Retention if error.is_some() => own.retention = attempt,
             UpkeepTask::Retention => (own.retention, own.retained) = (attempt, *at),
             UpkeepTask::Check => {
-                (own.check, own.checks) = (attempt, own.checks.wrapping_add(error.is_none().into()))
+                (own.check, own.checks) = (attempt, own.checks.wrapping_add(error.is_none().into()));
             }
+        }
+    }
+
+    pub(super) fn record_verification(
+        &mut self,
+        operation: &Operation,
+        result: &OperationResult,
+        context: ApplyContext,
+    ) {
+        let CopySource::Backup(backup) = &operation.source else { return };
+        let is_tracked = |own: &&mut Protected| {
+            own.settings.backup.iter().any(|settings| settings.to == backup.repository)
+        };
+        let Some(Protected { backups, .. }) = self.data.protected.get_mut(&operation.vm).filter(is_tracked)
+        else {
+            return;
+        };
+        let error = if let OperationResult::Cancelled(_) = result {
+            backups.verification.take().and_then(|last| last.error)
+        } else {
+            result.without_console().reason().map(|reason| cut(&format!("backup {:.8}: {reason}", backup.id)))
+        };
+        backups.verification = Some(Attempt { at: context.at, error });
+        if *result == OperationResult::Succeeded && operation.clone_vm().is_some() {
+            backups.verified.retain(|(id, _)| !backup.id.starts_with(id));
+            backups.verified.push((format!("{:.12}", backup.id), context.at));
+            backups.verified.drain(..backups.verified.len().saturating_sub(VERIFIED_KEPT));
         }
     }
 

@@ -49,6 +49,9 @@ impl ClusterState {
             {
                 self.discard_snapshots(id, |known, _| known == name, context);
             }
+            (OperationKind::Rehearsal { .. }, _) if self.has(Feature::Upkeep) => {
+                self.record_verification(&operation, &result, context)
+            }
             (OperationKind::Move(moved), _) if !operation.is_committed() => {
                 self.discard_copy(&operation, moved);
             }

@@ -40,6 +40,11 @@ pub enum DataCommand {
         vm: VmId,
         reason: String,
     },
+    /// The same for its scheduled verification.
+    MissVerification {
+        vm: VmId,
+        reason: String,
+    },
     /// Records the time of the cluster's scheduled backup, or why it has failed.
     EndClusterBackup(Result<UnixMillis, String>),
     /// Records why its expired backups could not be removed.
@@ -77,6 +82,7 @@ impl DataCommand {
         matches!(
             self,
             Self::EndUpkeep { .. }
+                | Self::MissVerification { .. }
                 | Self::Report { report: DataReport::Phase { status: PhaseStatus::Waiting(_), .. }, .. }
         )
     }

@@ -27,9 +27,15 @@ pub struct BackupStatus {
     pub last: Option<UnixMillis>,
     /// The latest failure, unless a backup has succeeded since.
     pub failure: Option<BackupFailure>,
-    /// Why the cluster's own backup could not remove the expired ones. Recorded from state machine version 11.
+    /// Why the cluster's own backup could not remove the expired ones. This and the following are recorded from
+    /// state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_error: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Attempt>,
+    /// The backups on which the VM was most recently healthy, oldest first: the beginning of each ID, and the time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verified: Vec<(String, UnixMillis)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

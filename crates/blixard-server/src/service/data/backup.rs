@@ -6,6 +6,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
 use blixard_core::ports::copies::BackupQuery;
+use blixard_core::schedule::upkeep;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::volume_backup_service_server::VolumeBackupService;
 use blixard_proto::v1::{
@@ -96,6 +97,34 @@ impl VolumeBackupService for DataApi {
                 cluster: backup_status_view(state, None, now).filter(|_| caller.grants().admin),
             }
         })))
+    }
+
+    async fn checks(
+        &self,
+        request: Request<BackupStatusRequest>,
+    ) -> Result<Response<v1::BackupChecks>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.linearize_unless(request.stale).await?;
+        let vms = self.server.state.read(|state| {
+            let seen = state
+                .data
+                .protected
+                .iter()
+                .filter(|(vm, own)| caller.sees(vm.tenant()) && own.settings.backup.is_some());
+            seen.map(|(vm, own)| {
+                let check = upkeep::status_of(state, vm).and_then(|status| status.check.as_ref());
+                let error =
+                    check.into_iter().chain(&own.backups.verification).find_map(|last| last.error.as_deref());
+                let entry = v1::backup_checks::Entry {
+                    verified_at_ms: own.backups.verified.last().map(|(_, at)| at.0),
+                    checked_at_ms: check.filter(|last| last.error.is_none()).map(|last| last.at.0),
+                    reason: caller.redact_reason(state, vm.tenant(), error.unwrap_or_default()),
+                };
+                (vm.to_string(), entry)
+            })
+            .collect()
+        });
+        Ok(Response::new(v1::BackupChecks { vms }))
     }
 
     async fn create(

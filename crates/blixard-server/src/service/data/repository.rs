@@ -11,14 +11,14 @@ use blixard_core::ports::copies::BackupQuery;
 use blixard_core::time::UnixMillis;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
-use blixard_proto::v1::{self, BackupSource, HostBackupRequest, OpenRepository, VolumeBackup};
-use blixard_proto::{decode_json, encode_repository, vm_id};
+use blixard_proto::v1::{self, BackupSource, OpenRepository, VolumeBackup};
+use blixard_proto::{encode_repository, vm_id};
 use blixard_types::{ClusterId, NodeId, NodeName, RepositoryName, VmId};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::{DataApi, refused};
-use crate::backups::{list, query};
+use crate::backups::{describe, list, query};
 use crate::service::parse_optional;
 use crate::status;
 
@@ -28,6 +28,7 @@ pub(super) struct Reader {
     series: Vec<NameSpan>,
     cluster: ClusterId,
     has_identities: bool,
+    verified: Vec<(String, UnixMillis)>,
     pub(super) name: RepositoryName,
     repository: OpenRepository,
     /// The hosts that may receive the volumes. The first one is asked.
@@ -164,6 +165,7 @@ impl Reader {
             of_this_cluster: backup.cluster == Some(self.cluster),
             data: data.iter().map(ToString::to_string).collect(),
             pinned: backup.is_pinned,
+            verified_at_ms: self.verified.iter().rfind(|(id, _)| backup.has_had_id(id)).map(|(_, at)| at.0),
             last_copy: !data.iter().all(is_elsewhere),
         }
     }
@@ -181,23 +183,16 @@ impl Reader {
     }
 
     /// The download of a backup for each host that may receive it.
-    pub(super) async fn downloads(mut self, found: &ListedBackup) -> Result<Vec<Download>, Status> {
-        let request = HostBackupRequest { repository: Some(self.repository.clone()), id: found.id.clone() };
-        let read = self.client.read_backup(request).await.map_err(|error| self.failed(&error))?;
-        let volumes: blixard_core::model::data::Images = decode_json("volumes", &read.get_ref().volumes)?;
-        let known = volumes.keys().filter(|_| self.has_identities);
-        let identities = known.filter_map(|name| Some((name.clone(), found.identity_of(name)?))).collect();
-        let backup = StoredBackup {
-            repository: self.name,
-            id: found.id.clone(),
-            taken: found.taken,
-            identities,
-            vm: self.vm,
-        };
+    pub(super) async fn downloads(&mut self, found: &ListedBackup) -> Result<Vec<Download>, Status> {
+        let (backup, volumes) = describe(&mut self.client, &self.repository, (&self.vm, &self.name), found)
+            .await
+            .map_err(|error| self.failed(&error))?;
+        let backup =
+            if self.has_identities { backup } else { StoredBackup { identities: [].into(), ..backup } };
         Ok(self
             .nodes
-            .into_iter()
-            .map(|node| Download { backup: backup.clone(), volumes: volumes.clone(), node })
+            .iter()
+            .map(|&node| Download { backup: backup.clone(), volumes: volumes.clone(), node })
             .collect())
     }
 }
@@ -235,6 +230,22 @@ impl DataApi {
             own.after = UnixMillis(0);
         }
         let cluster = identity.ok_or_else(|| refused(Rejection::NotInitialised))?.cluster;
-        Ok(Reader { vm, series, cluster, has_identities, name, repository, nodes, node, node_name, client })
+        let verified = server
+            .state
+            .read(|state| Some(state.data.protected.get(&vm)?.backups.verified.clone()))
+            .unwrap_or_default();
+        Ok(Reader {
+            vm,
+            series,
+            cluster,
+            has_identities,
+            verified,
+            name,
+            repository,
+            nodes,
+            node,
+            node_name,
+            client,
+        })
     }
 }

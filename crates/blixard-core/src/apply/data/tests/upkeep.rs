@@ -72,3 +72,16 @@ fn failed_check_reads_the_same_part_again() {
     cluster.clears(Kind::BackupCheck, "a pack is missing", end(&cluster, UpkeepTask::Check, None));
     assert_eq!(part(&cluster), Some(2));
 }
+
+#[test]
+fn missed_verification_waits_for_its_next_due_time() {
+    let mut cluster = backed_up();
+    cluster.state.data.settings.entry(vm("db")).or_default().verify =
+        Some(blixard_types::spec::Schedule::nightly());
+    let is_due =
+        |cluster: &Cluster| crate::schedule::backups::due_verification(&cluster.state, cluster.at).is_some();
+    cluster.at.0 += DAY_MS;
+    assert!(is_due(&cluster));
+    cluster.ok(Command::Data(DataCommand::MissVerification { vm: vm("db"), reason: "no memory".to_owned() }));
+    assert!(!is_due(&cluster) && cluster.problems(Kind::Verification)[0].contains("no memory"));
+}

@@ -123,6 +123,7 @@ fn identity_cases() -> Vec<Case> {
         case("VolumeBackupService/CreatePinned", Operator, Object, &create).failing(FailedPrecondition),
         case("VolumeBackupService/History", Viewer, Object, &source).failing(FailedPrecondition),
         case("VolumeBackupService/Check", Operator, Object, &source).failing(FailedPrecondition),
+        case("VolumeBackupService/Checks", Viewer, Scope::Cluster, &()),
         case("VolumeBackupService/Unpin", Deployer, Object, &change).failing(FailedPrecondition),
         case("VolumeBackupService/Delete", Deployer, Object, &change).failing(FailedPrecondition),
     ]
