@@ -19,7 +19,7 @@ use std::time::Duration;
 use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
 use blixard_core::model::data::{OperationPhase, SnapshotKey};
-use blixard_core::ports::copies::Copies;
+use blixard_core::ports::copies::{Copies, Job};
 use blixard_proto::encode_json;
 use blixard_proto::v1::OperationReport;
 use blixard_types::{Epoch, VmId, VolumeId, chain};
@@ -190,6 +190,14 @@ impl Runner {
                 (None, _) => {}
                 (Some(Step::Receive(part)), Some(mover)) => worker.receive(mover, &id, &order, part).await,
                 (Some(Step::Transfer(part)), Some(mover)) => worker.transfer(mover, &id, &order, part).await,
+                (Some(Step::Offer { peer, .. }), Some(mover)) => {
+                    let _offer = mover.links.expect(
+                        order.key.operation,
+                        *peer,
+                        mover.moves.offer(Job::new(&id, &order)),
+                    );
+                    std::future::pending().await
+                }
                 (Some(_), _) => worker.run_phase(id, order).await,
             }
         });

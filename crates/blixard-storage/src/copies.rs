@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_core::backups::ListedBackup;
-use blixard_core::fencing::assignment::data::{Step, WorkKey};
+use blixard_core::fencing::assignment::data::{Export, Step, WorkKey};
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::{FoundVolume, Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
@@ -109,8 +109,17 @@ impl DiskCopies {
         blocking(move || remove(&dir).and_then(|()| make_dir(&root, &dir)).map(|()| dir)).await
     }
 
-    async fn copy_snapshot(&self, job: &Job, snapshot: &SnapshotKey) -> Result<(), CopyError> {
-        let (from, work) = (self.snapshot_dir(&job.vm, snapshot), self.fresh_work_dir(job).await?);
+    fn exported_dir(&self, job: &Job) -> PathBuf {
+        match &job.order.step {
+            Some(Step::Send(Some(snapshot)) | Step::Offer { snapshot: Some(snapshot), .. }) => {
+                self.snapshot_dir(&job.vm, snapshot)
+            }
+            _ => self.work_dir(job),
+        }
+    }
+
+    async fn copy_images(&self, job: &Job, from: PathBuf) -> Result<(), CopyError> {
+        let work = self.fresh_work_dir(job).await?;
         let order = job.order.clone();
         let open = move || {
             order
@@ -165,7 +174,14 @@ impl DiskCopies {
             Some(Step::Rename(rename)) => {
                 return self.rename(&job, rename).await.map(|()| PhaseResult::default());
             }
-            Some(Step::CopySnapshot(snapshot)) => self.copy_snapshot(&job, snapshot).await?,
+            Some(Step::CopySnapshot(snapshot)) => {
+                self.copy_images(&job, self.snapshot_dir(&job.vm, snapshot)).await?
+            }
+            Some(Step::CopyExport(Export { vm, key, snapshot })) => {
+                let work = || self.dir_of(vm).join("work").join(key.to_string());
+                self.copy_images(&job, snapshot.as_ref().map_or_else(work, |own| self.snapshot_dir(vm, own)))
+                    .await?;
+            }
             Some(Step::Download(id)) => self.download(&job, id).await?,
             Some(Step::Keep(snapshot)) => {
                 return self.keep(&job, snapshot).await.map(|()| PhaseResult::default());
@@ -173,7 +189,14 @@ impl DiskCopies {
             Some(Step::Install { vm, kept }) => return self.install(&job, vm, kept.as_ref()).await,
             Some(Step::Upload(upload)) => return self.upload(&job, upload).await,
             Some(Step::Reserve) => return self.reserve(&job).await.map(|()| PhaseResult::default()),
-            Some(Step::Send(_) | Step::Receive(_) | Step::Transfer(_)) | None => {
+            Some(
+                Step::Send(_)
+                | Step::Receive(_)
+                | Step::Transfer(_)
+                | Step::Offer { .. }
+                | Step::Fetch { .. },
+            )
+            | None => {
                 return Ok(PhaseResult::default());
             }
         }
@@ -252,10 +275,7 @@ impl Copies for DiskCopies {
     }
 
     fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
-        let dir = match &job.order.step {
-            Some(Step::Send(Some(snapshot))) => self.snapshot_dir(&job.vm, snapshot),
-            _ => self.work_dir(&job),
-        };
+        let dir = self.exported_dir(&job);
         Box::pin(blocking(move || {
             let volume = job
                 .order

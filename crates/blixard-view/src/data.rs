@@ -1,9 +1,11 @@
 //! Describes operations, snapshots and backups.
 
 use blixard_proto::split_console;
-use blixard_proto::v1::{MoveMethod, Operation, OperationKind, OperationStatus, Snapshot, SnapshotReason};
+use blixard_proto::v1::{
+    MoveMethod, Operation, OperationKind, OperationStatus, Restore, Snapshot, SnapshotReason,
+};
 
-use crate::{Label as _, age, size};
+use crate::{Label as _, age, one_line, size, utc};
 
 /// The prefix of a backup's ID that restic shows too.
 pub fn short_backup_id(id: &str) -> &str {
@@ -74,4 +76,48 @@ pub fn snapshot_note(snapshot: &Snapshot) -> &'static str {
         SnapshotReason::Revert => "from an update that failed",
         SnapshotReason::Request | SnapshotReason::Unspecified => "",
     }
+}
+
+/// The snapshot, backup or other VM that a restore reads.
+pub fn restore_source(operation: &Operation) -> String {
+    match (&*operation.snapshot, short_backup_id(&operation.backup)) {
+        ("", "") => "a copy of another VM's data".to_owned(),
+        (snapshot, "") => format!("snapshot {snapshot}"),
+        (_, backup) => format!("backup {backup}"),
+    }
+}
+
+/// What a restore does, and then its consequences in indented lines.
+pub fn restore_preview(restore: &Restore, operation: &Operation) -> Vec<String> {
+    let Operation { vm, node, snapshot, backup, volumes, .. } = operation;
+    let source = restore_source(operation);
+    let loss = if snapshot.is_empty() && backup.is_empty() {
+        "its own data is replaced".to_owned()
+    } else {
+        format!("the writes of the last {} are undone", age(restore.age_ms))
+    };
+    let mut lines = vec![format!(
+        "{vm}: restore {source} from {} on {node} (volumes: {})",
+        utc(restore.taken_at_ms),
+        volumes.join(", ")
+    )];
+    lines.extend(restore.generation.map(|number| format!("  the VM returns to generation {number}")));
+    if !restore.replaced_volumes.is_empty() {
+        lines.push(format!("  {loss}; the replaced data is kept as a snapshot"));
+    }
+    if !restore.abandoned_on.is_empty() {
+        lines.push(format!("  {loss}; the volumes on {} are abandoned", restore.abandoned_on));
+    }
+    lines.extend(operation.warning.split_terminator("; ").map(|warning| format!("  warning: {warning}")));
+    if restore.restarts {
+        lines.push("  the VM restarts once the data is copied".to_owned());
+    } else if !restore.deployed {
+        lines.push("  the VM is not deployed; it uses the data once `blixard deploy` starts it".to_owned());
+    }
+    lines
+        .iter()
+        .map(|line| {
+            format!("{}{}", if line.starts_with(' ') { "  " } else { "" }, one_line(line.trim_start()))
+        })
+        .collect()
 }

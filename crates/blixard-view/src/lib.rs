@@ -12,8 +12,8 @@ mod usage;
 
 pub use blixard_types::text::count;
 pub use data::{
-    move_downtime, move_route, operation_note, operation_progress, operation_status, short_backup_id,
-    snapshot_note,
+    move_downtime, move_route, operation_note, operation_progress, operation_status, restore_preview,
+    restore_source, short_backup_id, snapshot_note,
 };
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit, user_roles};

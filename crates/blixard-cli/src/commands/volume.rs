@@ -1,6 +1,7 @@
 //! `blixard volume`.
 
 mod choose;
+mod copy;
 mod export;
 mod import;
 
@@ -55,6 +56,14 @@ pub(crate) enum VolumeCommand {
         after_help = "Examples:\n  blixard volume export shop/db:data db.img\n  blixard volume export shop/db:data - | zstd > db.img.zst"
     )]
     Export(export::ExportVolumeArgs),
+    /// Replace or create a VM's volumes with copies of another VM's volumes of the same names.
+    ///
+    /// The VMs may differ in their tenant and their host. A QEMU source keeps running. The target restarts once the copy is
+    /// complete, and its replaced data is kept as a snapshot.
+    #[command(
+        after_help = "Examples:\n  blixard volume copy shop/db staging/db\n  blixard volume copy shop/db:data staging/db --snapshot before-import --confirm"
+    )]
+    Copy(copy::CopyVolumesArgs),
     /// Delete a volume and its data, and wait until its host has removed it.
     ///
     /// Fails while a VM that should run uses the volume. Afterwards, the VM can be scheduled on any host, with a new
@@ -142,6 +151,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Re
         VolumeCommand::List { tenant, stale } => list(session, tenant, stale.stale).await,
         VolumeCommand::Import(args) => import::run(session, &args).await,
         VolumeCommand::Export(args) => export::run(session, &args).await,
+        VolumeCommand::Copy(args) => copy::run(session, args).await,
         VolumeCommand::Delete(args) => delete(session, &args).await,
         VolumeCommand::Choose(args) => choose::run(session, &args).await,
         VolumeCommand::Forget(args) => forget(session, &args).await,

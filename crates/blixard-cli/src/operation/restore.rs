@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use blixard_proto::v1::{self, VmStatus};
 use blixard_types::VmId;
-use blixard_view::{Label as _, age, one_line, short_backup_id, utc};
+use blixard_view::{Label as _, restore_preview};
 use clap::Args;
 use serde::Serialize;
 
 use super::{OperationWait, check, follow, summary};
 use crate::error::{ErrorKind, Failure, Result};
+use crate::output::Out;
 use crate::output::json::some;
-use crate::output::{Out, list};
 use crate::resources::operation::Operation;
 use crate::resources::vm;
 use crate::rollout::wait::Deadline;
@@ -54,46 +54,6 @@ struct Restored {
     dry_run: bool,
 }
 
-fn preview(restore: &v1::Restore, operation: &v1::Operation) -> Vec<String> {
-    let v1::Operation { vm, node, snapshot, backup, volumes, .. } = operation;
-    let source = if backup.is_empty() {
-        format!("snapshot {snapshot}")
-    } else {
-        format!("backup {}", short_backup_id(backup))
-    };
-    let mut lines = vec![format!(
-        "{vm}: restore {source} from {} on {node} (volumes: {})",
-        utc(restore.taken_at_ms),
-        list(volumes, ", ")
-    )];
-    lines.extend(restore.generation.map(|number| format!("  the VM returns to generation {number}")));
-    if !restore.replaced_volumes.is_empty() {
-        lines.push(format!(
-            "  the writes of the last {} are undone; the replaced data is kept as a snapshot",
-            age(restore.age_ms)
-        ));
-    }
-    if !restore.abandoned_on.is_empty() {
-        lines.push(format!(
-            "  the writes of the last {} are undone; the volumes on {} are abandoned",
-            age(restore.age_ms),
-            restore.abandoned_on
-        ));
-    }
-    lines.extend(operation.warning.split_terminator("; ").map(|warning| format!("  warning: {warning}")));
-    if restore.restarts {
-        lines.push("  the VM restarts once the data is copied".to_owned());
-    } else if !restore.deployed {
-        lines.push("  the VM is not deployed; it uses the data once `blixard deploy` starts it".to_owned());
-    }
-    lines
-        .iter()
-        .map(|line| {
-            format!("{}{}", if line.starts_with(' ') { "  " } else { "" }, one_line(line.trim_start()))
-        })
-        .collect()
-}
-
 /// Prints a preview, or follows the restore that the daemon has begun.
 pub(crate) async fn conclude(
     session: &mut Session<'_>,
@@ -102,7 +62,8 @@ pub(crate) async fn conclude(
     args: RestoreArgs,
 ) -> Result {
     let mut operation = restore.operation.clone().unwrap_or_default();
-    let (mut lines, waits) = (preview(&restore, &operation), !args.is_preview() && !args.wait.no_wait);
+    let (mut lines, waits) =
+        (restore_preview(&restore, &operation), !args.is_preview() && !args.wait.no_wait);
     let deadline = Deadline::after(args.wait.timeout);
     if !args.is_preview() {
         lines.drain(..).for_each(|line| session.reporter.line(line));

@@ -1,7 +1,9 @@
 //! A long operation in JSON output, and its progress and result as text.
 
 use blixard_proto::v1::{self, OperationKind, OperationPhase, OperationStatus};
-use blixard_view::{Label as _, move_route, one_line, operation_progress, short_backup_id, size};
+use blixard_view::{
+    Label as _, move_route, one_line, operation_progress, restore_source, short_backup_id, size,
+};
 use serde::Serialize;
 
 use crate::output::json::some;
@@ -124,8 +126,7 @@ pub(crate) fn outcome(operation: &v1::Operation) -> String {
             )
         }
         (_, OperationKind::Restore) => {
-            let source =
-                if backup.is_empty() { format!("snapshot {snapshot}") } else { format!("backup {backup}") };
+            let source = restore_source(operation);
             let kept = if kept_snapshot.is_empty() {
                 String::new()
             } else {

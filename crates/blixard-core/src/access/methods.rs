@@ -178,6 +178,7 @@ pub static METHODS: &[Method] = &[
     change("/blixard.v1.VolumeBackupService/Restore", DEPLOYER, "backup restore"),
     change("/blixard.v1.VolumeBackupService/Check", OPERATOR, "backup check"),
     read("/blixard.v1.VolumeBackupService/Checks", VIEWER, "backup list"),
+    change("/blixard.v1.VolumeService/Copy", DEPLOYER, "volume copy"),
     read("/blixard.v1.SecretService/List", VIEWER, "secret list"),
     read("/blixard.v1.SecretService/HostKey", VIEWER, "vm host-key"),
     change("/blixard.v1.SecretService/Set", DEPLOYER, "secret set"),

@@ -42,7 +42,8 @@ fn may_report(operation: &Operation, node: NodeId, phase: OperationPhase, status
                 phase,
                 OperationPhase::Stopping | OperationPhase::Booting | OperationPhase::Removing
             );
-            is_current && !waits && operation.node == Some(node)
+            let is_early = phase == OperationPhase::Preparing && operation.is_restore();
+            is_current && !waits && !is_early && operation.node == Some(node)
         }
     }
 }
@@ -59,6 +60,11 @@ impl ClusterState {
         match command {
             DataCommand::Begin { vm, request: OperationRequest::Verify(download) } => {
                 return self.begin_verification(vm, download, context);
+            }
+            DataCommand::Begin { vm, request: OperationRequest::Copy(request) } => {
+                let (export, restore) = self.plan_copy(vm, request)?;
+                self.begin_operation(export, context);
+                return Ok(self.begin_operation(restore, context));
             }
             DataCommand::Begin { vm, request } => {
                 let operation = self.plan_operation(vm, request)?;

@@ -34,7 +34,8 @@ use crate::time::UnixMillis;
 pub use access::AccessCommand;
 pub use automation::{AutomationCommand, GitopsControl, GitopsReport, GitopsRound};
 pub use data::{
-    DataChoice, DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult, PhaseStatus,
+    CopyRequest, DataChoice, DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult,
+    PhaseStatus,
 };
 pub use fence::FenceCommand;
 pub use ingress::IngressCommand;

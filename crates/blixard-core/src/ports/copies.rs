@@ -167,7 +167,7 @@ impl From<HypervisorError> for CopyError {
 
 /// Makes and removes the copies of this host's volumes. The calls for one VM's work directory must not overlap.
 pub trait Copies: Send + Sync + 'static {
-    /// Executes any step but `Send`, `Receive` and `Transfer`. Dropping the future cancels it, and it can be repeated after any interruption.
+    /// Executes any step that involves no client and no other host. Dropping the future cancels it, and it can be repeated after any interruption.
     fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>>;
 
     /// Opens the image of the step `Send`.

@@ -38,6 +38,8 @@ pub enum MoveStream {
     /// NBD.
     Volume(VolumeName),
     Memory,
+    /// The data of an offered image, which flows towards the caller.
+    Offered(VolumeName),
 }
 
 /// The target of one move. Dropping it closes its connections.
@@ -68,6 +70,12 @@ pub trait Moves: Send + Sync + 'static {
 
     /// Begins the step `Receive`. The future ends if the target must fail the move, because its disk is nearly full.
     fn receive(&self, job: Job) -> (Arc<dyn MoveTarget>, BoxFuture<'static, CopyError>);
+
+    /// Begins the step `Offer`.
+    fn offer(&self, job: Job) -> Arc<dyn MoveTarget>;
+
+    /// Executes the step `Fetch`.
+    fn fetch(&self, job: Job, source: Arc<dyn MoveTarget>) -> BoxFuture<'_, Result<(), CopyError>>;
 }
 
 /// A limit for the rate of transfers, which several of them share.

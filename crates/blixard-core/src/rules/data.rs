@@ -2,6 +2,7 @@
 //!
 //! A request becomes the record of its operation here, so that a preview, the leader and `apply` agree.
 
+mod copy;
 mod moves;
 mod obstacle;
 mod rehearsal;
@@ -66,6 +67,7 @@ impl ClusterState {
             }
             OperationRequest::RestoreBackup(download) => self.plan_backup_restore(id, download),
             OperationRequest::Verify(download) => Ok(self.plan_verification(id, download)?.operation),
+            OperationRequest::Copy(request) => Ok(self.plan_copy(id, request)?.1),
             OperationRequest::Move(request) => {
                 self.check_shares_on(id, Some(request.to))?;
                 self.plan_move(id, *request)
@@ -110,6 +112,7 @@ impl ClusterState {
             end: None,
             identities: Identities::new(),
             stored_as: BTreeMap::new(),
+            reader: None,
         }
     }
 

@@ -72,6 +72,7 @@ impl MoveLinks {
             operation: operation.0,
             client,
             pace: Arc::clone(&self.uploads),
+            downloads: Arc::clone(&self.downloads),
             relays: Mutex::default(),
         })
     }
@@ -136,6 +137,11 @@ async fn relay<T>(
     tokio::try_join!(send, receive).map(drop)
 }
 
+/// In a move, only acknowledgements flow back, and they must not wait.
+fn if_offered(stream: &MoveStream, pace: &Arc<dyn Pace>) -> Option<Arc<dyn Pace>> {
+    matches!(stream, MoveStream::Offered(_)).then(|| Arc::clone(pace))
+}
+
 fn spawn(relays: &Mutex<JoinSet<()>>, relay: impl Future<Output = io::Result<()>> + Send + 'static) {
     relays.lock().unwrap_or_else(PoisonError::into_inner).spawn(async {
         if let Err(error) = relay.await {
@@ -149,6 +155,7 @@ struct TargetLink {
     operation: u64,
     client: MoveTargetServiceClient<Channel>,
     pace: Arc<dyn Pace>,
+    downloads: Arc<dyn Pace>,
     relays: Mutex<JoinSet<()>>,
 }
 
@@ -197,7 +204,13 @@ impl MoveTarget for TargetLink {
             let (own, hypervisor) = std::os::unix::net::UnixStream::pair()?;
             spawn(
                 &self.relays,
-                relay(own.into(), incoming, outgoing, |frame| frame, [Some(Arc::clone(&self.pace)), None]),
+                relay(
+                    own.into(),
+                    incoming,
+                    outgoing,
+                    |frame| frame,
+                    [Some(Arc::clone(&self.pace)), if_offered(&stream, &self.downloads)],
+                ),
             );
             Ok(hypervisor.into())
         }))
@@ -243,15 +256,13 @@ impl MoveTargetService for MoveApi {
         let first =
             incoming.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
         let reception = links.reception(first.operation, (links.caller)(&extensions)).await?;
-        let socket = reception
-            .target
-            .connect(decode_json("stream", &first.stream)?)
-            .await
-            .map_err(super::service::status)?;
+        let stream = decode_json("stream", &first.stream)?;
+        let uploads = if_offered(&stream, &links.uploads);
+        let socket = reception.target.connect(stream).await.map_err(super::service::status)?;
         let (outgoing, frames) = mpsc::channel(FRAMES_QUEUED);
         spawn(
             &reception.relays,
-            relay(socket, incoming, outgoing, Ok, [None, Some(Arc::clone(&links.downloads))]),
+            relay(socket, incoming, outgoing, Ok, [uploads, Some(Arc::clone(&links.downloads))]),
         );
         Ok(Response::new(frames.into()))
     }

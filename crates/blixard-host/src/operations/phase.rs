@@ -88,6 +88,17 @@ impl Worker {
             Some(Step::Install { vm, .. } | Step::Rename(Rename { from: vm, .. })) => {
                 self.check_stopped(vm).await?;
             }
+            Some(Step::Fetch { peer, export }) => {
+                let mover =
+                    self.host.operations.mover.as_ref().ok_or("this host cannot reach other hosts")?;
+                let source = mover.links.open(*export, *peer);
+                return mover
+                    .moves
+                    .fetch(job, source)
+                    .await
+                    .map(|()| PhaseResult::default())
+                    .map_err(|error| chain(&error));
+            }
             // The hypervisor of an aborted move may not have exited yet.
             Some(Step::Reserve) => {
                 while self.check_stopped(&job.vm).await.is_err() {

@@ -101,7 +101,7 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         CopySource::Backup(backup) => {
             (view.repository, view.backup) = (backup.repository.to_string(), backup.id.clone());
         }
-        CopySource::Running { .. } | CopySource::Stopped => {}
+        CopySource::Running { .. } | CopySource::Stopped | CopySource::Export(_) => {}
     }
     let kind = match &operation.kind {
         OperationKind::Snapshot { name } => {

@@ -1,6 +1,7 @@
 //! `OperationService`, and what the services for snapshots, backups and exports share.
 
 mod backup;
+mod copy;
 mod export;
 mod moves;
 pub(super) mod peer;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::{Command, DataCommand, OperationRequest, Outcome};
+use blixard_core::model::command::{Command, CopyRequest, DataCommand, OperationRequest, Outcome};
 use blixard_core::model::data::{CopySource, Operation, OperationKind};
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_proto::operation_view;
@@ -120,7 +121,12 @@ impl Server {
             let taken = match &operation.source {
                 CopySource::Snapshot { name } => state.known_snapshot(vm, name)?.taken,
                 CopySource::Backup(backup) => backup.taken,
-                CopySource::Running { .. } | CopySource::Stopped => now,
+                CopySource::Running { .. } | CopySource::Stopped | CopySource::Export(_) => match &request {
+                    OperationRequest::Copy(CopyRequest { from, snapshot: Some(name), .. }) => {
+                        state.known_snapshot(from, name)?.taken
+                    }
+                    _ => now,
+                },
             };
             let elsewhere = state
                 .volumes_of(vm)

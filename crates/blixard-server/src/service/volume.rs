@@ -11,9 +11,9 @@ use blixard_proto::v1::choose_data_request::Choice;
 use blixard_proto::v1::data_identities::{Entry, entry};
 use blixard_proto::v1::volume_service_server::VolumeService;
 use blixard_proto::v1::{
-    ChooseDataRequest, ChooseDataResponse, DataIdentities, DeleteVolumeRequest, DeleteVolumeResponse,
-    ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
-    ListVolumesRequest, ListVolumesResponse,
+    ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DataIdentities, DeleteVolumeRequest,
+    DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest,
+    ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
 };
 use blixard_proto::{vm_id, volume_id, volume_view};
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
@@ -153,6 +153,10 @@ impl VolumeService for VolumeApi {
     }
 
     type ExportStream = ResponseStream<ExportVolumeResponse>;
+
+    async fn copy(&self, request: Request<CopyVolumesRequest>) -> Result<Response<Restore>, Status> {
+        self.data.copy(request).await.map(Response::new)
+    }
 
     async fn export(
         &self,

@@ -70,6 +70,8 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::LacksVolume { volume, host, .. } => format!("restore a backup on {host}, or move the VM first with `blixard vm move`; if {host} is lost, run `blixard volume forget {volume}`"),
         Refused::SharesElsewhere { vm, .. } => format!("copy the files yourself, and run `blixard vm move {vm} --leave-directories`; if the VM does not need them, mark the share as `disposable`"),
         Refused::Blocked { vm } | Refused::NoChoice { vm } => format!("run `blixard vm explain {vm}`"),
+        Refused::SameVm { .. } => "to return to a snapshot, use `blixard snapshot restore`".to_owned(),
+        Refused::NoCommonVolume { .. } => "give the volumes the same names in both VMs".to_owned(),
         Refused::Ended { .. } | Refused::Outdated => return None,
     })
 }

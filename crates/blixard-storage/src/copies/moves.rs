@@ -3,6 +3,7 @@
 //! The target writes to registered images in the VM's directory, so the commit needs no further step on the host.
 
 mod chunks;
+mod offer;
 mod source;
 mod target;
 #[cfg(test)]
@@ -37,6 +38,14 @@ fn failure(reason: impl Into<String>) -> CopyError {
 }
 
 impl Moves for DiskCopies {
+    fn offer(&self, job: Job) -> Arc<dyn MoveTarget> {
+        Arc::new(offer::Offer::new(self, job))
+    }
+
+    fn fetch(&self, job: Job, source: Arc<dyn MoveTarget>) -> BoxFuture<'_, Result<(), CopyError>> {
+        Box::pin(async move { offer::fetch(self, &job, &*source).await })
+    }
+
     fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {
         Box::new(source::SendingHost::new(self.clone(), job, target))
     }

@@ -175,11 +175,7 @@ fn former_name(name: &str, spec: &Spec) -> Result<VmId, SpecError> {
         problem: SpecProblem::Shape(error.to_string()),
     })?;
     if *id.tenant() != spec.tenant {
-        rule_broken(
-            key,
-            &name,
-            "a rename stays within its tenant; use `blixard volume export` and `import`",
-        )?;
+        rule_broken(key, &name, "a rename stays within its tenant; use `blixard volume copy`")?;
     }
     Ok(id)
 }

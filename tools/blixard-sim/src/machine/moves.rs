@@ -130,6 +130,16 @@ impl Copies for Mover {
 }
 
 impl Moves for Mover {
+    fn offer(&self, job: Job) -> Arc<dyn MoveTarget> {
+        self.receive(job).0
+    }
+
+    fn fetch(&self, _: Job, _: Arc<dyn MoveTarget>) -> BoxFuture<'_, Result<(), CopyError>> {
+        Box::pin(async {
+            Err(CopyError::Move { reason: "the simulation has no copies between VMs".to_owned() })
+        })
+    }
+
     fn transfer(&self, job: Job, _: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {
         Box::new(Source { mover: self.clone(), job })
     }

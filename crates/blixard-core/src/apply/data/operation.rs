@@ -50,7 +50,7 @@ impl ClusterState {
                 self.discard_snapshots(id, |known, _| known == name, context);
             }
             (OperationKind::Rehearsal { .. }, _) if self.has(Feature::Upkeep) => {
-                self.record_verification(&operation, &result, context)
+                self.record_verification(&operation, &result, context);
             }
             (OperationKind::Move(moved), _) if !operation.is_committed() => {
                 self.discard_copy(&operation, moved);
@@ -152,6 +152,15 @@ impl ClusterState {
             OperationPhase::Stopping if self.vms.get(id).is_some_and(|vm| vm.run.host().is_some()) => {
                 self.stop_for_operation(id, context);
                 return false;
+            }
+            OperationPhase::Preparing => {
+                let is_ready = |export: &Operation| {
+                    export.reader == Some(operation.id) && export.phase == OperationPhase::Sending
+                };
+                if !self.data.operations.values().any(is_ready) {
+                    return false;
+                }
+                self.enter_phase(id, OperationPhase::Copying, context);
             }
             OperationPhase::Stopping if operation.is_restore() => self.commit_restore(id, context),
             OperationPhase::Stopping => self.enter_phase(id, OperationPhase::Copying, context),

@@ -72,7 +72,7 @@ impl fmt::Display for WorkKey {
     }
 }
 
-/// The work of one phase. The first four fill the work directory, and the others use it. Each can be repeated.
+/// The work of one phase. The first six fill the work directory, and the others use it. Each can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Step {
@@ -88,6 +88,18 @@ pub enum Step {
     CopySnapshot(SnapshotKey),
     /// Restores the backup with this ID.
     Download(String),
+    /// Copies the images that another VM's export offers on this host.
+    CopyExport(Export),
+    /// The same for an export on another host.
+    Fetch {
+        peer: NodeId,
+        export: OperationId,
+    },
+    /// Serves the images of the work directory, or of a snapshot, to another host.
+    Offer {
+        peer: NodeId,
+        snapshot: Option<SnapshotKey>,
+    },
     /// Turns the copies into a snapshot.
     Keep(SnapshotKey),
     /// Turns the copies into the images of a VM that does not run.
@@ -106,6 +118,14 @@ pub enum Step {
     Receive(Transfer),
     /// Executes all of the source's phases, because the mirrors must outlast each of them.
     Transfer(Transfer),
+}
+
+/// Where an export has its images.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Export {
+    pub vm: VmId,
+    pub key: WorkKey,
+    pub snapshot: Option<SnapshotKey>,
 }
 
 /// One host's part of a move.
@@ -280,6 +300,19 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
         }
         (OperationPhase::Copying, _, CopySource::Snapshot { name }) => Step::CopySnapshot(key(name)?),
         (OperationPhase::Copying, _, CopySource::Backup(backup)) => Step::Download(backup.id.clone()),
+        (OperationPhase::Copying, _, CopySource::Export(export)) => {
+            let export = state.data.operation(*export)?;
+            if export.node == operation.node {
+                Step::CopyExport(images_of(state, export)?)
+            } else {
+                Step::Fetch { peer: export.node?, export: export.id }
+            }
+        }
+        (OperationPhase::Sending, ..) if operation.reader.is_some() => {
+            let peer =
+                state.data.operation(operation.reader?)?.node.filter(|peer| Some(*peer) != operation.node)?;
+            Step::Offer { peer, snapshot: images_of(state, operation)?.snapshot }
+        }
         (OperationPhase::Sending, _, CopySource::Snapshot { name }) => Step::Send(Some(key(name)?)),
         (OperationPhase::Sending, ..) => Step::Send(None),
         (OperationPhase::Uploading, ..) => Step::Upload(upload(state, operation)?),
@@ -296,6 +329,18 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
         (OperationPhase::Installing, OperationKind::Rename(rename), _) => Step::Rename(rename.clone()),
         (OperationPhase::Installing, ..) => Step::Install { vm: operation.clone_vm()?.clone(), kept: None },
         _ => return None,
+    })
+}
+
+fn images_of(state: &ClusterState, export: &Operation) -> Option<Export> {
+    let snapshot = match &export.source {
+        CopySource::Snapshot { name } => Some(state.data.snapshot(&export.vm, name)?.key(name)),
+        _ => None,
+    };
+    Some(Export {
+        vm: export.vm.clone(),
+        key: WorkKey { operation: export.id, started: export.started },
+        snapshot,
     })
 }
 

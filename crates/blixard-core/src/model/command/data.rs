@@ -81,7 +81,8 @@ impl DataCommand {
     pub(crate) const fn needs_upkeep(&self) -> bool {
         matches!(
             self,
-            Self::EndUpkeep { .. }
+            Self::Begin { request: OperationRequest::Copy(_), .. }
+                | Self::EndUpkeep { .. }
                 | Self::MissVerification { .. }
                 | Self::Report { report: DataReport::Phase { status: PhaseStatus::Waiting(_), .. }, .. }
         )
@@ -138,6 +139,19 @@ pub enum OperationRequest {
     },
     /// The files in the VM's shares stay behind.
     MoveWithoutShares(MoveRequest),
+    Copy(CopyRequest),
+}
+
+/// Restores the volumes of another VM, which may belong to another tenant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopyRequest {
+    pub from: VmId,
+    /// By default, all that the receiving VM declares.
+    pub volume: Option<VolumeName>,
+    pub snapshot: Option<SnapshotName>,
+    /// The host that receives them.
+    pub node: NodeId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 //! export                   (copying) ─▶ sending
 //! backup                   copying ─▶ uploading
 //! restore                  copying ─▶ stopping ─▶ INSTALLING
+//! copy        (preparing) ─▶ a restore, together with an export of the other VM
 //! rename                                          INSTALLING
 //! rehearsal                copying ─────────────▶ INSTALLING ─▶ booting ─▶ REMOVING
 //! ```
@@ -63,12 +64,15 @@ pub struct Operation {
     /// A limit of the result that the user should know.
     pub warning: Option<String>,
     pub end: Option<OperationEnd>,
-    /// Those of the copied data. This and the next are set only from state machine version 11.
+    /// Those of the copied data. This and the following are set only from state machine version 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub identities: Identities,
     /// The name in the source of each volume that has been renamed since.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stored_as: BTreeMap<VolumeName, VolumeName>,
+    /// The restore that reads this export.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reader: Option<OperationId>,
 }
 
 /// Where the images of a rename come from.
@@ -129,6 +133,8 @@ pub enum CopySource {
         name: SnapshotName,
     },
     Backup(StoredBackup),
+    /// Another VM's export.
+    Export(OperationId),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,7 +153,7 @@ pub enum OperationPhase {
     Booting,
     /// Waits for the deletion of the temporary VM.
     Removing,
-    /// The target of a move creates empty images.
+    /// The target of a move creates empty images, or a restore waits for the export that it reads.
     Preparing,
     /// The target fetches the VM's closure.
     Fetching,
@@ -278,8 +284,9 @@ impl Operation {
             return self.phase != OperationPhase::Booting;
         }
         // A VM that is deployed during the restore of its volumes must not start with empty ones.
-        let replaces =
-            self.is_restore() && (self.phase != OperationPhase::Copying || self.generation.is_none());
+        let replaces = self.is_restore()
+            && (!matches!(self.phase, OperationPhase::Preparing | OperationPhase::Copying)
+                || self.generation.is_none());
         self.vm == *vm && (replaces || self.source == CopySource::Stopped && self.reads_volumes())
     }
 

@@ -92,6 +92,10 @@ pub enum DataRejection {
     Blocked { vm: VmId },
     #[error("VM {vm} does not wait for that decision about its data")]
     NoChoice { vm: VmId },
+    #[error("VM {vm} cannot be copied to itself")]
+    SameVm { vm: VmId },
+    #[error("VM {vm} declares none of the volumes that would be copied: {volumes}")]
+    NoCommonVolume { vm: VmId, volumes: String },
 }
 
 /// Why a VM or a volume cannot be renamed.

@@ -12,6 +12,9 @@ impl ClusterState {
         if matches!(operation.kind, OperationKind::Relocation { .. }) {
             return None;
         }
+        if let Some(result) = self.result_of_copy(operation) {
+            return Some(result);
+        }
         if let Some(node) = operation.node {
             let Some(host) = self.nodes.get(&node) else {
                 return Some(OperationResult::Failed("its host was removed".to_owned()));

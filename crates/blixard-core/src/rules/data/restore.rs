@@ -135,7 +135,7 @@ impl ClusterState {
         if is_valid { Ok(()) } else { Err(Refused::InvalidBackup) }
     }
 
-    fn plan_restore(&self, operation: Operation, node: NodeId) -> Result<Operation, Rejection> {
+    pub(super) fn plan_restore(&self, operation: Operation, node: NodeId) -> Result<Operation, Rejection> {
         let id = &operation.vm;
         let host = self.data_host(id, node)?;
         let vm = self.vms.get(id);

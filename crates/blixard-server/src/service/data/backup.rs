@@ -68,7 +68,7 @@ impl DataApi {
     }
 
     /// The first request that may begin now. If there is none, the first one, whose rejection explains why.
-    fn choose(
+    pub(super) fn choose(
         &self,
         vm: &VmId,
         requests: impl Iterator<Item = OperationRequest>,
@@ -77,7 +77,12 @@ impl DataApi {
             .server
             .state
             .read(|state| requests.min_by_key(|request| state.plan_operation(vm, request).is_err()));
-        chosen.ok_or_else(|| Status::internal("no host was chosen"))
+        chosen.ok_or_else(|| {
+            with_hint(
+                Status::unavailable(format!("no host is available for VM {vm}")),
+                "run `blixard node list`",
+            )
+        })
     }
 }
 
@@ -243,7 +248,7 @@ impl VolumeBackupService for DataApi {
             let status = Status::invalid_argument("a backup can be restored only within its tenant");
             return Err(with_hint(
                 status,
-                "to move data between tenants, use `blixard volume export` and `import`",
+                "restore it under another name with `--as`, and pass it on with `blixard volume copy`",
             ));
         }
         let mut reader = self.reader(&source, &vm).await?;

@@ -65,7 +65,7 @@ pub(super) fn repository_of(state: &ClusterState, vm: &VmId, named: &str) -> Res
 }
 
 /// The named host, or else the host of the VM's volumes, or else every host that is usable.
-fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<Vec<NodeId>, Status> {
+pub(super) fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<Vec<NodeId>, Status> {
     let hosts = || state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Host));
     if let Some(name) = parse_optional::<NodeName>(named)? {
         let unknown = || {

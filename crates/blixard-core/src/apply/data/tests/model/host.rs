@@ -201,7 +201,9 @@ impl World {
                 .collect::<Option<Contents>>()
         };
         match step {
-            Step::Capture { .. } => drop(host.work.insert(work, host.capture(id, order)?)),
+            Step::Capture { .. } | Step::CaptureChanges { .. } => {
+                host.work.insert(work, host.capture(id, order)?);
+            }
             Step::CopySnapshot(key) => {
                 let copies = host.snapshot(id, key).and_then(read);
                 let warning = format!("snapshot {} lacks", key.name);
@@ -245,7 +247,11 @@ impl World {
                 }
             }
             Step::Reserve => return host.imports.keys().all(|volume| volume.vm != *id).then_some(()),
-            Step::Send(_) | Step::Receive(_) => {}
+            Step::Send(_)
+            | Step::Receive(_)
+            | Step::CopyExport { .. }
+            | Step::Fetch { .. }
+            | Step::Offer { .. } => {}
         }
         Some(())
     }
@@ -296,6 +302,7 @@ impl World {
         let (vm, cluster, identities) = (Some(vm.clone()), Some(*cluster), history.identities.clone());
         let backup = ListedBackup {
             id: id.clone(),
+            first_id: None,
             taken: *taken,
             added_bytes: 0,
             vm,

@@ -124,6 +124,13 @@ fn identity_cases() -> Vec<Case> {
         case("VolumeBackupService/History", Viewer, Object, &source).failing(FailedPrecondition),
         case("VolumeBackupService/Check", Operator, Object, &source).failing(FailedPrecondition),
         case("VolumeBackupService/Checks", Viewer, Scope::Cluster, &()),
+        case(
+            "VolumeService/Copy",
+            Deployer,
+            Object,
+            &v1::CopyVolumesRequest { vm: vm(), from_vm: vm(), ..Default::default() },
+        )
+        .failing(FailedPrecondition),
         case("VolumeBackupService/Unpin", Deployer, Object, &change).failing(FailedPrecondition),
         case("VolumeBackupService/Delete", Deployer, Object, &change).failing(FailedPrecondition),
     ]
