@@ -1,5 +1,6 @@
 //! Follows a long operation, for the commands that begin one.
 
+pub(crate) mod files;
 pub(crate) mod restore;
 
 use std::io::Write as _;

@@ -13,6 +13,7 @@ pub mod closure;
 pub mod consensus;
 pub mod copies;
 pub mod devices;
+pub mod files;
 pub mod git;
 pub mod health;
 pub mod host_network;

@@ -4,6 +4,7 @@
 //! repeated, so nothing here has to survive the daemon.
 
 mod export;
+mod files;
 mod inventory;
 mod link;
 mod moves;
@@ -20,10 +21,11 @@ use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
 use blixard_core::model::data::{OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::{Copies, Job};
+use blixard_core::ports::files::VolumeFiles;
 use blixard_proto::encode_json;
 use blixard_proto::v1::OperationReport;
 use blixard_types::{Epoch, VmId, VolumeId, chain};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
@@ -46,6 +48,7 @@ pub struct Operations {
     orders: watch::Sender<Option<DataOrders>>,
     exports: export::Exports,
     mover: Option<Mover>,
+    files: Option<(Arc<dyn VolumeFiles>, Arc<Semaphore>)>,
     portable: Option<inventory::Portable>,
 }
 
@@ -196,7 +199,7 @@ impl Runner {
                         *peer,
                         mover.moves.offer(Job::new(&id, &order)),
                     );
-                    std::future::pending().await
+                    std::future::pending::<()>().await;
                 }
                 (Some(_), _) => worker.run_phase(id, order).await,
             }

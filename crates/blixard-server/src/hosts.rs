@@ -2,6 +2,7 @@
 
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
+use blixard_proto::v1::host_file_service_client::HostFileServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
@@ -28,6 +29,11 @@ pub trait ConsoleAccess: Send + Sync + 'static {
     /// Returns a client for the backups and exports of `node`. By default there is none.
     fn data_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {
         Box::pin(std::future::ready(Err(Status::unimplemented("backups and exports are not available"))))
+    }
+
+    /// Returns a client for the files in the copies that `node` reads. By default there is none.
+    fn files_of(&self, _node: NodeId) -> BoxFuture<'_, Result<HostFileServiceClient<Channel>, Status>> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("files are not available"))))
     }
 
     /// Returns a client for the measurements of `node`. By default there is none.

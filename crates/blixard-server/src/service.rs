@@ -54,6 +54,7 @@ use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_backup_service_server::VolumeBackupServiceServer;
+use blixard_proto::v1::volume_file_service_server::VolumeFileServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_types::NodeAddress;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -100,6 +101,7 @@ pub struct Services {
     /// The gRPC service that hosts call during an operation.
     pub operation_peer: Bounded<OperationPeerServiceServer<data::peer::OperationPeerApi>>,
     pub snapshot: Bounded<SnapshotServiceServer<data::DataApi>>,
+    pub volume_file: Bounded<VolumeFileServiceServer<data::DataApi>>,
     pub volume_backup: Bounded<VolumeBackupServiceServer<data::DataApi>>,
     /// The gRPC service that other nodes call.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
@@ -177,6 +179,7 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
         })),
         snapshot: Bounded(SnapshotServiceServer::new(data.clone())),
+        volume_file: Bounded(VolumeFileServiceServer::new(data.clone())),
         volume_backup: Bounded(VolumeBackupServiceServer::new(data.clone())),
         peer: Bounded(PeerServiceServer::new(peer::PeerApi { server: server.clone() })),
         placement: Bounded(PlacementServiceServer::new(placement::PlacementApi { server: server.clone() })),

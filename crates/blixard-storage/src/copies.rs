@@ -10,6 +10,7 @@
 pub(crate) mod backup;
 mod capture;
 pub(crate) mod file;
+mod files;
 mod install;
 mod moves;
 pub(crate) mod qemu;
@@ -175,7 +176,7 @@ impl DiskCopies {
                 return self.rename(&job, rename).await.map(|()| PhaseResult::default());
             }
             Some(Step::CopySnapshot(snapshot)) => {
-                self.copy_images(&job, self.snapshot_dir(&job.vm, snapshot)).await?
+                self.copy_images(&job, self.snapshot_dir(&job.vm, snapshot)).await?;
             }
             Some(Step::CopyExport(Export { vm, key, snapshot })) => {
                 let work = || self.dir_of(vm).join("work").join(key.to_string());

@@ -16,6 +16,7 @@
 mod ceph;
 mod copies;
 mod disk;
+mod ext4;
 mod format;
 mod image;
 mod import;
@@ -38,11 +39,13 @@ use tokio::sync::Mutex;
 
 pub use ceph::{Ceph, CephAccess};
 pub use copies::DiskCopies;
+pub use ext4::program::read_files;
 use format::Formatter;
 use image::{Owner, VmDir};
 pub use program::Programs;
 use register::{Entry, Kind, Register};
 pub use restic::Restic;
+pub use restic::mount::run_mount_helper;
 
 /// Manages the VM volumes below a state directory. Operations are serialized per VM, also across clones, so a hung
 /// operation does not block other VMs.

@@ -9,6 +9,7 @@
 
 mod history;
 mod locks;
+pub(crate) mod mount;
 mod output;
 mod session;
 

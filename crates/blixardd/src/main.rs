@@ -21,6 +21,7 @@ mod traces;
 
 use std::error::Error;
 use std::io::Write as _;
+use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -65,6 +66,12 @@ enum Part {
     /// Run a program under another host name (run in restic's sandbox)
     #[command(hide = true)]
     WithHostName(host_name::HostNameArguments),
+    /// List or archive a path of the image that standard input serves (run in a sandbox)
+    #[command(hide = true)]
+    ReadFiles {
+        #[arg(long)]
+        extract: bool,
+    },
     /// Make this server the only member of its cluster
     ///
     /// Use this when the other servers are permanently lost, or with --from to restore a backup. Stop the daemon
@@ -81,11 +88,15 @@ enum Part {
 const EXIT_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
+    if let Some(result) = blixard_storage::run_mount_helper() {
+        return exit_code(result);
+    }
     let arguments = Arguments::parse();
     match &arguments.part {
         Some(Part::Import(arguments)) => return importer::main(arguments),
         Some(Part::Drain(arguments)) => return drain::main(arguments),
         Some(Part::WithHostName(arguments)) => return fail(&host_name::exec(arguments), 1),
+        Some(Part::ReadFiles { extract }) => return exit_code(read_files(*extract)),
         Some(Part::Dns { gateway }) => return serve_dns(*gateway),
         Some(Part::Recover(_) | Part::Rejoin(_)) | None => {}
     }
@@ -125,7 +136,16 @@ fn main() -> ExitCode {
 fn serve_dns(gateway: std::net::Ipv4Addr) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let served = runtime.and_then(|runtime| runtime.block_on(blixard_network::dns::serve(gateway)));
-    served.map_or_else(|error| fail(&error, 1), |()| ExitCode::SUCCESS)
+    exit_code(served)
+}
+
+fn read_files(extracts: bool) -> std::io::Result<()> {
+    let path = std::fs::read_to_string(std::env::var_os("BLIXARD_PATH_FILE").unwrap_or_default())?;
+    blixard_storage::read_files(&std::io::stdin().as_fd().try_clone_to_owned()?.into(), &path, extracts)
+}
+
+fn exit_code(result: std::io::Result<()>) -> ExitCode {
+    result.map_or_else(|error| fail(&error, 1), |()| ExitCode::SUCCESS)
 }
 
 /// Replaces this process with a new daemon, which keeps the PID that systemd tracks. Returns only on failure.

@@ -3,6 +3,7 @@
 mod history;
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use blixard_core::model::Feature;
@@ -17,9 +18,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::compatibility::{Requires as _, lacks_method};
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::operation::restore::{self, RestoreArgs};
-use crate::operation::{self, OperationWait};
+use crate::operation::{self, OperationWait, files};
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, or_nothing};
@@ -87,6 +88,44 @@ pub(crate) enum BackupCommand {
         to_vm: Option<String>,
         #[command(flatten)]
         restore: RestoreArgs,
+    },
+    /// List a directory in a backup. Its volume must have ext4.
+    #[command(
+        override_usage = "blixard backup files [OPTIONS] <VM> [ID] [PATH]",
+        after_help = "Examples:\n  blixard backup files shop/web\n  blixard backup files shop/web 4f2a9c1e /var/lib/shop"
+    )]
+    Files {
+        /// The VM that was backed up. It need not exist any more.
+        #[arg(value_name = "VM")]
+        vm: VmId,
+        /// A backup's ID, by default the newest. Then an absolute path in the guest, or `VOLUME:/path`.
+        #[arg(value_name = "ID|PATH", num_args = 0..=2)]
+        words: Vec<String>,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Copy a file or directory from a backup to this machine. Its volume must have ext4.
+    ///
+    /// Only the needed parts of the backup are downloaded.
+    #[command(
+        override_usage = "blixard backup cp [OPTIONS] <VM> [ID] <PATH> <TARGET>",
+        after_help = "Examples:\n  blixard backup cp shop/web /var/lib/shop/orders.db .\n  blixard backup cp shop/web 4f2a9c1e /var/lib/shop/uploads old-uploads"
+    )]
+    Cp {
+        /// The VM that was backed up. It need not exist any more.
+        #[arg(value_name = "VM")]
+        vm: VmId,
+        /// A backup's ID, by default the newest. Then an absolute path in the guest, or `VOLUME:/path`.
+        #[arg(value_name = "ID|PATH", required = true)]
+        words: Vec<String>,
+        /// The path of the copy, an existing directory to copy into, or `-` for standard output.
+        #[arg(value_name = "TARGET")]
+        target: PathBuf,
+        /// Replace a file that exists.
+        #[arg(long)]
+        replace: bool,
+        #[command(flatten)]
+        place: Place,
     },
     /// Check the structure of a VM's repository, and read the next part of its data.
     ///
@@ -169,6 +208,24 @@ fn text(name: Option<&impl ToString>) -> String {
 }
 
 impl Place {
+    fn files(&self, vm: &VmId, words: &[String]) -> Result<v1::ReadFilesRequest> {
+        let (id, path) = match words {
+            [] => (None, "/"),
+            [id] if backup_id(id).is_ok() => (Some(id), "/"),
+            [path] => (None, path.as_str()),
+            [id, path] => (Some(id), path.as_str()),
+            _ => return Err(Failure::usage("expected at most one ID and one path")),
+        };
+        let invalid =
+            |word: &str, problem| Failure::usage(format!("invalid value '{}': {problem}", one_line(word)));
+        let backup = id
+            .map(|id| backup_id(id).map_err(|problem| invalid(id, problem)))
+            .transpose()?
+            .unwrap_or_default();
+        let path = files::guest_path(path).map_err(|problem| invalid(path, problem))?;
+        Ok(v1::ReadFilesRequest { source: Some(self.of(vm)), backup, path, ..Default::default() })
+    }
+
     fn of(&self, vm: &VmId) -> BackupSource {
         BackupSource {
             vm: vm.to_string(),
@@ -201,12 +258,19 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
             let v1::RepositoryCheck { repository, part, parts, error } =
                 client.check(place.of(&vm)).await.requires(Feature::Upkeep)?;
             if !error.is_empty() {
-                return Err(crate::error::Failure::unfinished(error));
+                return Err(Failure::unfinished(error));
             }
             let line = format!(
                 "repository {repository}: no errors in its structure, or in part {part} of {parts} of its data"
             );
             session.print_line(&json!({ "repository": repository, "part": part, "parts": parts }), line)
+        }
+        BackupCommand::Files { vm, words, place } => files::list(session, place.files(&vm, &words)?).await,
+        BackupCommand::Cp { words, .. } if words.iter().all(|word| backup_id(word).is_ok()) => {
+            Err(Failure::usage("expected a path and a target after the ID"))
+        }
+        BackupCommand::Cp { vm, words, target, replace, place } => {
+            files::copy(session, place.files(&vm, &words)?, &target, replace).await
         }
         BackupCommand::Unpin(backup) => history::unpin(session, &backup).await,
         BackupCommand::Delete { backup, dry_run, confirm } => {
@@ -229,8 +293,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
             let to_vm = to_vm.map(|name| {
                 if name.contains('/') { name } else { format!("{}/{name}", vm.tenant()) }.parse::<VmId>()
             });
-            let to_vm =
-                to_vm.transpose().map_err(crate::error::Failure::usage)?.unwrap_or_else(|| vm.clone());
+            let to_vm = to_vm.transpose().map_err(Failure::usage)?.unwrap_or_else(|| vm.clone());
             let (source, id, dry_run) = (Some(place.of(&vm)), id.unwrap_or_default(), restore.is_preview());
             let request = RestoreBackupRequest {
                 request_id: request_id()?,

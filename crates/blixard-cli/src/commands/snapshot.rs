@@ -1,6 +1,7 @@
 //! `blixard snapshot`.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use blixard_core::model::Feature;
@@ -18,7 +19,7 @@ use crate::args::StaleArg;
 use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::operation::restore::{self, RestoreArgs};
-use crate::operation::{self, OperationWait};
+use crate::operation::{self, OperationWait, files};
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, list, or_nothing};
@@ -56,6 +57,32 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         stale: StaleArg,
     },
+    /// List a directory in a snapshot. Its volume must have ext4.
+    #[command(after_help = "Example:\n  blixard snapshot files shop/db before-import /var/lib/postgresql")]
+    Files {
+        #[command(flatten)]
+        snapshot: SnapshotArg,
+        /// An absolute path in the guest, or `VOLUME:/path`.
+        #[arg(value_name = "PATH", default_value = "/", value_parser = files::guest_path)]
+        path: String,
+    },
+    /// Copy a file or directory from a snapshot to this machine. Its volume must have ext4.
+    #[command(
+        after_help = "Example:\n  blixard snapshot cp shop/web before-import /var/lib/shop/orders.db ."
+    )]
+    Cp {
+        #[command(flatten)]
+        snapshot: SnapshotArg,
+        /// An absolute path in the guest, or `VOLUME:/path`.
+        #[arg(value_name = "PATH", value_parser = files::guest_path)]
+        path: String,
+        /// The path of the copy, an existing directory to copy into, or `-` for standard output.
+        #[arg(value_name = "TARGET")]
+        target: PathBuf,
+        /// Replace a file that exists.
+        #[arg(long)]
+        replace: bool,
+    },
     /// Delete a snapshot, and wait until its host has removed it.
     #[command(visible_alias = "rm", after_help = "Example:\n  blixard snapshot delete shop/db before-import")]
     Delete {
@@ -90,6 +117,13 @@ pub(crate) struct SnapshotArg {
     name: SnapshotName,
 }
 
+impl SnapshotArg {
+    fn files(&self, path: String) -> v1::ReadFilesRequest {
+        let source = Some(v1::BackupSource { vm: self.vm.to_string(), ..Default::default() });
+        v1::ReadFilesRequest { source, snapshot: self.name.to_string(), path, ..Default::default() }
+    }
+}
+
 pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> Result {
     let mut client = session.snapshots();
     match command {
@@ -111,6 +145,10 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
             session.print_list(&json!({ "snapshots": all }), names, "no snapshots", |out| {
                 write_table(out, &snapshots, &identities)
             })
+        }
+        SnapshotCommand::Files { snapshot, path } => files::list(session, snapshot.files(path)).await,
+        SnapshotCommand::Cp { snapshot, path, target, replace } => {
+            files::copy(session, snapshot.files(path), &target, replace).await
         }
         SnapshotCommand::Delete { snapshot, no_wait } => delete(session, &snapshot, no_wait).await,
         SnapshotCommand::Restore { snapshot: SnapshotArg { vm, name }, restore } => {

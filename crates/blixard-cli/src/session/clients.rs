@@ -41,6 +41,7 @@ clients! {
     monitoring: monitoring_service_client::MonitoringServiceClient,
     network: network_service_client::NetworkServiceClient,
     operations: operation_service_client::OperationServiceClient,
+    volume_files: volume_file_service_client::VolumeFileServiceClient,
     snapshots: snapshot_service_client::SnapshotServiceClient,
     volume_backups: volume_backup_service_client::VolumeBackupServiceClient,
     placement: placement_service_client::PlacementServiceClient,

@@ -152,6 +152,8 @@ pub enum CopyError {
     Damaged { reason: String },
     #[error("the repository {url} is damaged: {reason}; run `restic check` there, and follow its advice")]
     CheckFailed { url: String, reason: String },
+    #[error("volume {volume}: {reason}")]
+    Files { volume: VolumeName, reason: String },
     #[error(transparent)]
     Volume(#[from] VolumeError),
 }

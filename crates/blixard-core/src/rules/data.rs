@@ -3,6 +3,7 @@
 //! A request becomes the record of its operation here, so that a preview, the leader and `apply` agree.
 
 mod copy;
+mod mounts;
 mod moves;
 mod obstacle;
 mod rehearsal;

@@ -3,6 +3,7 @@
 mod backup;
 mod copy;
 mod export;
+mod files;
 mod moves;
 pub(super) mod peer;
 mod repository;

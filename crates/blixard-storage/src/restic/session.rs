@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
-use blixard_core::ports::sandbox::{Access, Mount, MountMode, Network, SandboxedProgram};
+use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, SandboxedProgram};
 use blixard_launcher::SecretFile;
 use blixard_types::Sha256Hash;
 use tokio::sync::Notify;
@@ -41,6 +41,8 @@ const QUERY_RETRY_DELAY_MAX: f64 = 2.0;
 pub(super) struct Call<'a> {
     pub(super) arguments: Vec<&'a str>,
     pub(super) files: Option<Mount>,
+    /// The socket that `restic mount` serves.
+    pub(super) connection: Option<Input>,
     /// Receives the progress.
     pub(super) job: Option<&'a Job>,
     /// The size of the files that restic counts, but does not read.
@@ -158,8 +160,13 @@ impl<'a> ResticSession<'a> {
         let mut mounts =
             vec![Mount { from: self.dir.join("cache"), to: CACHE.into(), mode: MountMode::Write }];
         mounts.extend(call.files.clone());
-        let mut argv = self.restic.wrapper.clone();
-        let sets_host_name = !argv.is_empty();
+        // Without a lock, the host name does not matter.
+        let sets_host_name = call.connection.is_none() && !self.restic.wrapper.is_empty();
+        let mut argv = if call.connection.is_some() {
+            ["/bin/sh", "-c", super::mount::START, "sh"].map(str::to_owned).into()
+        } else {
+            self.restic.wrapper.clone()
+        };
         argv.push(self.restic.programs.find(RESTIC)?);
         argv.extend(sets_host_name.then(|| "--".to_owned()));
         argv.push(format!("--cache-dir={CACHE}"));
@@ -175,8 +182,14 @@ impl<'a> ResticSession<'a> {
         argv.extend(call.limit_kib.map(|rate| format!("--limit-upload={rate}")));
         argv.extend(call.arguments.iter().map(|&argument| argument.to_owned()));
         let directory = call.files.as_ref().map(|_| FILES);
-        let access =
-            Access { mounts, directory, merges_output: !call.is_query, sets_host_name, ..Access::default() };
+        let access = Access {
+            mounts,
+            directory,
+            input: call.connection.clone(),
+            merges_output: !call.is_query,
+            sets_host_name,
+            ..Access::default()
+        };
         let mut command = self.restic.programs.command("restic", argv, access);
         let variables = [("TZ", "UTC"), ("RESTIC_PROGRESS_FPS", "2")]
             .into_iter()

@@ -54,6 +54,7 @@ pub(super) fn operations(
         directories::portable(&shared, &std::fs::read_to_string("/proc/self/mounts").unwrap_or_default())
     };
     Operations::new(copies.clone())
+        .with_files(copies.clone())
         .with_moves(Mover { moves: copies, links })
         .with_portable(Arc::new(portable))
 }

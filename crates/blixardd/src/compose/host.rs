@@ -27,6 +27,7 @@ use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::task_service_server::TaskServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_backup_service_server::VolumeBackupServiceServer;
+use blixard_proto::v1::volume_file_service_server::VolumeFileServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
 use blixard_server::{CallingNode, Keyring, StoreApi, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
@@ -170,6 +171,7 @@ async fn local(
         .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
         .add_service(Forwarded::<OperationServiceServer<()>>::to(servers))
         .add_service(Forwarded::<SnapshotServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<VolumeFileServiceServer<()>>::to(servers))
         .add_service(Forwarded::<VolumeBackupServiceServer<()>>::to(servers))
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
@@ -229,6 +231,7 @@ async fn peers(
         .add_service(InterceptedService::new(services.usage, servers_only.clone()))
         .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
         .add_service(InterceptedService::new(host.operations.service(), servers_only.clone()))
+        .add_service(InterceptedService::new(host.operations.file_service(), servers_only.clone()))
         .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only))
         .serve_with_incoming(incoming.members);

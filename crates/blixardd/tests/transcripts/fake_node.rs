@@ -221,6 +221,7 @@ fn start_services(server: &Server, webhook: Arc<FakeWebhook>) -> Routes {
         .add_service(services.secret)
         .add_service(services.secret_peer)
         .add_service(services.snapshot)
+        .add_service(services.volume_file)
         .add_service(services.task)
         .add_service(services.vm)
         .add_service(services.volume)

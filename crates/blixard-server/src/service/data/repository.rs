@@ -30,7 +30,7 @@ pub(super) struct Reader {
     has_identities: bool,
     verified: Vec<(String, UnixMillis)>,
     pub(super) name: RepositoryName,
-    repository: OpenRepository,
+    pub(super) repository: OpenRepository,
     /// The hosts that may receive the volumes. The first one is asked.
     nodes: Vec<NodeId>,
     pub(super) node: NodeId,
@@ -144,7 +144,7 @@ impl Reader {
             self.vm
         );
         let hint = format!(
-            "name one: `blixard backup restore {} ID`; `blixard volume list --wide` shows the current data",
+            "name one, as in `blixard backup restore {} ID`; `blixard volume list --wide` shows the current data",
             self.vm
         );
         Err(with_hint(Status::failed_precondition(text), &hint))

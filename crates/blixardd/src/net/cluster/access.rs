@@ -12,6 +12,7 @@ use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
+use blixard_proto::v1::host_file_service_client::HostFileServiceClient;
 use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
@@ -103,6 +104,10 @@ impl ServerAccess for ClusterAccess {
 impl ConsoleAccess for ClusterAccess {
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
         Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(ConsoleServiceClient::new))
+    }
+
+    fn files_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostFileServiceClient<Channel>, Status>> {
+        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostFileServiceClient::new))
     }
 
     fn data_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {

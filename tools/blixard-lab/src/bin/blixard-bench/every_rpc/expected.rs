@@ -353,8 +353,9 @@ fn admin(objects: &Objects) -> Vec<Case> {
 
 /// Methods for other daemons, or for root on the socket. No API token opens them.
 fn daemon() -> Vec<Case> {
-    let services: [(&str, &[&str]); 18] = [
+    let services: [(&str, &[&str]); 19] = [
         ("GitopsPeerService", &["Poll"]),
+        ("HostFileService", &["Read"]),
         ("HostDataService", &["ListBackups", "QueryBackups", "ReadBackup", "Read"]),
         ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),

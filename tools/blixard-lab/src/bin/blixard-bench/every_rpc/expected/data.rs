@@ -131,6 +131,17 @@ fn identity_cases() -> Vec<Case> {
             &v1::CopyVolumesRequest { vm: vm(), from_vm: vm(), ..Default::default() },
         )
         .failing(FailedPrecondition),
+        case(
+            "VolumeFileService/Read",
+            Deployer,
+            Object,
+            &v1::ReadFilesRequest {
+                source: Some(source.clone()),
+                path: "/".to_owned(),
+                ..Default::default()
+            },
+        )
+        .failing(FailedPrecondition),
         case("VolumeBackupService/Unpin", Deployer, Object, &change).failing(FailedPrecondition),
         case("VolumeBackupService/Delete", Deployer, Object, &change).failing(FailedPrecondition),
     ]

@@ -1,0 +1,137 @@
+//! `VolumeFileService`: finds the volume of a path, and relays its files from a host.
+
+use std::path::Path;
+
+use blixard_core::model::Feature;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::data::Images;
+use blixard_core::ports::files::{FilesQuery, FilesSource};
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::files_part::{End, Part};
+use blixard_proto::v1::volume_file_service_server::VolumeFileService;
+use blixard_proto::v1::{
+    BackupSource, FileEntry, FilesPart, HostFilesRequest, OpenRepository, ReadFilesRequest,
+};
+use blixard_proto::{encode_json, vm_id};
+use blixard_types::{NodeId, SnapshotName, VmId};
+use futures_util::{StreamExt as _, stream};
+use tonic::{Request, Response, Status};
+
+use super::{DataApi, refused};
+use crate::service::{ResponseStream, parse_optional};
+use crate::status;
+
+const PATH_MAX: usize = 4096;
+
+/// A snapshot or a backup, and the host that reads it.
+struct Found {
+    source: FilesSource,
+    volumes: Images,
+    node: NodeId,
+    repository: Option<OpenRepository>,
+    end: End,
+}
+
+impl DataApi {
+    async fn find_snapshot(&self, vm: &VmId, name: &SnapshotName) -> Result<Found, Status> {
+        self.server.linearize().await?;
+        self.server.state.read(|state| {
+            let own = state.known_snapshot(vm, name).map_err(refused)?;
+            state.data_host(vm, own.node).map_err(refused)?;
+            let (source, end) = (
+                FilesSource::Snapshot(vm.clone(), own.key(name)),
+                End { taken_at_ms: own.taken.0, ..End::default() },
+            );
+            Ok(Found { source, volumes: own.volumes.clone(), node: own.node, repository: None, end })
+        })
+    }
+
+    async fn find_backup(&self, vm: &VmId, source: &BackupSource, id: &str) -> Result<Found, Status> {
+        let mut reader = self.reader(source, vm).await?;
+        let all = reader.list().await?;
+        if id.is_empty() {
+            reader.check_unambiguous(&all, self.server.clock.wall())?;
+        }
+        let own = reader.find(&all, id)?;
+        let volumes = reader.downloads(own).await?.pop().map(|download| download.volumes).unwrap_or_default();
+        let (source, end) =
+            (FilesSource::Backup(own.id.clone()), End { backup: own.id.clone(), taken_at_ms: own.taken.0 });
+        Ok(Found { source, volumes, node: reader.node, repository: Some(reader.repository), end })
+    }
+}
+
+/// The response for a path that is in no volume: the mount points below it.
+fn above(
+    request: &ReadFilesRequest,
+    mounts: &[String],
+    end: End,
+) -> Result<ResponseStream<FilesPart>, Status> {
+    let below = mounts.iter().filter(|mount| !request.extract && Path::new(mount).starts_with(&request.path));
+    let entries: Vec<_> = below
+        .map(|name| Part::Entry(FileEntry { name: name.clone(), mode: 0o040_000, ..FileEntry::default() }))
+        .collect();
+    if entries.is_empty() {
+        let hint = format!("name a path in {}, or write `VOLUME:/path`", mounts.join(" or "));
+        return Err(with_hint(
+            Status::not_found(format!("{} is not on a volume of this copy", request.path)),
+            &hint,
+        ));
+    }
+    Ok(Box::pin(stream::iter(
+        entries.into_iter().chain([Part::End(end)]).map(|part| Ok(FilesPart { part: Some(part) })),
+    )))
+}
+
+#[tonic::async_trait]
+impl VolumeFileService for DataApi {
+    type ReadStream = ResponseStream<FilesPart>;
+
+    async fn read(&self, request: Request<ReadFilesRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        let source = request.source.clone().unwrap_or_default();
+        let (vm, snapshot) = (vm_id(&source.vm)?, parse_optional::<SnapshotName>(&request.snapshot)?);
+        if request.path.len() > PATH_MAX {
+            return Err(Status::invalid_argument(format!("a path has at most {PATH_MAX} bytes")));
+        }
+        let action = match (&snapshot, request.extract) {
+            (None, false) => "backup files",
+            (None, true) => "backup cp",
+            (_, false) => "snapshot files",
+            _ => "snapshot cp",
+        };
+        caller.describe(action, &request.path);
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        let Found { source, volumes, node, repository, end } = match snapshot {
+            Some(name) => self.find_snapshot(&vm, &name).await?,
+            None => self.find_backup(&vm, &source, &request.backup).await?,
+        };
+        let (located, host) = self.server.state.read(|state| {
+            status::require(state, Feature::Upkeep)
+                .and_then(|()| state.check_host_has_identities(node).map_err(refused))?;
+            Ok::<_, Status>((state.locate_file(&vm, &volumes, &request.path), state.name_of(node)))
+        })?;
+        let (volume, path) = match located {
+            Ok(found) => found,
+            Err(mounts) => return above(&request, &mounts, end).map(Response::new),
+        };
+        let query = encode_json("query", &FilesQuery { source, volume, path, extracts: request.extract })?;
+        let failed = move |error: Status| {
+            if status::is_remote(&error) {
+                error
+            } else {
+                Status::unavailable(format!("cannot reach {host}: {}", status::first_line(&error)))
+            }
+        };
+        let parts = self
+            .hosts
+            .files_of(node)
+            .await?
+            .read(HostFilesRequest { query, repository })
+            .await
+            .map_err(&failed)?;
+        Ok(Response::new(Box::pin(parts.into_inner().map(move |part| match part.map_err(&failed)?.part {
+            Some(Part::End(_)) => Ok(FilesPart { part: Some(Part::End(end.clone())) }),
+            part => Ok(FilesPart { part }),
+        }))))
+    }
+}
