@@ -1,11 +1,11 @@
 //! The changes that the dashboard can make. Each is one API call, and has an equivalent command.
 
 use blixard_proto::v1::{
-    Admission, CancelTaskRequest, ControlDeploymentRequest, DeployEvent, Desired, MoveVmRequest,
+    self, Admission, CancelTaskRequest, ControlDeploymentRequest, DeployEvent, Desired, MoveVmRequest,
     MoveVolumesRequest, RestartVmRequest, RollbackRequest, RollbackVmRequest, RunTaskRequest,
     SetAdmissionRequest, SetDesiredRequest, deploy_event,
 };
-use blixard_types::{NodeName, VmId};
+use blixard_types::{GitopsName, NodeName, SnapshotName, VmId};
 use tonic::{Response, Status, Streaming};
 
 use crate::Api;
@@ -28,6 +28,13 @@ pub(crate) enum Action {
     Resume(u64),
     Abort(u64),
     RollBackTo(u64),
+    Snapshot(VmId),
+    RestoreSnapshot(VmId, SnapshotName),
+    BackUp(VmId),
+    Verify(VmId, String),
+    RestoreBackup(VmId, String),
+    Sync(GitopsName),
+    ResumeGitops(GitopsName),
 }
 
 impl Action {
@@ -56,6 +63,23 @@ impl Action {
             "resume" => Self::Resume(number(subject)?),
             "abort" => Self::Abort(number(subject)?),
             "rollback" => Self::RollBackTo(number(subject)?),
+            "snapshot" => Self::Snapshot(subject.parse().ok()?),
+            "restore-snapshot" => {
+                let (vm, name) = subject.rsplit_once('/')?;
+                Self::RestoreSnapshot(vm.parse().ok()?, name.parse().ok()?)
+            }
+            "backup" => Self::BackUp(subject.parse().ok()?),
+            "verify" | "restore-backup" => {
+                let (vm, id) = subject.rsplit_once('/').filter(|(_, id)| {
+                    (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+                })?;
+                (if verb == "verify" { Self::Verify } else { Self::RestoreBackup })(
+                    vm.parse().ok()?,
+                    id.to_owned(),
+                )
+            }
+            "sync" => Self::Sync(subject.parse().ok()?),
+            "resume-gitops" => Self::ResumeGitops(subject.parse().ok()?),
             _ => return None,
         })
     }
@@ -78,6 +102,13 @@ impl Action {
             Self::Resume(number) => format!("blixard deployment resume {number}"),
             Self::Abort(number) => format!("blixard deployment abort {number}"),
             Self::RollBackTo(number) => format!("blixard rollback --to {number}"),
+            Self::Snapshot(vm) => format!("blixard snapshot create {vm}"),
+            Self::RestoreSnapshot(vm, name) => format!("blixard snapshot restore {vm} {name} --confirm"),
+            Self::BackUp(vm) => format!("blixard backup create {vm}"),
+            Self::Verify(vm, id) => format!("blixard backup verify {vm} {id:.8}"),
+            Self::RestoreBackup(vm, id) => format!("blixard backup restore {vm} {id:.8} --confirm"),
+            Self::Sync(name) => format!("blixard gitops sync {name}"),
+            Self::ResumeGitops(name) => format!("blixard gitops resume {name}"),
         }
     }
 
@@ -119,6 +150,37 @@ impl Action {
             Self::Cordon(node) => drop(api.cluster().set_admission(admit(node, Admission::Cordoned)).await?),
             Self::Uncordon(node) => drop(api.cluster().set_admission(admit(node, Admission::Open)).await?),
             Self::Drain(node) => drop(api.cluster().set_admission(admit(node, Admission::Draining)).await?),
+            Self::Snapshot(vm) => {
+                api.snapshots()
+                    .create(v1::CreateSnapshotRequest { vm: vm.to_string(), ..Default::default() })
+                    .await?;
+            }
+            Self::BackUp(vm) => {
+                api.volume_backups()
+                    .create(v1::CreateVolumeBackupRequest { vm: vm.to_string(), ..Default::default() })
+                    .await?;
+            }
+            Self::Verify(vm, id) => {
+                api.volume_backups()
+                    .verify(v1::VerifyBackupRequest {
+                        source: Some(backups_of(vm)),
+                        id: id.clone(),
+                        ..Default::default()
+                    })
+                    .await?;
+            }
+            Self::RestoreSnapshot(vm, name) => drop(restore_snapshot(api, vm, name, false).await?),
+            Self::RestoreBackup(vm, id) => drop(restore_backup(api, vm, id, false).await?),
+            Self::Sync(name) => {
+                api.gitops()
+                    .sync(v1::SyncGitopsRequest { name: name.to_string(), ..Default::default() })
+                    .await?;
+            }
+            Self::ResumeGitops(name) => {
+                api.gitops()
+                    .resume(v1::ControlGitopsRequest { name: name.to_string(), ..Default::default() })
+                    .await?;
+            }
             Self::Promote(number) => drop(api.deployments().promote(control(number)).await?),
             Self::Pause(number) => drop(api.deployments().pause(control(number)).await?),
             Self::Resume(number) => drop(api.deployments().resume(control(number)).await?),
@@ -148,6 +210,12 @@ impl Action {
             | Self::RollBackVm(vm, _) => {
                 format!("vms/{vm}")
             }
+            Self::Snapshot(vm)
+            | Self::RestoreSnapshot(vm, _)
+            | Self::BackUp(vm)
+            | Self::Verify(vm, _)
+            | Self::RestoreBackup(vm, _) => format!("vms/{vm}/data"),
+            Self::Sync(_) | Self::ResumeGitops(_) => "gitops".to_owned(),
             Self::RunTask(vm) | Self::CancelTask(vm) => format!("vms/{vm}/runs"),
             Self::Cordon(node) | Self::Uncordon(node) | Self::Drain(node) | Self::MoveVolumes(node) => {
                 format!("nodes/{node}")
@@ -159,6 +227,38 @@ impl Action {
             | Self::RollBackTo(number) => format!("deployments/{number}"),
         }
     }
+}
+
+pub(crate) fn backups_of(vm: &impl ToString) -> v1::BackupSource {
+    v1::BackupSource { vm: vm.to_string(), ..Default::default() }
+}
+
+pub(crate) async fn restore_snapshot(
+    api: &Api,
+    vm: &VmId,
+    name: &SnapshotName,
+    dry_run: bool,
+) -> Result<Response<v1::Restore>, Status> {
+    let source = Some(v1::restore_snapshot_request::Source::Snapshot(name.to_string()));
+    api.snapshots()
+        .restore(v1::RestoreSnapshotRequest { vm: vm.to_string(), source, dry_run, ..Default::default() })
+        .await
+}
+
+pub(crate) async fn restore_backup(
+    api: &Api,
+    vm: &VmId,
+    id: &str,
+    dry_run: bool,
+) -> Result<Response<v1::Restore>, Status> {
+    api.volume_backups()
+        .restore(v1::RestoreBackupRequest {
+            source: Some(backups_of(vm)),
+            id: id.to_owned(),
+            dry_run,
+            ..Default::default()
+        })
+        .await
 }
 
 async fn page_of_rollback(events: Response<Streaming<DeployEvent>>) -> Result<String, Status> {

@@ -104,6 +104,8 @@ pub(crate) fn routes() -> Router {
         .route("/vms/{tenant}/{name}/generations", get(vm::generations::list))
         .route("/vms/{tenant}/{name}/diff", get(vm::generations::diff))
         .route("/vms/{tenant}/{name}/placement", get(vm::placement::show))
+        .route("/vms/{tenant}/{name}/data", get(vm::data::show))
+        .route("/vms/{tenant}/{name}/backups", get(vm::data::backups))
         .route("/vms/{tenant}/{name}/runs", get(task::runs))
         .route("/groups", get(group::list))
         .route("/groups/{tenant}/{name}", get(group::show))

@@ -3,13 +3,13 @@
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Redirect;
-use blixard_proto::v1::{GenerationOutcome, GetVmRequest, MoveVmRequest, RollbackRequest};
-use blixard_view::move_route;
+use blixard_proto::v1::{GenerationOutcome, GetVmRequest, MoveVmRequest, Restore, RollbackRequest};
+use blixard_view::{move_route, restore_preview};
 use maud::html;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::{Context, Page, PageResult, Visit, no_such_page};
-use crate::action::Action;
+use crate::action::{Action, restore_backup, restore_snapshot};
 use crate::view::widget;
 use crate::{error, login};
 
@@ -18,7 +18,7 @@ pub(super) async fn ask(visit: Context, Path(path): Path<String>) -> PageResult 
     Ok(form(&visit, &action, &warnings(&visit, &action).await.unwrap_or_default(), None))
 }
 
-/// What the user should know before a rollback or a move. If that cannot be read, the action itself reports the error.
+/// What the user should know before a rollback, a move or a restore. If that cannot be read, the action itself reports the error.
 async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
     match action {
         Action::RollBackVm(vm, number) => {
@@ -54,8 +54,23 @@ async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
             let preview = visit.api().deployments().preview_rollback(request).await.ok()?.into_inner();
             Some(preview.not_restored.iter().map(|change| format!("Not restored: {change}.")).collect())
         }
+        Action::RestoreSnapshot(vm, name) => {
+            consequences(restore_snapshot(visit.api(), vm, name, true).await)
+        }
+        Action::RestoreBackup(vm, id) => consequences(restore_backup(visit.api(), vm, id, true).await),
         _ => None,
     }
+}
+
+fn consequences(planned: Result<Response<Restore>, Status>) -> Option<Vec<String>> {
+    let restore = match planned {
+        Ok(restore) => restore.into_inner(),
+        Err(status) => return Some(vec![status.message().to_owned()]),
+    };
+    let sentence = |line: &String| {
+        line.trim().split_at_checked(1).map(|(first, rest)| format!("{}{rest}.", first.to_uppercase()))
+    };
+    restore_preview(&restore, restore.operation.as_ref()?).iter().skip(1).map(sentence).collect()
 }
 
 pub(super) async fn run(
@@ -116,6 +131,25 @@ fn describe(action: &Action) -> (&'static str, String, &'static str) {
             format!("{vm} to generation {generation}"),
             "The VM restarts with that generation. Volumes are not restored. The next deployment applies the flake again.",
         ),
+        Action::Snapshot(vm) => {
+            ("Take a snapshot", format!("of {vm}"), "Its volumes are copied on their host.")
+        }
+        Action::BackUp(vm) => ("Back up", vm.to_string(), "The changes since its last backup are uploaded."),
+        Action::Verify(vm, id) => {
+            ("Verify", format!("backup {id:.8} of {vm}"), "A temporary VM without a network boots on it.")
+        }
+        Action::RestoreSnapshot(vm, name) => {
+            ("Restore", format!("snapshot {name} of {vm}"), "It replaces the VM's volumes.")
+        }
+        Action::RestoreBackup(vm, id) => {
+            ("Restore", format!("backup {id:.8} of {vm}"), "It replaces the VM's volumes.")
+        }
+        Action::Sync(name) => {
+            ("Sync", name.to_string(), "The branch is fetched now, and a new commit is deployed.")
+        }
+        Action::ResumeGitops(name) => {
+            ("Resume", name.to_string(), "Polling continues, and the branch's commit may be deployed.")
+        }
         Action::RunTask(vm) => ("Run", vm.to_string(), "A new run of the task starts."),
         Action::CancelTask(vm) => {
             ("Cancel the run", format!("of {vm}"), "The guest shuts down, and the run is not retried.")

@@ -1,13 +1,14 @@
 //! The status of backups, the recent operations, and the snapshots.
 
 use blixard_proto::v1::{
-    BackupStatus, BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, Operation,
+    BackupChecks, BackupStatus, BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, Operation,
     OperationStatus, Snapshot,
 };
 use blixard_view::{Label as _, mebibytes, operation_note, operation_status, snapshot_note};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};
+use crate::Api;
 use crate::view::format::{message, time};
 use crate::view::status::{self, BUSY, badge};
 use crate::view::widget::{self, cells, node_link, optional, vm_link};
@@ -32,7 +33,7 @@ pub(super) async fn show(visit: Context) -> PageResult {
         .snapshots;
     let backups: Vec<_> = backups.cluster.into_iter().chain(backups.vms).collect();
 
-    let listing = &visit.listing;
+    let (listing, checks) = (&visit.listing, checks(api).await);
     let (backups, backup_count) =
         listing.select(&backups, |backup| format!("{} {}", backup.vm, backup.health().label()));
     let (snapshots, snapshot_count) =
@@ -40,7 +41,7 @@ pub(super) async fn show(visit: Context) -> PageResult {
     let (operations, operation_count) =
         listing.select(&operations, |operation| format!("{} {}", operation.vm, operation_status(operation)));
     let tables = html! {
-        @if !backups.is_empty() { h2 { "Backups" } (backup_table(&backups)) }
+        @if !backups.is_empty() { h2 { "Backups" } (backup_table(&backups, &checks)) }
         @if !operations.is_empty() { h2 { "Operations" } (operation_table(&operations)) }
         @if !snapshots.is_empty() { h2 { "Snapshots" } (snapshot_table(&snapshots)) }
     };
@@ -57,20 +58,39 @@ pub(super) async fn show(visit: Context) -> PageResult {
     Ok(Page::new("Backups and snapshots", content))
 }
 
-fn backup_table(backups: &[&BackupStatus]) -> Markup {
+/// An older server has none.
+pub(super) async fn checks(api: &Api) -> BackupChecks {
+    api.volume_backups()
+        .checks(BackupStatusRequest { stale: true })
+        .await
+        .map(tonic::Response::into_inner)
+        .unwrap_or_default()
+}
+
+pub(super) fn backup_table(backups: &[&BackupStatus], checks: &BackupChecks) -> Markup {
     let rows = backups.iter().map(|backup| {
         let name = if backup.vm.is_empty() {
             html! { "The cluster" }
         } else {
-            vm_link(&backup.vm)
+            html! { a.name href={ "vms/" (backup.vm) "/backups" } { (widget::vm_name(&backup.vm)) } }
         };
         let (last, next) = (optional(backup.last_at_ms.map(time)), optional(backup.next_at_ms.map(time)));
-        cells![name, status::of(backup.health()), backup.repository, last, next, message(&backup.reason)]
+        let own = checks.vms.get(&backup.vm).cloned().unwrap_or_default();
+        let reason = message(if backup.reason.is_empty() { &own.reason } else { &backup.reason });
+        cells![
+            name,
+            status::of(backup.health()),
+            backup.repository,
+            last,
+            next,
+            optional(own.verified_at_ms.map(time)),
+            reason
+        ]
     });
-    widget::table(["VM", "Status", "Repository", "Last", "Next", "Reason"], rows)
+    widget::table(["VM", "Status", "Repository", "Last", "Next", "Verified", "Reason"], rows)
 }
 
-fn operation_table(operations: &[&Operation]) -> Markup {
+pub(super) fn operation_table(operations: &[&Operation]) -> Markup {
     let rows = operations.iter().take(OPERATIONS_SHOWN).map(|operation| {
         let status = match operation.status() {
             OperationStatus::Running => badge(BUSY, operation_status(operation)),

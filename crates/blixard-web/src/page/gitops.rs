@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use blixard_proto::v1::{
-    BuildLogRequest, FailedBuild, GitopsRepository, ListFailedBuildsRequest, ListGitopsRequest,
+    BuildLogRequest, FailedBuild, GitopsRepository, GitopsStatus, ListFailedBuildsRequest, ListGitopsRequest,
 };
 use blixard_view::{lines, short_commit};
 use maud::{Markup, html};
@@ -21,7 +21,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
         visit.api().builds().list(ListFailedBuildsRequest { stale: true }).await?.into_inner().builds;
     let (shown, total) = visit.listing.select(&all, |one| format!("{} {} {}", one.name, one.url, one.commit));
     let table = widget::table(
-        ["Repository", "Status", "Commit", "Subject", "Outcome", "Started"],
+        ["Repository", "Status", "Commit", "Subject", "Outcome", "Started", "Action"],
         shown.iter().copied().map(repository_row),
     );
     let empty = widget::empty("No repositories", "Declare one in `blixard.cluster.gitops`.");
@@ -44,7 +44,9 @@ fn build_link(number: u64) -> Markup {
     html! { a.name href={ "builds/" (number) } { "build " (number) } }
 }
 
-fn repository_row(one: &GitopsRepository) -> [Markup; 6] {
+fn repository_row(one: &GitopsRepository) -> [Markup; 7] {
+    let (label, verb) =
+        if one.status() == GitopsStatus::Paused { ("Resume", "resume-gitops") } else { ("Sync", "sync") };
     cells![
         html! { span.name title=(one.url) { (one.name) } " " span.muted { (one.branch) } },
         status::of(one.status()),
@@ -55,7 +57,8 @@ fn repository_row(one: &GitopsRepository) -> [Markup; 6] {
             @if one.deployment > 0 { a href={ "deployments/" (one.deployment) } { "#" (one.deployment) } }
             @if one.build > 0 { (build_link(one.build)) }
         },
-        optional((one.started_at_ms > 0).then(|| time(one.started_at_ms)))
+        optional((one.started_at_ms > 0).then(|| time(one.started_at_ms))),
+        widget::action(label, verb, &one.name)
     ]
 }
 

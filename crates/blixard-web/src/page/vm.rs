@@ -1,6 +1,7 @@
 //! The list of VMs, and the heading and tabs that the pages of one VM share.
 
 pub(super) mod access;
+pub(super) mod data;
 pub(super) mod generations;
 pub(super) mod placement;
 pub(super) mod summary;
@@ -120,8 +121,12 @@ impl VmPage {
     pub(super) fn tab(&self, current: &str, command: &str, content: &Markup) -> Page {
         let (vm, name) = (&self.vm, vm_name(&self.vm.vm));
         let status = status::vm(vm.status(), self.is_host_down);
-        let others = ["Runs", "Logs", "Terminal", "Generations", "Placement"].into_iter();
-        let others = others.filter(|&tab| tab != "Runs" || self.is_task());
+        let others = ["Runs", "Logs", "Terminal", "Data", "Backups", "Generations", "Placement"].into_iter();
+        let others = others.filter(|&tab| match tab {
+            "Runs" => self.is_task(),
+            "Data" | "Backups" => tab == current || !self.spec("/volumes/0").is_null(),
+            _ => true,
+        });
         let mut tabs = vec![("Summary", format!("vms/{}", vm.vm))];
         tabs.extend(others.map(|tab| (tab, format!("vms/{}/{}", vm.vm, tab.to_lowercase()))));
         let content = html! {

@@ -19,8 +19,19 @@ pub(super) async fn list(visit: Context) -> PageResult {
     let (shown, total) = visit
         .listing
         .select(&all, |volume| format!("{} {} {}", volume.volume, volume.node, status(volume).text));
+    let table = table(&visit, &shown).await;
+    let empty = widget::empty("No volumes", "Give a VM a disk with `blixard.vm.volumes` in your flake.");
+    let content = html! {
+        (widget::heading("Volumes", "blixard volume list"))
+        (visit.listing.search_box("Search by name, node or status"))
+        (visit.listing.results(total, &table, &empty))
+    };
+    Ok(Page::new("Volumes", content))
+}
+
+pub(super) async fn table(visit: &Visit, shown: &[&Volume]) -> Markup {
     let nodes = shown.iter().filter(|volume| volume.in_use).map(|volume| volume.node.clone()).collect();
-    let measured = volume_usage(measure(&visit, nodes).await);
+    let measured = volume_usage(measure(visit, nodes).await);
     let rows = shown.iter().map(|volume| {
         let name = html! {
             @if let Some((vm, _)) = volume.volume.split_once(':').filter(|_| volume.wanted) {
@@ -38,14 +49,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
         };
         cells![name, status(volume), place, mebibytes(volume.size_mib), used, image]
     });
-    let table = widget::table(["Volume", "Status", "Node", "Size", "Used", "Image"], rows);
-    let empty = widget::empty("No volumes", "Give a VM a disk with `blixard.vm.volumes` in your flake.");
-    let content = html! {
-        (widget::heading("Volumes", "blixard volume list"))
-        (visit.listing.search_box("Search by name, node or status"))
-        (visit.listing.results(total, &table, &empty))
-    };
-    Ok(Page::new("Volumes", content))
+    widget::table(["Volume", "Status", "Node", "Size", "Used", "Image"], rows)
 }
 
 /// The current figures of these hosts' VMs. A page is shown without them if they cannot be read.

@@ -65,7 +65,15 @@ async fn deployment_actions_match_their_commands() {
 #[tokio::test]
 async fn crafted_link_cannot_put_text_into_a_command() {
     let mut client = Client::signed_in().await;
-    for action in ["stop/web;reboot", "drain/$(id)", "drain/--help", "abort/0", "delete/web"] {
+    for action in [
+        "stop/web;reboot",
+        "drain/$(id)",
+        "drain/--help",
+        "abort/0",
+        "delete/web",
+        "restore-backup/a/b/",
+        "verify/a/b/0123abcd;id",
+    ] {
         assert_eq!(client.get(&format!("/actions/{action}")).await.status(), 404, "{action}");
     }
     client.shows("/vms/a/b/logs?unit=x;reboot", "<code>blixard vm logs -f --journal </code>").await;
@@ -93,5 +101,31 @@ async fn moves_are_confirmed() {
     assert_eq!(
         confirm::<MoveVolumesRequest>("move-volumes/n1", command, "OperationService/MoveVolumes").await.node,
         "n1"
+    );
+}
+
+#[tokio::test]
+async fn data_actions_match_their_commands() {
+    let request: RestoreBackupRequest = confirm(
+        "restore-backup/a/b/0123abcdef",
+        "backup restore a/b 0123abcd --confirm",
+        "VolumeBackupService/Restore",
+    )
+    .await;
+    assert_eq!((&*request.id, request.dry_run), ("0123abcdef", false));
+    let request: RestoreSnapshotRequest =
+        confirm("restore-snapshot/a/b/c", "snapshot restore a/b c --confirm", "SnapshotService/Restore")
+            .await;
+    assert_eq!((&*request.vm, request.dry_run), ("a/b", false));
+}
+
+#[tokio::test]
+async fn gitops_actions_match_their_commands() {
+    assert!(!confirm::<SyncGitopsRequest>("sync/a", "gitops sync a", "GitopsService/Sync").await.force);
+    assert_eq!(
+        confirm::<ControlGitopsRequest>("resume-gitops/a", "gitops resume a", "GitopsService/Resume")
+            .await
+            .name,
+        "a"
     );
 }

@@ -1,0 +1,100 @@
+//! A VM's volumes, snapshots and backups.
+
+use blixard_proto::v1::{
+    BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot,
+};
+use blixard_view::{mebibytes, short_backup_id, size, snapshot_note, utc};
+use maud::{Markup, html};
+
+use super::VmPage;
+use crate::action::backups_of;
+use crate::page::data::{backup_table, checks, operation_table};
+use crate::page::{Page, PageResult, volume};
+use crate::view::format::time;
+use crate::view::widget::{self, action, cells, optional};
+
+const OPERATIONS_SHOWN: usize = 5;
+
+pub(crate) async fn show(page: VmPage) -> PageResult {
+    let (api, vm) = (page.visit.api(), &page.vm.vm);
+    let volumes = api
+        .volumes()
+        .list(ListVolumesRequest { stale: true, ..Default::default() })
+        .await?
+        .into_inner()
+        .volumes;
+    let volumes: Vec<_> = volumes.iter().filter(|own| own.volume.split(':').next() == Some(vm)).collect();
+    let snapshots = api
+        .snapshots()
+        .list(ListSnapshotsRequest { vm: vm.clone(), stale: true })
+        .await?
+        .into_inner()
+        .snapshots;
+    let operations = api
+        .operations()
+        .list(ListOperationsRequest { vm: vm.clone(), stale: true })
+        .await?
+        .into_inner()
+        .operations;
+    let statuses = api.volume_backups().status(BackupStatusRequest { stale: true }).await?.into_inner().vms;
+    let (volumes, checks) = (volume::table(&page.visit, &volumes).await, checks(api).await);
+    let content = html! {
+        h2 { "Volumes" } (volumes)
+        @if !operations.is_empty() {
+            h2 { "Operations" } (operation_table(&operations.iter().take(OPERATIONS_SHOWN).collect::<Vec<_>>()))
+        }
+        header.heading { h2 { "Backups" } .actions { (action("Back up", "backup", vm)) } }
+        @if let Some(status) = statuses.iter().find(|own| own.vm == *vm) {
+            (backup_table(&[status], &checks))
+        } @else {
+            (widget::empty("No scheduled backups", "Set `blixard.vm.backup.to` in your flake."))
+        }
+        header.heading { h2 { "Snapshots" } .actions { (action("Take a snapshot", "snapshot", vm)) } }
+        @if snapshots.is_empty() {
+            (widget::empty("No snapshots", "A snapshot is a copy of all volumes on their host."))
+        } @else {
+            (widget::table(["Snapshot", "Taken", "Size", "Note", "Action"], snapshots.iter().rev().map(snapshot_row)))
+        }
+    };
+    Ok(page.tab("Data", "blixard snapshot list", &content))
+}
+
+fn snapshot_row(own: &Snapshot) -> [Markup; 5] {
+    let restore =
+        (!own.deleting).then(|| action("Restore", "restore-snapshot", format!("{}/{}", own.vm, own.name)));
+    cells![own.name, time(own.taken_at_ms), mebibytes(own.size_mib), snapshot_note(own), optional(restore)]
+}
+
+/// Each request opens the repository, so the browser does not repeat it.
+pub(crate) async fn backups(page: VmPage) -> Page {
+    let (vm, listing) = (&page.vm.vm, &page.visit.listing);
+    let list = match page.visit.api().volume_backups().history(backups_of(vm)).await {
+        Err(status) => widget::error(&status),
+        Ok(history) => {
+            let all: Vec<_> = history
+                .get_ref()
+                .backups
+                .iter()
+                .rev()
+                .filter_map(|own| Some((own, own.backup.as_ref()?)))
+                .collect();
+            let (shown, total) = listing.select(&all, |(_, backup)| backup.id.clone());
+            let rows = shown.iter().map(|(own, backup)| {
+let notes = [own.pinned.then_some("pinned"), (!own.of_this_cluster).then_some("of another cluster")];
+let subject = format!("{vm}/{}", backup.id);
+cells![short_backup_id(&backup.id), utc(backup.taken_at_ms), size(backup.added_bytes), own.data.join(", "), optional(own.verified_at_ms.map(time)),
+notes.into_iter().flatten().collect::<Vec<_>>().join(", "), html! { (action("Verify", "verify", &subject)) " " (action("Restore", "restore-backup", &subject)) }]
+});
+            let table =
+                widget::table(["Backup", "Taken", "Added", "Data", "Verified", "Note", "Action"], rows);
+            listing.results(
+                total,
+                &table,
+                &widget::empty("No backups yet", "The first backup creates the repository."),
+            )
+        }
+    };
+    let content =
+        html! { header.heading { h2 { "Backups" } .actions { (action("Back up", "backup", vm)) } } (list) };
+    Page { is_live: false, ..page.tab("Backups", "blixard backup list", &content) }
+}
