@@ -9,7 +9,7 @@ let
   nameIn = version: if version == "renamed" then "ledger" else "db";
   policy = ''
     blixard.cluster = blixard.lib.mkCluster {
-      backupRepositories.default.local = { url = "/srv/backups"; secret = "restic"; };
+      backupRepositories.default.local = { url = "/srv/backups"; secret = "restic"; check.parts = 2; uploadKibPerSecond = 50000; };
       backup.repository = { url = "/srv/cluster-backups"; secret = "restic"; };
       backup.schedule.cron = "* * * * *";
       backup.keep.last = 1;

@@ -26,5 +26,6 @@ in
     backup.to = "local";
     backup.schedule = null;
     backup.keep.last = 2;
+    backup.verify.cron = "0 5 29 2 *";
   };
 }

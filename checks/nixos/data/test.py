@@ -30,6 +30,15 @@ with subtest("a backup boots"):
     machine.succeed("blixard backup verify db | grep healthy", timeout=900)
     machine.wait_until_succeeds("blixard backup list | grep '(cluster).*current'", timeout=180)
 
+with subtest("single files come back, and the repository passes its check"):
+    assert machine.succeed("blixard backup cp db /srv/first/note -").strip() == "in-the-backup"
+    assert machine.succeed("blixard snapshot cp db first /srv/second/note -").strip() == "in-the-snapshot"
+    machine.succeed("blixard backup files db /srv/first | grep note && blixard backup check db | grep 'of 2'")
+
+with subtest("volumes are copied to another VM"):
+    machine.succeed("blixard volume copy db staging/db --confirm")
+    machine.succeed("grep -q in-the-backup /var/lib/blixard/vms/staging/db/first.img")
+
 with subtest("a rehearsal deploys nothing"):
     use("two")
     machine.succeed("blixard deploy --rehearse /root/infra | grep healthy", timeout=1200)

@@ -13,6 +13,10 @@ const FLAKE: &str = "/root/fixtures/ledger";
 /// The records are in the first mebibyte of each volume. The guest never reads the rest.
 const RECORDS_BYTES: u64 = 1 << 20;
 
+/// A value of the setting `onStart`, with which the guest accepts [`Ledger::run`].
+pub const WITH_SHELL: &str = r"mkdir -p /shell/cgi-bin; printf '#!/bin/sh\necho\nsh -ec \042$(cat)\042 2>&1 && echo ok\n' >/shell/cgi-bin/run
+chmod +x /shell/cgi-bin/run; httpd -p 81 -h /shell";
+
 /// Writes the flake with these settings, and returns its path.
 pub fn write(host: &Host, settings: &Value) -> anyhow::Result<&'static str> {
     if !host.see(FLAKE)?.exists() {
@@ -82,7 +86,8 @@ impl<'a> Ledger<'a> {
         format!("/var/lib/blixard/copies/default/{}", self.name)
     }
 
-    /// Writes random data behind the records of the first volume, so that a copy takes time.
+    /// Writes random data behind the records of the first volume, so that a copy takes time. This bypasses the hypervisor,
+    /// so only a scan finds it.
     pub fn fill(self, mebibytes: u64) -> anyhow::Result<()> {
         let image = self.image("first");
         self.host
@@ -90,6 +95,30 @@ impl<'a> Ledger<'a> {
                 "dd if=/dev/urandom of={image} bs=1M seek=1 count={mebibytes} conv=notrunc,fsync status=none"
             ))
             .map(drop)
+    }
+
+    /// Runs a script in a guest that was started [`WITH_SHELL`], and returns its output.
+    pub fn run(self, script: &str) -> anyhow::Result<String> {
+        let vm: Value =
+            serde_json::from_str(&self.client.run_ok(&["blixard", "vm", "show", self.name, "--json"])?)?;
+        let address = vm
+            .get("address")
+            .or(vm.pointer("/network/address"))
+            .and_then(Value::as_str)
+            .context("the VM has no address")?;
+        let output = self.host.run_ok(&[
+            "curl",
+            "-fsS",
+            "--max-time",
+            "200",
+            "--data-binary",
+            script,
+            &format!("http://{address}:81/cgi-bin/run"),
+        ])?;
+        output
+            .strip_suffix("ok\n")
+            .map(str::to_owned)
+            .with_context(|| format!("`{script}` has failed in the guest:\n{output}"))
     }
 
     /// The words after `first` in the last console line that begins with it.

@@ -1,8 +1,10 @@
 //! Snapshots, backups, and what is built on them. A real guest keeps writing to two volumes in each scenario.
 
+mod backup_chain;
 mod backups;
 mod data_rollback;
 mod disaster_recovery;
+mod file_restore;
 mod moves;
 pub(super) mod rbd;
 mod rehearsal;
@@ -10,6 +12,7 @@ mod reinstalled_host;
 mod restic_locks;
 pub(super) mod servers;
 mod snapshots;
+mod volume_copy;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -22,6 +25,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     snapshots::SCENARIO,
     snapshots::WITH_REFLINKS,
     backups::SCENARIO,
+    backup_chain::SCENARIO,
+    file_restore::SCENARIO,
+    volume_copy::SCENARIO,
     restic_locks::SCENARIO,
     data_rollback::SCENARIO,
     rehearsal::SCENARIO,
@@ -74,6 +80,7 @@ fn is_copying(ledger: Ledger<'_>) -> String {
     format!("[ \"$(du -sm {}/work | cut -f1)\" -ge 8 ]", ledger.copies())
 }
 
+const IS_UPLOADING: &str = r#"pgrep -f "^[^ ]*restic .* backup ""#;
 const KILL_DAEMON: &str = "systemctl kill --signal=KILL --kill-whom=main blixardd";
 
 /// Waits for an operation, also while the daemon restarts.

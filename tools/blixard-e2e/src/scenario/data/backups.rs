@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::servers::{self, BUCKETS, S3_LOGIN};
-use super::{KILL_DAEMON, await_operation, await_tidy, deploy, disturb, expect_failure};
+use super::{IS_UPLOADING, KILL_DAEMON, await_operation, await_tidy, deploy, disturb, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
@@ -21,8 +21,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const PASSWORD: &str = "correct-horse-battery";
+const FILL: &str = "dd if=/dev/urandom of=/dev/vda bs=1M seek=1 count=60 oflag=direct";
 const DIRECTORY: &str = "/srv/backups/ledger";
-const IS_UPLOADING: &str = r#"pgrep -f "^[^ ]*restic .* backup ""#;
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -32,9 +32,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;
     host.shell("blixard cluster init; mkdir /srv/backups; mount -t tmpfs -o size=100M tmpfs /srv/backups")?;
     let ((sftp, key), s3) = (servers::sftp(store)?, servers::s3(store)?);
-    let repositories =
-        json!({ "local": { "url": DIRECTORY, "secret": "restic" }, "offsite": s3("ledger"), "remote": sftp });
-    let settings = |backup: Value| json!({ "cluster": { "backupRepositories": { "default": repositories } }, "spec": { "backup": backup } });
+    let repositories = json!({ "local": { "url": DIRECTORY, "secret": "restic", "check": { "parts": 1 } }, "offsite": s3("ledger"), "remote": sftp });
+    let settings = |backup: Value| json!({ "cluster": { "backupRepositories": { "default": repositories } }, "spec": { "backup": backup }, "onStart": ledger::WITH_SHELL });
     let flake =
         ledger::write(host, &settings(json!({ "to": "local", "schedule": null, "keep": { "last": 2 } })))?;
     expect_failure(host, &format!("deploy {flake}"), 6, "has no backup repository local")?;
@@ -49,8 +48,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     in_directory(ledger)?;
     host.shell("blixard backup create ledger --repository remote; blixard backup list ledger --repository remote -q | grep .")?;
 
-    deploy(host, &settings(json!({ "to": "offsite", "schedule": { "cron": "* * * * *" } })))?;
+    deploy(
+        host,
+        &settings(
+            json!({ "to": "offsite", "schedule": { "cron": "* * * * *" }, "verify": { "cron": "* * * * *" } }),
+        ),
+    )?;
     host.await_success("blixard backup list | grep 'offsite.*current'")?;
+    host.await_success("blixard backup list --json | grep 'verifiedAtMs.: [0-9]'")?;
+    host.shell("blixard backup list ledger --json | grep 'verifiedAtMs.: [0-9]'")?;
     let without = ledger::write(host, &settings(Value::Null))?;
     host.shell(&format!("blixard plan {without} 2>&1 | grep 'is no longer backed up'"))?;
     deploy(host, &settings(json!({ "to": "offsite", "schedule": null })))?;
@@ -82,8 +88,8 @@ fn in_directory(ledger: Ledger<'_>) -> anyhow::Result<()> {
         base_bytes > 60 << 20 && delta_bytes < 1 << 20,
         "the backups added {base_bytes} and {delta_bytes} bytes"
     );
-    let listed = host.shell("blixard backup list ledger -q")?;
-    ensure!(listed == format!("{second}\n{third}\n"), "{listed}");
+    host.await_success(&format!("test \"$(blixard backup list ledger -q | xargs)\" = '{second} {third}'"))?;
+    host.shell("blixard backup check ledger")?;
 
     // As in the manual, without Blixard.
     host.shell(&format!(
@@ -105,7 +111,7 @@ fn in_directory(ledger: Ledger<'_>) -> anyhow::Result<()> {
     host.shell(&format!("mv {DIRECTORY} {DIRECTORY}.away"))?;
     expect_failure(host, "backup create ledger", 8, "has no repository")?;
     host.shell(&format!("mv {DIRECTORY}.away {DIRECTORY}"))?;
-    ledger.fill(60)?;
+    ledger.run(FILL)?;
     expect_failure(host, "backup create ledger", 8, "is full")?;
     host.shell("blixard backup verify ledger | grep 'is healthy on it'")?;
 
@@ -114,6 +120,8 @@ fn in_directory(ledger: Ledger<'_>) -> anyhow::Result<()> {
     );
     host.shell(&format!("dd if=/dev/zero of={pack} bs=1k seek=4000 count=1 conv=notrunc status=none"))?;
     expect_failure(host, "backup restore ledger --confirm", 8, "the backup is damaged")?;
+    expect_failure(host, "backup check ledger", 8, "is damaged")?;
+    host.shell("blixard status | grep 'repository default/local has failed its check'")?;
     ledger.next_acked()?;
     await_tidy(ledger)
 }
@@ -122,7 +130,7 @@ fn in_s3(ledger: Ledger<'_>, other: &Host, store: &Host) -> anyhow::Result<()> {
     let host = ledger.host;
     let id = disturb(ledger, "backup create ledger", IS_UPLOADING, "pkill -KILL -x restic")?;
     expect_failure(host, &format!("operation wait {id}"), 8, "restic failed")?;
-    ledger.fill(60)?;
+    ledger.run(FILL)?;
     let acked = ledger.next_acked()?;
     await_operation(host, disturb(ledger, "backup create ledger", IS_UPLOADING, KILL_DAEMON)?)?;
     let sum = |host: &Host, image: &str| {
@@ -147,7 +155,7 @@ fn in_s3(ledger: Ledger<'_>, other: &Host, store: &Host) -> anyhow::Result<()> {
         "the guest has other records than the backup"
     );
     host.shell(&format!("blixard volume list | grep 'ledger:first.*{}.*abandoned'", host.name()))?;
-    host.await_success(&format!("! ls {}/backup", ledger.copies()))?;
+    host.await_success(&format!("! ls {}/chain", ledger.copies()))?;
 
     other.kill()?;
     host.await_success(&format!("blixard node list | grep '^{}.*lost'", other.name()))?;

@@ -9,7 +9,7 @@ use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "power_cut",
-    shows: "a guest's write, a snapshot, a restore and a secret survive a power cut; softdog resets a host that hangs",
+    shows: "a guest's write, a snapshot, a backup, a restore and a secret survive a power cut; softdog resets a host that hangs",
     tier: Tier::Long,
     area: Area::Host,
     needs: Needs::Blixard,
@@ -28,7 +28,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         &format!("[host]\nstate_dir = \"{STATE_DIR}\"\n[node]\nname = \"n1\"\n"),
     )?;
     emulator.shell(&format!(
-        "blixard deploy --no-wait {FLAKE}#ledger; systemctl stop blixardd; mkdir -p {STATE_DIR}; nft flush ruleset"
+        "echo password | blixard secret set restic; blixard cluster apply {FLAKE}
+        blixard deploy --no-wait {FLAKE}#protected; systemctl stop blixardd; mkdir -p {STATE_DIR}; nft flush ruleset"
     ))?;
     let machine = EmulatedHost::install(emulator, client)?;
     emulator.shell("mkfs.ext4 -q /srv/spare.img")?;
@@ -37,7 +38,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         "mkdir /run/blixard; systemd-run socat UNIX-LISTEN:{SOCKET},fork TCP:{}:7001",
         emulator.address()
     ))?;
-    machine.explain(changes_survive(machine, KvmGuest { client, name: "ledger" }))?;
+    machine.explain(changes_survive(machine, KvmGuest { client, name: "protected" }))?;
     watchdog_resets(machine)
 }
 
@@ -57,9 +58,9 @@ fn changes_survive(
     guest @ KvmGuest { client, .. }: KvmGuest<'_>,
 ) -> anyhow::Result<()> {
     let cycle = || machine.cut_power().and_then(|()| boot(machine));
-    let await_guest = || client.await_success("sleep 5; blixard vm exec -n ledger -- true");
+    let await_guest = || client.await_success("sleep 5; blixard vm exec -n protected -- true");
     let records = |from: &str| {
-        client.await_success(&format!("rm -f copy; blixard volume export ledger:second {from} copy"))?;
+        client.await_success(&format!("rm -f copy; blixard volume export protected:second {from} copy"))?;
         ledger::records(client, "/root/copy")
     };
     boot(machine)?;
@@ -69,14 +70,14 @@ fn changes_survive(
     await_guest()?;
     guest.expect("append", "2")?;
 
-    client.await_success("blixard snapshot create ledger two")?;
+    client.await_success("blixard snapshot create protected two")?;
     cycle()?;
     await_guest()?;
     guest.expect("append", "3")?;
     guest.stop_cleanly()?;
     ensure!(records("--snapshot two")? == 2, "the snapshot is incomplete");
 
-    client.shell("blixard snapshot restore ledger two --confirm")?;
+    client.shell("blixard snapshot restore protected two --confirm")?;
     cycle()?;
     ensure!(records("")? == 2, "the restore is lost");
     ensure!(
@@ -87,8 +88,21 @@ fn changes_survive(
     let set_secret = "printf swordfish | blixard secret set password";
     client.shell(set_secret)?;
     cycle()?;
-    client.shell(&format!("{set_secret} | grep 'version 1; unchanged'; blixard vm start ledger"))?;
-    guest.expect("append", "3")
+    client.shell(&format!("{set_secret} | grep 'version 1; unchanged'; blixard vm start protected"))?;
+    guest.expect("append", "3")?;
+
+    // The hashes and their record are durable, so the next backup is a delta.
+    client.await_success("blixard backup create protected")?;
+    cycle()?;
+    await_guest()?;
+    guest.expect("append", "4")?;
+    client.await_success("blixard backup create protected")?;
+    machine.shell(&format!("grep second.1.qcow2 {STATE_DIR}/copies/default/protected/chain/backup.json"))?;
+    guest.expect("append", "5")?;
+    guest.stop_cleanly()?;
+    client.shell("blixard backup restore protected --confirm")?;
+    ensure!(records("")? == 4, "the backup is incomplete");
+    Ok(())
 }
 
 fn watchdog_resets(machine: EmulatedHost<'_>) -> anyhow::Result<()> {

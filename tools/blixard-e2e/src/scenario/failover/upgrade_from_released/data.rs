@@ -76,6 +76,8 @@ pub(super) fn check(first: &Host) -> anyhow::Result<()> {
 pub(super) fn use_after_upgrade(first: &Host, forge: Forge<'_>) -> anyhow::Result<()> {
     first.shell(&format!(
         "{OLD_CLI} snapshot restore archive released --confirm; sha256sum --check /root/snapshot.sum
+        blixard backup restore archive --confirm; sha256sum --check /root/delta.sum
+        blixard backup create archive; test ! -e /var/lib/blixard/copies/default/archive/backup
         blixard backup restore archive --confirm; sha256sum --check /root/delta.sum"
     ))?;
     let stored = Workspace::here()?.root().join("crates/blixardd/testdata/release-3/repository");
