@@ -2,6 +2,8 @@
 //!
 //! One host keeps its volumes on ext4, and another on XFS. docs/reference/benchmarks.md describes the method.
 
+mod cost;
+
 use std::fs::OpenOptions;
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
@@ -21,7 +23,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "backup",
-    measures: "bytes and CPU time of a delta backup compared with restic alone; a guest's write stalls during a snapshot; the daemon's memory",
+    measures: "I/O, space, bytes and CPU time of a delta backup compared with restic alone; a guest's write stalls during a snapshot; the daemon's memory",
     run,
 };
 
@@ -55,6 +57,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::step("backups on ext4", || deltas(ext4, "ext4", rounds, &mut outcome))?;
     step::step("the daemon's memory", || memory(ext4.host, &mut outcome))?;
     step::step("snapshots on ext4", || without_reflinks(ext4, rounds, &mut outcome))?;
+    step::step("the I/O and space of backups", || cost::measure(ext4, rounds, &mut outcome))?;
     test_cluster.end()?;
     Ok(outcome)
 }
