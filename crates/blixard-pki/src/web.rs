@@ -2,6 +2,10 @@
 //!
 //! The keys of the ACME account and of its certificates are derived from the cluster key, so none of them is stored.
 
+mod acceptance;
+
+use std::sync::Arc;
+
 use blixard_core::model::ingress::{CHAIN_MAX_BYTES, Issued, Origin};
 use blixard_core::time::UnixMillis;
 use blixard_types::{Domain, Sha256Hash};
@@ -11,6 +15,7 @@ use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use crate::api::P256Key;
@@ -29,16 +34,30 @@ pub enum WebCertificateError {
     NoKey,
     #[error("its key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")]
     KeyType,
-    #[error("its key does not belong to its first certificate")]
+    #[error("its key belongs to none of its certificates")]
     OtherKey,
     #[error("its certificate is not valid for {0}")]
     OtherName(Domain),
     #[error("its chain is larger than {} KiB", CHAIN_MAX_BYTES >> 10)]
     TooLarge,
+    #[error("its certificate, or that of its issuer, has expired")]
+    Expired,
+    #[error("its certificate, or that of its issuer, is not valid yet")]
+    Early,
+    #[error("its certificate is not for a TLS server")]
+    Purpose,
+    #[error("its certificate is signed with SHA-1 or MD5")]
+    WeakSignature,
+    #[error("it lacks the certificate of its issuer, which the current chain has")]
+    Incomplete,
+    #[error("clients would not trust its issuer, unlike that of the current certificate")]
+    Untrusted,
 }
 
 /// A chain whose first certificate has the right name and key.
 pub struct WebCertificate {
+    /// Of the chain in the order in which it was given, as the state has it from earlier releases.
+    id: Sha256Hash,
     chain: String,
     key: String,
     not_before: UnixMillis,
@@ -92,8 +111,19 @@ fn key_pem(key: &PrivateKeyDer<'_>) -> String {
     pem(label, key.secret_der())
 }
 
+/// Puts each certificate before that of its issuer, which older clients need. Unrelated ones come last.
+fn in_order<'a>(
+    leaf: &'a X509Certificate<'a>,
+    mut rest: Vec<&'a X509Certificate<'a>>,
+) -> impl Iterator<Item = &'a X509Certificate<'a>> {
+    std::iter::successors(Some(leaf), move |last| {
+        let issuer = rest.iter().position(|own| own.subject() == last.issuer());
+        (!rest.is_empty()).then(|| rest.remove(issuer.unwrap_or(0)))
+    })
+}
+
 impl WebCertificate {
-    /// Reads a chain and its key, in either order. Any other text is dropped.
+    /// Reads the certificates of a chain and its key, in any order. Any other text is dropped.
     pub fn parse(name: &Domain, text: &[u8]) -> Result<Self, WebCertificateError> {
         use WebCertificateError as Error;
         // Files that were joined may each begin with a byte order mark, or lack their last newline.
@@ -105,11 +135,19 @@ impl WebCertificate {
         let chain = chain.map_err(|_| Error::NoCertificate)?;
         let parsed: Result<Vec<_>, _> =
             chain.iter().map(|der| x509_parser::parse_x509_certificate(der)).collect();
-        let (_, leaf) = parsed.ok().and_then(|all| all.into_iter().next()).ok_or(Error::NoCertificate)?;
+        let parsed = parsed.ok().filter(|all| !all.is_empty()).ok_or(Error::NoCertificate)?;
+        let given: String = chain.iter().map(|der| pem("CERTIFICATE", der)).collect();
+        if given.len() > CHAIN_MAX_BYTES {
+            return Err(Error::TooLarge);
+        }
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| Error::NoKey)?;
         let signer =
             default_provider().key_provider.load_private_key(key.clone_key()).map_err(|_| Error::KeyType)?;
-        CertifiedKey::new(chain.clone(), signer).keys_match().map_err(|_| Error::OtherKey)?;
+        let has_key = |der: &CertificateDer<'static>| {
+            CertifiedKey::new(vec![der.clone()], Arc::clone(&signer)).keys_match().is_ok()
+        };
+        let mut rest: Vec<_> = parsed.iter().map(|(_, own)| own).collect();
+        let leaf = rest.remove(chain.iter().position(has_key).ok_or(Error::OtherKey)?);
         let names = leaf
             .subject_alternative_name()
             .ok()
@@ -123,16 +161,13 @@ impl WebCertificate {
         }
         let [not_before, not_after] = [leaf.validity().not_before, leaf.validity().not_after]
             .map(|time| UnixMillis(u64::try_from(time.timestamp()).unwrap_or_default().saturating_mul(1000)));
-        let chain = chain.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
-        if chain.len() > CHAIN_MAX_BYTES {
-            return Err(Error::TooLarge);
-        }
-        Ok(Self { chain, key: key_pem(&key), not_before, not_after })
+        let chain = in_order(leaf, rest).map(|own| pem("CERTIFICATE", own.as_raw())).collect();
+        Ok(Self { id: Sha256Hash::of(given.as_bytes()), chain, key: key_pem(&key), not_before, not_after })
     }
 
     #[must_use]
     pub fn id(&self) -> Sha256Hash {
-        Sha256Hash::of(self.chain.as_bytes())
+        self.id
     }
 
     #[must_use]

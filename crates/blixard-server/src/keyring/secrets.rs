@@ -1,9 +1,12 @@
 //! Decrypts the secrets that the policy names.
 
+use std::collections::BTreeMap;
+
 use blixard_core::model::data::Repository;
 use blixard_core::model::rejection::DataRejection;
+use blixard_core::model::{Secret, Secrets};
 use blixard_core::ports::copies::RepositoryAccess;
-use blixard_pki::WebCertificate;
+use blixard_pki::{WebCertificate, WebCertificateError};
 use blixard_types::{Domain, SecretId, TenantName};
 use tonic::Status;
 
@@ -32,8 +35,8 @@ impl Server {
         Ok((self.decrypt(&secret).await.map_err(|status| status.message().to_owned())?, version))
     }
 
-    /// Refuses a value that the policy names as a certificate, and that is none.
-    pub(crate) fn check_certificate_secret(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
+    /// Refuses a value that the policy names as a certificate, and that clients would reject.
+    pub(crate) async fn check_certificate_secret(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
         let names: Vec<Domain> = self.state.read(|state| {
             let declared = state.ingress.policy.certificates.iter();
             declared
@@ -41,17 +44,38 @@ impl Server {
                 .map(|(name, _)| name.clone())
                 .collect()
         });
-        names.iter().try_for_each(|name| {
-            WebCertificate::parse(name, value).map(drop).map_err(|error| {
-                let refused = Status::invalid_argument(format!(
-                    "secret {id} is the certificate for {name}, but {error}"
-                ));
-                blixard_proto::hint::with_hint(
-                    refused,
-                    "pass the chain and its key, as in `cat fullchain.pem key.pem`",
-                )
-            })
-        })
+        for name in names {
+            let current = self.supplied_certificate(&name, id).await.ok();
+            let current = current.as_ref().map(|(own, _)| own.chain());
+            let Err(error) =
+                WebCertificate::parse(&name, value).and_then(|new| new.check(current, self.clock.wall()))
+            else {
+                continue;
+            };
+            let hint = if error == WebCertificateError::Untrusted {
+                "pass the whole chain; to change to a private authority, name another secret in `ingress.certificates`"
+            } else {
+                "pass the current chain and its key, as in `cat fullchain.pem key.pem`"
+            };
+            let refused =
+                Status::invalid_argument(format!("secret {id} is the certificate for {name}, but {error}"));
+            return Err(blixard_proto::hint::with_hint(refused, hint));
+        }
+        Ok(())
+    }
+
+    /// The same check for a staged or previous value, which may have expired since it was set.
+    pub(crate) async fn check_stored_certificate(
+        &self,
+        id: &SecretId,
+        values: fn(&Secrets) -> &BTreeMap<SecretId, Secret>,
+    ) -> Result<(), Status> {
+        let stored = self.state.read(|state| {
+            state.ingress.policy.secrets().find(|(_, used)| *used == id)?;
+            Encrypted::of_value(&state.secrets, id, values(&state.secrets).get(id)?)
+        });
+        let Some(stored) = stored else { return Ok(()) };
+        self.check_certificate_secret(id, &self.decrypt(&stored).await?).await
     }
 
     /// Decrypts the secrets of a repository.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, IngressCommand};
-use blixard_core::model::ingress::{CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
+use blixard_core::model::ingress::{Acme, CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
 use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;
@@ -65,6 +65,12 @@ fn next(state: &ClusterState, queue: Queue) -> Option<(UnixMillis, Domain)> {
     due.min().map(|(at, name)| (at, name.clone()))
 }
 
+/// The current chain, if another public server has issued it. The new server may be one for staging, which nobody trusts.
+fn chain_to_match(state: &ClusterState, name: &Domain, acme: &Acme) -> Option<String> {
+    let Origin::Acme { server, chain, .. } = &state.ingress.served(name)?.1.origin else { return None };
+    (*server != acme.server && acme.ca_certificate.is_none()).then(|| chain.clone())
+}
+
 impl Issuer {
     async fn work(self, queue: Queue) -> Result<(), Status> {
         let mut changes = self.server.state.changes();
@@ -118,6 +124,8 @@ impl Issuer {
             Some(CertificateSupply::Secret(id)) => {
                 let (certificate, version) =
                     self.server.supplied_certificate(name, id).await.map_err(before_contact)?;
+                let checked = certificate.check(None, self.server.clock.wall());
+                checked.map_err(|error| before_contact(format!("cannot use the secret {id}: {error}")))?;
                 return Ok(certificate.issued(Origin::Secret { id: id.clone(), version }));
             }
             Some(CertificateSupply::Http(acme)) => (acme, None),
@@ -142,7 +150,9 @@ impl Issuer {
             .client
             .order(CertificateOrder { name: name.clone(), acme: acme.clone(), account_key, request, dns })
             .await?;
+        let current = self.server.state.read(|state| chain_to_match(state, name, acme));
         let certificate = WebCertificate::parse(name, format!("{chain}\n{}", own.to_pem()).as_bytes())
+            .and_then(|new| new.check(current.as_deref(), self.server.clock.wall()).map(|()| new))
             .map_err(|error| OrderFailure {
                 reason: format!("cannot use the authority's response: {error}"),
                 has_reached_authority: true,

@@ -48,7 +48,7 @@ impl SecretApi {
             let text = format!("the value of secret {id} has {size} bytes, expected 1 to {SECRET_MAX_BYTES}");
             return Err(Status::invalid_argument(text));
         }
-        self.server.check_certificate_secret(&id, &request.value)?;
+        self.server.check_certificate_secret(&id, &request.value).await?;
         Ok(id)
     }
 

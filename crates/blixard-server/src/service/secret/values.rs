@@ -73,6 +73,13 @@ impl SecretApi {
     ) -> Result<Outcome, Status> {
         let server = &self.server;
         server.state.read(|state| status::require(state, Feature::SecretRollouts))?;
+        if let ValueCommand::Rollback { id } = &command {
+            server.check_stored_certificate(id, |all| &all.previous).await?;
+        } else if let ValueCommand::Apply { ids } = &command {
+            for id in ids {
+                server.check_stored_certificate(id, |all| &all.staged).await?;
+            }
+        }
         let command = Command::Secret(SecretCommand::Change(command));
         server.ask_for(server.request_id(request_id)?, caller.principal(), command).await
     }
