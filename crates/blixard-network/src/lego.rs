@@ -4,29 +4,21 @@
 
 mod text;
 
+use std::time::Duration;
+
 use blixard_core::model::ingress::{CHAIN_MAX_BYTES, OrderFailure};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, CertificateOrder};
 use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, SandboxedProgram};
+use blixard_core::time::UnixMillis;
 use blixard_launcher::Launcher;
+use futures_util::FutureExt as _;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
-/// lego 5 takes its options after the command, and keeps the account's key one directory higher. The provider's variables
-/// come from a file, because every user can read the environment of a unit.
-const SCRIPT: &str = r#"lego=$1 account=/tmp/lego/accounts/$2/$3 key=$3.key chain=/tmp/lego/certificates/$4.crt skip=$5
-shift 5
-mkdir -p "$account/keys" /tmp/webroot
-cp "$ACCOUNT_KEY" "$account/$key"
-cp "$ACCOUNT_KEY" "$account/keys/$key"
-set -- --path /tmp/lego --csr "$REQUEST" "$@"
-case $("$lego" --version) in
-*"version "[5-9]* | *"version v"[5-9]*) set -- run "$@" ${skip:+--dns.propagation.disable-ans} ;;
-*) set -- "$@" ${skip:+--dns.disable-cp} run ;;
-esac
-(
-  while IFS= read -r line; do export "$line"; done <"$VARIABLES"
-  exec "$lego" "$@" >&2
-)
-cat "$chain""#;
+const SCRIPT: &str = include_str!("lego/order.sh");
+/// lego sleeps through a rate limit, which would hold up other orders. It is ended once it has had this time to log it.
+const RATE_LIMIT_GRACE: Duration = Duration::from_millis(500);
 
 const LIMITS: Limits = Limits {
     time_ms: 2 * 60_000,
@@ -41,7 +33,7 @@ const DNS_TIME_MS: u64 = 30 * 60_000;
 pub struct Lego(pub Launcher);
 
 fn before_contact(reason: String) -> OrderFailure {
-    OrderFailure { reason, has_reached_authority: false }
+    OrderFailure { reason, has_reached_authority: false, limited_until: None }
 }
 
 impl Lego {
@@ -65,18 +57,29 @@ impl Lego {
         ];
         secrets.extend(order.acme.ca_certificate.clone().map(|pem| ("LEGO_CA_CERTIFICATES", pem.into())));
         let command = self.command(&order).map_err(|error| before_contact(error.to_string()))?;
-        let mut log = Vec::new();
-        let ended = self.0.run(command, &secrets, &mut |bytes| log.extend_from_slice(bytes)).await;
+        let (mut log, limited, start) = (Vec::new(), Notify::new(), Instant::now());
+        let mut keep = |bytes: &[u8]| {
+            let seen = log.len().saturating_sub(text::RATE_LIMITED.len());
+            log.extend_from_slice(bytes);
+            if String::from_utf8_lossy(log.split_at(seen).1).contains(text::RATE_LIMITED) {
+                limited.notify_one();
+            }
+        };
+        let ended = tokio::select! {
+            ended = self.0.run(command, &secrets, &mut keep) => Some(ended),
+            () = limited.notified().then(|()| sleep(RATE_LIMIT_GRACE)) => None,
+        };
         let log = String::from_utf8_lossy(&log);
+        let at = UnixMillis(order.at.0 + (start.elapsed().as_secs() + 1) * 1000);
+        let failure = text::rate_limit(&log, at).unwrap_or_else(|| text::failure(&order, &log, &variables));
         match ended {
-            Ok(output) if output.end == ProgramEnd::Exited(0) => {
+            Some(Ok(output)) if output.end == ProgramEnd::Exited(0) => {
                 Ok(String::from_utf8_lossy(&output.stdout).into_owned())
             }
-            Ok(_) => Err(text::failure(&order, &log, &variables)),
-            Err(error) => Err(OrderFailure {
-                reason: format!("lego failed: {error}"),
-                ..text::failure(&order, &log, &variables)
-            }),
+            Some(Err(error)) => {
+                Err(OrderFailure { reason: format!("{} ({error})", failure.reason), ..failure })
+            }
+            _ => Err(failure),
         }
     }
 }
@@ -85,14 +88,11 @@ impl Lego {
 fn arguments(CertificateOrder { name, acme, dns, .. }: &CertificateOrder) -> Vec<String> {
     let dns = dns.as_ref().map(|(settings, _)| settings);
     let mut all = vec![
+        acme.server.clone(),
         acme.authority().replace(':', "_"),
         acme.email.clone(),
         name.as_str().replace('*', "_"),
         if dns.is_some_and(|dns| dns.skip_propagation_check) { "skip" } else { "" }.to_owned(),
-        format!("--server={}", acme.server),
-        format!("--email={}", acme.email),
-        "--accept-tos".to_owned(),
-        "--http-timeout=20".to_owned(),
     ];
     match dns.and_then(|dns| dns.dns_provider.as_ref()) {
         Some(provider) => all.push(format!("--dns={provider}")),

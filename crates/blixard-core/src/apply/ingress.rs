@@ -197,6 +197,9 @@ impl ClusterState {
             return;
         }
         for (name, record) in &mut ingress.certificates {
+            if ingress.policy.authority_of(name) != policy.authority_of(name) {
+                record.limited_until = None;
+            }
             if ingress.policy.source_of(name) != policy.source_of(name) {
                 record.retry();
             }

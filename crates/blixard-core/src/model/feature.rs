@@ -131,6 +131,7 @@ features! {
         Problems: "reporting crash loops and failed retention, and notifications of every problem",
         MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
         Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
+        HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
 }
@@ -250,7 +251,7 @@ impl Command {
             }
             Self::Fence(FenceCommand::Drain { moves_volumes: true, .. }) => Feature::Moves,
             Self::Data(_) | Self::Rehearse(_) => Feature::Operations,
-            Self::Ingress(_) => Feature::Ingress,
+            Self::Ingress(command) => command.feature(),
             Self::Automation(command) => command.feature(),
             Self::Deploy(deploy) if deploy.rollout.gitops.is_some() => Feature::Gitops,
             Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.gitops.is_empty() => {

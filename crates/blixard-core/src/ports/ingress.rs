@@ -8,6 +8,7 @@ use super::BoxFuture;
 use crate::model::ProxyReport;
 use crate::model::ingress::{Acme, CertificatePolicy, OrderFailure};
 use crate::network::map::NetworkMap;
+use crate::time::UnixMillis;
 
 /// A certificate's ID, and its chain and private key in PEM.
 pub type Bundle = (Sha256Hash, String);
@@ -42,6 +43,8 @@ pub trait Proxy: Send + Sync + 'static {
 pub struct CertificateOrder {
     pub name: Domain,
     pub acme: Acme,
+    /// When the order begins.
+    pub at: UnixMillis,
     /// The private key of the account, in PEM.
     pub account_key: String,
     /// The signing request, in PEM.

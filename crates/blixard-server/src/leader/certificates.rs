@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::{Acme, CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
-use blixard_core::model::{ClusterState, KeyPurpose};
+use blixard_core::model::{ClusterState, Feature, KeyPurpose};
 use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{ClusterKey, WebCertificate};
@@ -55,7 +55,7 @@ pub(crate) fn duties(hosts: &Arc<dyn ConsoleAccess>, client: &Arc<dyn AcmeClient
 }
 
 fn before_contact(reason: impl Into<String>) -> OrderFailure {
-    OrderFailure { reason: reason.into(), has_reached_authority: false }
+    OrderFailure { reason: reason.into(), has_reached_authority: false, limited_until: None }
 }
 
 /// The certificate that is due first.
@@ -65,7 +65,7 @@ fn next(state: &ClusterState, queue: Queue) -> Option<(UnixMillis, Domain)> {
     due.min().map(|(at, name)| (at, name.clone()))
 }
 
-/// The current chain, if another public server has issued it. The new server may be one for staging, which nobody trusts.
+/// The current chain, if another public server has issued it. The new server may be one for staging, which no client trusts.
 fn chain_to_match(state: &ClusterState, name: &Domain, acme: &Acme) -> Option<String> {
     let Origin::Acme { server, chain, .. } = &state.ingress.served(name)?.1.origin else { return None };
     (*server != acme.server && acme.ca_certificate.is_none()).then(|| chain.clone())
@@ -101,7 +101,12 @@ impl Issuer {
         let thumbprint = thumbprint.map(|account| account.thumbprint());
         let begin = IngressCommand::Begin { name: name.clone(), attempt, thumbprint };
         server.proposer_here().submit(Command::Ingress(begin)).await?;
-        let result = self.obtain(name, &policy, &key).await;
+        let mut result = self.obtain(name, &policy, &key).await;
+        if let Err(failure) = &mut result
+            && !server.state.read(|state| state.has(Feature::HttpRoutes))
+        {
+            failure.limited_until = None;
+        }
         match &result {
             Ok(_) => tracing::info!(%name, "obtained a certificate"),
             Err(failure) => tracing::warn!(%name, reason = failure.reason, "cannot obtain a certificate"),
@@ -148,7 +153,14 @@ impl Issuer {
         let request = own.request(name).map_err(|error| failed(&error))?;
         let chain = self
             .client
-            .order(CertificateOrder { name: name.clone(), acme: acme.clone(), account_key, request, dns })
+            .order(CertificateOrder {
+                name: name.clone(),
+                acme: acme.clone(),
+                account_key,
+                request,
+                dns,
+                at: self.server.clock.wall(),
+            })
             .await?;
         let current = self.server.state.read(|state| chain_to_match(state, name, acme));
         let certificate = WebCertificate::parse(name, format!("{chain}\n{}", own.to_pem()).as_bytes())
@@ -156,6 +168,7 @@ impl Issuer {
             .map_err(|error| OrderFailure {
                 reason: format!("cannot use the authority's response: {error}"),
                 has_reached_authority: true,
+                limited_until: None,
             })?;
         let (server, chain) = (acme.server.clone(), certificate.chain().to_owned());
         Ok(certificate.issued(Origin::Acme { server, chain, key: key.fingerprint(), nonce }))

@@ -37,6 +37,9 @@ pub struct Certificate {
     pub attempts: Vec<UnixMillis>,
     /// When the latest certificates were issued.
     pub issuances: Vec<UnixMillis>,
+    /// See [`OrderFailure::limited_until`]. Not even a user's request shortens it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limited_until: Option<UnixMillis>,
 }
 
 /// A certificate that the proxies can present.
@@ -66,6 +69,9 @@ pub struct OrderFailure {
     pub reason: String,
     /// Whether the attempt may count against the authority's rate limits.
     pub has_reached_authority: bool,
+    /// The end of the rate limit that the authority has reported. Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_until: Option<UnixMillis>,
 }
 
 impl Issued {
@@ -89,12 +95,16 @@ fn window_end(times: &[UnixMillis], window_ms: u64) -> UnixMillis {
 impl Certificate {
     /// The first moment at which an attempt may begin.
     pub fn earliest_attempt(&self) -> UnixMillis {
-        self.next_attempt.max(window_end(&self.attempts, HOUR_MS))
+        self.next_attempt.max(self.limit_end())
     }
 
     /// The first moment at which a user may ask for a renewal.
     pub fn earliest_request(&self) -> UnixMillis {
-        window_end(&self.attempts, HOUR_MS).max(window_end(&self.issuances, WEEK_MS))
+        self.limit_end().max(window_end(&self.issuances, WEEK_MS))
+    }
+
+    fn limit_end(&self) -> UnixMillis {
+        window_end(&self.attempts, HOUR_MS).max(self.limited_until.unwrap_or_default())
     }
 
     /// Counts an attempt as failed until it ends. The pauses are 1, 4, 16 and 64 minutes, and so on up to a day.
@@ -118,6 +128,8 @@ impl Certificate {
     /// An attempt that the authority has not seen is repeated sooner: after 5 seconds, and up to 15 minutes.
     pub(crate) fn fail(&mut self, failure: &OrderFailure, at: UnixMillis) {
         self.error = Some(crate::model::cut_reason(&failure.reason).to_owned());
+        self.limited_until =
+            failure.limited_until.map(|end| end.min(UnixMillis(at.0.saturating_add(WEEK_MS))));
         if !failure.has_reached_authority {
             self.attempts.pop();
             let pause = (2500_u64 << self.failures.min(10)).min(15 * MINUTE_MS);

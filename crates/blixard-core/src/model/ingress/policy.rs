@@ -81,6 +81,14 @@ impl IngressPolicy {
         }
     }
 
+    /// The ACME server from which a domain's certificate is ordered.
+    pub(crate) fn authority_of<'a>(&'a self, domain: &'a Domain) -> Option<&'a str> {
+        match self.source_of(domain)?.1 {
+            CertificateSupply::Http(acme) | CertificateSupply::Dns(acme, _) => Some(&acme.server),
+            CertificateSupply::Secret(_) => None,
+        }
+    }
+
     /// The secrets that the certificates need, each with the certificate's name.
     pub fn secrets(&self) -> impl Iterator<Item = (&Domain, &SecretId)> {
         self.certificates

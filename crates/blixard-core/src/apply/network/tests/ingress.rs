@@ -73,9 +73,11 @@ impl Tracked {
             Origin::Acme { server: SERVER.to_owned(), chain: "chain".to_owned(), key: KEY, nonce: KEY };
         let issued =
             Issued { id: KEY, not_before: UnixMillis(now), not_after: UnixMillis(now + 90 * DAY), origin };
-        let result = result
-            .map(|()| issued)
-            .map_err(|has_reached_authority| OrderFailure { reason: "no".into(), has_reached_authority });
+        let result = result.map(|()| issued).map_err(|has_reached_authority| OrderFailure {
+            reason: "no".into(),
+            has_reached_authority,
+            limited_until: None,
+        });
         let attempt = self.cluster.state.ingress.certificates[&domain("a.test")].attempt;
         self.ok(Command::Ingress(IngressCommand::End { name: domain("a.test"), attempt, result }));
     }
@@ -257,4 +259,28 @@ fn invalid_policy_names_its_key() {
             crate::model::access::Policy::parse(&format!(r#"{{"ingress": {{{keys}}}}}"#)).unwrap_err();
         assert_eq!(error.key, format!("blixard.cluster.ingress.{expected}"));
     }
+}
+
+#[test]
+fn rate_limit_holds_until_the_authority_changes() {
+    let mut net = Tracked::created_at(StateMachineVersion::V11);
+    net.ok(acme(SERVER, ""));
+    net.ok(claim("web", &["a.test"]));
+    net.ok(net.begin());
+    let end = net.cluster.at.0 + 2 * DAY;
+    let failure = OrderFailure {
+        reason: "no".into(),
+        has_reached_authority: true,
+        limited_until: Some(UnixMillis(end)),
+    };
+    net.ok(Command::Ingress(IngressCommand::End {
+        name: domain("a.test"),
+        attempt: 1,
+        result: Err(failure),
+    }));
+    assert!(net.refused(renew()).contains("limits"));
+    net.ok(acme(SERVER, r#", "certificates": {"a.test": {"dnsProvider": "exec"}}"#));
+    assert_eq!(net.due(), end);
+    net.ok(acme("https://other.test/dir", ""));
+    assert_eq!(net.due(), 0);
 }

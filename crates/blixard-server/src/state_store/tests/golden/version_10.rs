@@ -291,7 +291,8 @@ fn version_10_ingress_matches_golden_digests() {
     let origin =
         Origin::Acme { server: "https://ca.test".to_owned(), chain: "chain".to_owned(), key, nonce: key };
     let issued = Issued { id: key, not_before: UnixMillis(0), not_after: UnixMillis(9), origin };
-    let failure = OrderFailure { reason: "refused".to_owned(), has_reached_authority: true };
+    let failure =
+        OrderFailure { reason: "refused".to_owned(), has_reached_authority: true, limited_until: None };
     let begin = |attempt| IngressCommand::Begin { name: name(), attempt, thumbprint: Some(key) };
     let end = |attempt, result| IngressCommand::End { name: name(), attempt, result };
     let orders = [
