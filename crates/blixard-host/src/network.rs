@@ -6,6 +6,7 @@
 mod ingress;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::Attachment;
@@ -21,14 +22,14 @@ use blixard_proto::v1::{
 };
 use blixard_proto::{decode_map_change, encode_network_report};
 use blixard_types::network::GUEST_MTU;
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_types::{NodeId, Spec, VmId, chain};
 use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
 use crate::ServerAccess;
-use crate::server_stream::MESSAGE_BYTES_MAX;
+use crate::server_stream::{MESSAGE_BYTES_MAX, REVOKED};
 
 /// How often a failed step is retried, and removed rules or links are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,6 +63,8 @@ struct Shared {
     /// Set on an ingress host.
     proxy: Option<Arc<dyn Proxy>>,
     serving: watch::Sender<Option<ingress::Serving>>,
+    /// Whether the servers reject this node, which then receives no map that says so.
+    is_revoked: AtomicBool,
 }
 
 impl ClusterNetwork {
@@ -73,8 +76,8 @@ impl ClusterNetwork {
         kernel: Arc<dyn HostNetwork>,
         proxy: Option<Arc<dyn Proxy>>,
     ) -> Self {
-        let (applied, serving) = Default::default();
-        Self(Some(Arc::new(Shared { node, lan, kernel, applied, proxy, serving })))
+        let (applied, serving, is_revoked) = Default::default();
+        Self(Some(Arc::new(Shared { node, lan, kernel, applied, proxy, serving, is_revoked })))
     }
 
     /// Follows the leader's map and applies it. Never returns, unless this is the default value.
@@ -83,7 +86,7 @@ impl ClusterNetwork {
         let wanted = watch::Sender::new(shared.kernel.stored_map().await);
         let servers = servers.as_ref();
         tokio::join!(
-            follow(servers, &wanted),
+            follow(servers, &wanted, &shared.is_revoked),
             OptionFuture::from(shared.proxy.as_deref().map(|proxy| shared.serve(proxy, servers))),
             shared.apply(wanted.subscribe()),
             shared.announce(servers),
@@ -203,13 +206,20 @@ async fn send(servers: &dyn ServerAccess, request: AnnounceTunnelRequest) -> Res
     leader.announce_tunnel(request).await.map(drop)
 }
 
-async fn follow(servers: &dyn ServerAccess, wanted: &watch::Sender<Option<NetworkMap>>) {
+async fn follow(
+    servers: &dyn ServerAccess,
+    wanted: &watch::Sender<Option<NetworkMap>>,
+    is_revoked: &AtomicBool,
+) {
     loop {
         let ended = tokio::select! {
-            ended = receive(servers, wanted) => ended,
+            ended = receive(servers, wanted, is_revoked) => ended,
             () = servers.moved() => Ok(()),
         };
         tracing::debug!(?ended, "the stream of the network map has ended");
+        if ended.as_ref().is_err_and(|status| chain(status).contains(REVOKED)) {
+            is_revoked.store(true, Ordering::Relaxed);
+        }
         let is_old = ended.is_err_and(|status| status.code() == Code::Unimplemented);
         sleep(if is_old { OLD_LEADER_DELAY } else { RECONNECT_DELAY }).await;
     }
@@ -218,6 +228,7 @@ async fn follow(servers: &dyn ServerAccess, wanted: &watch::Sender<Option<Networ
 async fn receive(
     servers: &dyn ServerAccess,
     wanted: &watch::Sender<Option<NetworkMap>>,
+    is_revoked: &AtomicBool,
 ) -> Result<(), Status> {
     let leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
     // The whole map is one message, which exceeds tonic's default limit in a large cluster.
@@ -227,6 +238,7 @@ async fn receive(
         opened.map_err(|_| Status::deadline_exceeded("the leader does not respond"))??.into_inner();
     while let Some(change) = changes.message().await? {
         let change = decode_map_change(change)?;
+        is_revoked.store(false, Ordering::Relaxed);
         wanted.send_modify(|map| map.get_or_insert_default().apply(&change));
     }
     Ok(())

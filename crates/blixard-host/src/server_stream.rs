@@ -34,7 +34,7 @@ const SLOW_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay after the servers rejected this node's certificate, which is unlikely to change soon.
 const REVOKED_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
-const REVOKED: &str = "CertificateRevoked";
+pub(crate) const REVOKED: &str = "CertificateRevoked";
 
 /// Timeout for opening a stream to the leader, because the server may have lost power.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blixard_core::model::ProxyReport;
@@ -31,7 +32,11 @@ impl Shared {
     pub(super) async fn serve(&self, proxy: &dyn Proxy, servers: &dyn ServerAccess) {
         let mut applied = self.applied.subscribe();
         while applied.changed().await.is_ok() {
-            let map = applied.borrow_and_update().map.clone();
+            let mut map = applied.borrow_and_update().map.clone();
+            if self.is_revoked.load(Ordering::Relaxed) || !map.nodes.contains_key(&self.node) {
+                // A removed node reaches no guest. Without its proxy, it also releases the floating address.
+                map = Arc::default();
+            }
             let mut received = BTreeMap::new();
             if map.proxy.key_holders.contains(&self.node) {
                 let fetch = fetch(servers, proxy.lacks(&map).await, &mut received);
