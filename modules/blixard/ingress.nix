@@ -10,17 +10,27 @@ let
   cfg = config.services.blixard;
   inherit (cfg.ingress) floating;
   isEnabled = cfg.settings.ingress.enable == true;
+  behindProxy = cfg.settings.ingress.behind_proxy;
   check = assertion: message: { inherit assertion message; };
   address = types.strMatching "[0-9a-fA-F.:]+";
 
   # It needs neither the daemon nor a quorum, as the proxy does not.
   proxyListens = pkgs.writeShellScript "blixard-ingress-check" ''
-    exec 3<>/dev/tcp/127.0.0.1/80
+    exec 3<>/dev/tcp/127.0.0.1/80${
+      lib.optionalString (behindProxy != null) " 4<>/dev/tcp/${lib.replaceStrings [ ":" ] [ "/" ] behindProxy}"
+    }
   '';
 in
 {
   options.services.blixard.ingress = {
     enable = lib.mkEnableOption "the ingress on this host, which serves the domains of all VMs on ports 80 and 443";
+    behindProxy = mkOption {
+      type = types.nullOr (types.strMatching "127[.][0-9.]+:[0-9]+");
+      default = null;
+      example = "127.0.0.1:8480";
+      description = "A loopback address on which the ingress serves this host's nginx or Caddy, in place of ports 80 and 443.";
+    };
+    accessLog = lib.mkEnableOption "the log of requests that `blixard ingress logs` shows";
     openFirewall = mkOption {
       type = types.bool;
       default = true;
@@ -63,7 +73,11 @@ in
   config = lib.mkIf cfg.enable (
     lib.mkMerge [
       {
-        services.blixard.settings.ingress.enable = lib.mkIf cfg.ingress.enable true;
+        services.blixard.settings.ingress = {
+          enable = lib.mkIf cfg.ingress.enable true;
+          behind_proxy = lib.mkIf (cfg.ingress.behindProxy != null) cfg.ingress.behindProxy;
+          access_log = lib.mkIf cfg.ingress.accessLog true;
+        };
         # Any server can become the leader, which orders the certificates.
         systemd.services.blixardd.path = lib.optional (lib.elem "server" cfg.roles) pkgs.lego;
         assertions = [
@@ -79,7 +93,7 @@ in
       (lib.mkIf isEnabled {
         # Transient units find their programs in the system's PATH.
         environment.systemPackages = [ pkgs.haproxy ];
-        networking.firewall.allowedTCPPorts = lib.mkIf cfg.ingress.openFirewall [
+        networking.firewall.allowedTCPPorts = lib.mkIf (cfg.ingress.openFirewall && behindProxy == null) [
           80
           443
         ];

@@ -269,6 +269,8 @@ in
           };
           ingress = table {
             enable = key types.bool "Whether this host serves the VMs' domains. `services.blixard.ingress` sets it.";
+            behind_proxy = key types.str "See `services.blixard.ingress.behindProxy`.";
+            access_log = key types.bool "See `services.blixard.ingress.accessLog`.";
           };
           nix = table {
             command = mkOption {

@@ -90,6 +90,11 @@ let
     domains = [ ];
     allowClients = [ ];
     preferLocal = false;
+    paths = [ ];
+    redirectFrom = [ ];
+    responseHeaders = { };
+    speaks = "http";
+    auth = null;
   };
   portsWith = keep: lib.mapAttrs (_: lib.filterAttrs (key: value: route ? ${key} -> keep key value)) cfg.ports;
 

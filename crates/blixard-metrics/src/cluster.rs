@@ -182,7 +182,7 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
 }
 
 fn domains(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
-    for Site { domain, workload, .. } in state.ingress.sites() {
+    for Site { domain, workload, .. } in state.ingress.domains() {
         let [tenant, vm] = vm_labels(workload);
         let labels = &[tenant, vm, ("domain", domain.as_str())];
         out.gauge("ingress_certificate_expiry_timestamp_seconds", "When the domain's certificate expires.")

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,6 +46,8 @@ pub struct NetworkSettings {
     pub peers: BTreeMap<NodeName, NodeAddress>,
     /// The daemon's program, whose subcommand `dns` is the DNS server.
     pub program: PathBuf,
+    /// The address of the ingress behind another proxy.
+    pub proxy: Option<SocketAddrV4>,
 }
 
 /// Configures a host's network with `ip`, `nft`, `ss` and `wg`.
@@ -98,6 +100,7 @@ impl LinuxNetwork {
         let (node, interfaces) = (self.settings.node, interfaces::read()?);
         // Isolation must not wait for `ss`, so the previous listeners count if it fails.
         let listed = listeners::conflicts(map, &interfaces).await.map(|found| applied.conflicts = found);
+        listeners::reserve_own(map, self.settings.proxy, &mut applied.conflicts);
         let own = interfaces::addresses(&interfaces);
         applied.report = Some(NodeReport::new(range, own.clone(), &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);

@@ -1,11 +1,12 @@
 //! Finds the host's own programs that listen on a published port.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use blixard_core::model::PortConflict;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::host_network::HostNetworkError;
+use blixard_types::network::DNS_PORT;
 use blixard_types::spec::Protocol;
 
 use crate::command::run;
@@ -30,6 +31,26 @@ pub(crate) async fn conflicts(
     let first_user_port = setting.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(FIRST_USER_PORT);
     let listeners = sockets.lines().filter_map(|line| parse(line, interfaces, first_user_port)).flatten();
     Ok(listeners.filter(|listener| published.contains(&(listener.protocol, listener.port))).collect())
+}
+
+/// No VM may receive the traffic for the proxy or the name server on loopback, even while those restart.
+pub(crate) fn reserve_own(
+    map: &NetworkMap,
+    proxy: Option<SocketAddrV4>,
+    conflicts: &mut BTreeSet<PortConflict>,
+) {
+    let (names, published) = (SocketAddrV4::new(Ipv4Addr::LOCALHOST, DNS_PORT), map.published_ports());
+    for (protocol, own) in [(Protocol::Udp, names), (Protocol::Tcp, names)]
+        .into_iter()
+        .chain(proxy.map(|own| (Protocol::Tcp, own)))
+    {
+        let (port, address) = (own.port(), *own.ip());
+        if published.contains(&(protocol, port)) {
+            conflicts
+                .retain(|other| (other.protocol, other.port, other.address) != (protocol, port, address));
+            conflicts.insert(PortConflict { protocol, port, address, uid: 0, privileged: true });
+        }
+    }
 }
 
 /// Returns one entry for each IPv4 address on which the socket in a line of `ss` listens.

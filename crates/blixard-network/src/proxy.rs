@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use blixard_core::model::{PROXY_PORTS, ProxyReport, cut_reason};
 use blixard_core::network::haproxy::{
-    CONFIG_FILE, FILES_DIR, ProxyConfig, ProxyHost, SOCKET_DIR, certificate_file,
+    CONFIG_FILE, FILES_DIR, ProxyConfig, ProxyHost, ProxySettings, SOCKET_DIR, UNIT, certificate_file,
 };
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::BoxFuture;
@@ -24,15 +24,15 @@ use tokio::sync::Mutex;
 
 use self::socket::Worker;
 
-const UNIT: &str = "blixard-ingress.service";
 const NOT_INSTALLED: &str = "HAProxy is not installed: install the package haproxy, in version 2.8 or newer";
-const NOT_RUNNING: &str = "HAProxy does not start: stop any other program that listens on port 80 or 443, and see \
+const NOT_RUNNING: &str = "HAProxy does not start: stop any other program that listens on its ports, and see \
                            `journalctl -u blixard-ingress`";
 
 pub struct HaProxy {
     services: Arc<dyn NetworkServices>,
     /// The `PATH` of the unit.
     path: &'static str,
+    settings: ProxySettings,
     applied: Mutex<Applied>,
 }
 
@@ -50,8 +50,8 @@ struct Applied {
 
 impl HaProxy {
     #[must_use]
-    pub fn new(services: Arc<dyn NetworkServices>, path: &'static str) -> Self {
-        Self { services, path, applied: Mutex::default() }
+    pub fn new(services: Arc<dyn NetworkServices>, path: &'static str, settings: ProxySettings) -> Self {
+        Self { services, path, settings, applied: Mutex::default() }
     }
 
     /// Stops the proxy and deletes its keys, if an earlier daemon has started it.
@@ -64,10 +64,10 @@ impl HaProxy {
     }
 
     async fn serve(&self, applied: &mut Applied, map: &NetworkMap) -> Result<ProxyConfig, String> {
-        let mut config = applied.config(map);
+        let mut config = applied.config(map, self.settings);
         if !files::has_config() {
             // A start without certificates cannot fail because of one.
-            let bare = ProxyConfig::of(map, host(&applied.program, &BTreeMap::new()));
+            let bare = ProxyConfig::of(map, host(&applied.program, &BTreeMap::new(), self.settings));
             files::write(&bare)?;
         }
         let mut worker = self.start().await?;
@@ -86,7 +86,7 @@ impl HaProxy {
             // The unit would not start again with these files.
             files::restore(&before)?;
             applied.refuse_certificate(&reason)?;
-            config = applied.config(map);
+            config = applied.config(map, self.settings);
         }
         let known = applied.health.take().filter(|(pid, _)| *pid == worker.pid).map(|(_, servers)| servers);
         if known.as_ref() != Some(&config.servers) {
@@ -144,7 +144,7 @@ impl HaProxy {
             applied.held().insert(name, id);
         }
         let ports = self.serve(&mut applied, map).await?.ports;
-        let taken = PROXY_PORTS.into_iter().find(|port| !ports.contains(port)).map(|port| {
+        let taken = PROXY_PORTS.into_iter().find(|port| !ports.contains(port) && self.settings.behind_proxy.is_none()).map(|port| {
             format!("a VM publishes port {port}/tcp, so the ingress cannot use it: replace the VM's `publish` with `domains`")
         });
         let used = map.certificates();
@@ -160,8 +160,12 @@ fn installed_program(path: &str) -> Option<String> {
     Some(format!("{} {}", file.display(), file.metadata().ok()?.mtime()))
 }
 
-fn host<'a>(program: &'a str, certificates: &'a BTreeMap<Domain, Sha256Hash>) -> ProxyHost<'a> {
-    ProxyHost { program, certificates, has_ipv6: Path::new("/proc/net/if_inet6").exists() }
+fn host<'a>(
+    program: &'a str,
+    certificates: &'a BTreeMap<Domain, Sha256Hash>,
+    settings: ProxySettings,
+) -> ProxyHost<'a> {
+    ProxyHost { program, certificates, settings, has_ipv6: Path::new("/proc/net/if_inet6").exists() }
 }
 
 impl Applied {
@@ -169,8 +173,8 @@ impl Applied {
         self.held.get_or_insert_with(files::certificates)
     }
 
-    fn config(&mut self, map: &NetworkMap) -> ProxyConfig {
-        ProxyConfig::of(map, host(&self.program.clone(), self.held()))
+    fn config(&mut self, map: &NetworkMap, settings: ProxySettings) -> ProxyConfig {
+        ProxyConfig::of(map, host(&self.program.clone(), self.held(), settings))
     }
 
     /// Drops the certificate that a failed reload names, so that it affects only its own domains.
@@ -196,7 +200,10 @@ impl Proxy for HaProxy {
             let mut wanted = map.certificates();
             wanted.retain(|name, id| applied.held().get(name) != Some(id));
             wanted.retain(|name, id| applied.refused.get(name).is_none_or(|(refused, _)| refused != id));
-            wanted.into_keys().filter(|_| find(self.path, "haproxy").is_some()).collect()
+            wanted
+                .into_keys()
+                .filter(|_| self.settings.behind_proxy.is_none() && find(self.path, "haproxy").is_some())
+                .collect()
         })
     }
 

@@ -11,6 +11,7 @@ mod data;
 mod device;
 pub mod failed_units;
 mod health;
+mod http;
 mod identity;
 mod network;
 mod parse;
@@ -38,6 +39,7 @@ pub use device::{
     FileSystem, Interface, InterfaceKind, Macvtap, MacvtapMode, Volume, VolumeKind, is_pci_address,
 };
 pub use health::{Check, Health};
+pub use http::{Auth, HeaderName, HeaderValue, HttpRoute, HttpRoutes, PathPrefix, RequestTarget, Speaks};
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
 pub use network::{Egress, Network, NetworkMode, Port, Protocol};
 pub use parse::{SpecError, SpecProblem};

@@ -317,6 +317,11 @@ impl Config {
             "ingress.enable",
             "needs the role `host`, which has the cluster network",
         )?;
+        ensure(
+            self.ingress.behind_proxy.is_none_or(|own| own.ip().is_loopback() && own.port() != 0),
+            "ingress.behind_proxy",
+            "must be a loopback address such as 127.0.0.1:8480, because its clients are trusted",
+        )?;
         self.cluster.check()?;
         self.fencing.check()?;
         ensure_absolute("host.lease_command", host.lease_command.as_deref())?;

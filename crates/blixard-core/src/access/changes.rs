@@ -113,7 +113,7 @@ fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
     let unknown = new.ingress.nodes.iter().flatten().filter(|name| state.node_by_name(name).is_none());
     warnings.extend(unknown.map(|name| format!("`ingress.nodes` names the unknown node {name}")));
     let loses = |domain| state.ingress.served(domain).is_some() && new.ingress.source_of(domain).is_none();
-    for site in state.ingress.sites() {
+    for site in state.ingress.domains() {
         let (workload, resource) = (site.workload, HostResource::Domain(site.domain.clone()));
         if new.tenants.get(workload.tenant()).is_some_and(|tenant| !tenant.allow.permits(&resource)) {
             warnings.push(format!("VM {workload} keeps {resource}, which the policy does not allow"));

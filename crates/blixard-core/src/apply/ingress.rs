@@ -8,7 +8,7 @@ use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, IngressCommand, Outcome};
 use crate::model::ingress::{
-    CHAIN_MAX_BYTES, CertificateSupply, IngressChange, IngressPolicy, Issued, OrderFailure, Origin, sites,
+    CHAIN_MAX_BYTES, CertificateSupply, IngressChange, IngressPolicy, Issued, OrderFailure, Origin,
 };
 use crate::model::rejection::{IngressRejection as Refused, Rejection};
 use crate::model::{ClusterState, EventKind, Feature};
@@ -135,17 +135,21 @@ impl ClusterState {
     /// Stores the routes of a deployment whose VMs exist.
     pub(super) fn set_routes(&mut self, deploy: &Deploy, context: ApplyContext) {
         let after = self.routes_after(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout);
-        let served: BTreeMap<_, _> = self.ingress.sites().map(|site| (site.domain, site.workload)).collect();
+        let served: BTreeMap<_, _> =
+            self.ingress.sites().map(|site| (site.location(), site.workload)).collect();
         let mut seen = BTreeSet::new();
-        let twice = sites(&after).filter(|site| !seen.insert(site.domain));
+        let twice = after.claims().filter(|site| !seen.insert((site.domain, site.path)));
         let contested = twice.map(|site| {
-            (site.domain.clone(), served.get(site.domain).copied().unwrap_or(site.workload).clone())
+            (site.location(), served.get(&site.location()).copied().unwrap_or(site.workload).clone())
         });
         self.ingress.contested = contested.collect();
-        let before = std::mem::replace(&mut self.ingress.routes, after);
+        let before = std::mem::replace(&mut self.ingress.routes, after.routes);
+        let http = std::mem::replace(&mut self.ingress.http, after.http);
         let workloads: BTreeSet<&VmId> = before.keys().chain(deploy.rollout.routes.keys()).collect();
         for workload in workloads {
-            if before.get(workload) != self.ingress.routes.get(workload) {
+            if before.get(workload) != self.ingress.routes.get(workload)
+                || http.get(workload) != self.ingress.http.get(workload)
+            {
                 self.ingress.revision = context.revision;
                 self.note_ingress(workload, IngressChange::RoutesSet, context);
             }
@@ -155,8 +159,10 @@ impl ClusterState {
     /// Passes each contested domain on once its next workload serves, or its current one no longer runs.
     pub(super) fn settle_domains(&mut self, context: ApplyContext) {
         for (domain, current) in self.ingress.contested.clone() {
-            let workloads: Vec<&VmId> = sites(&self.ingress.routes)
-                .filter(|site| *site.domain == domain)
+            let workloads: Vec<&VmId> = self
+                .ingress
+                .claims()
+                .filter(|site| domain.strip_prefix(site.domain.as_str()) == Some(site.path))
                 .map(|site| site.workload)
                 .collect();
             let serves = |workload| self.vms_of_workload(workload).any(|(id, vm)| self.serves(id, vm));
@@ -187,6 +193,7 @@ impl ClusterState {
     pub(super) fn forget_routes(&mut self, workload: &VmId, context: ApplyContext) {
         if self.ingress.routes.contains_key(workload) && self.vms_of_workload(workload).next().is_none() {
             self.ingress.routes.remove(workload);
+            self.ingress.http.remove(workload);
             self.ingress.revision = context.revision;
         }
     }

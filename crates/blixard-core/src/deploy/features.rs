@@ -31,6 +31,11 @@ pub fn check(
             .require(Feature::Handovers)
             .map_err(|error| error.about(format!("VM {}: `renamedFrom`", own.vm)))?;
     }
+    if let Some(own) = vms.iter().find(|own| !own.data.http.is_empty()) {
+        let subject =
+            format!("VM {}: `auth`, `paths`, `redirectFrom`, `responseHeaders` or `speaks`", own.vm);
+        state.require(Feature::HttpRoutes).map_err(|error| error.about(subject))?;
+    }
     if named.is_some() {
         state.require(Feature::FlakeName)?;
     }

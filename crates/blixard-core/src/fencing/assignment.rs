@@ -308,15 +308,16 @@ impl Index {
     }
 }
 
-/// Gives HTTP checks their `Host` header while another VM still serves the domain, so that the network map lacks it.
+/// Gives HTTP checks their `Host` header if the host's network map lacks it: another VM still serves the domain, or the
+/// host is too old for its routes.
 fn name_contested_hosts(state: &ClusterState, id: &VmId, host: NodeId, spec: &mut Spec) {
-    let is_contested = |routes: &&Routes| {
-        routes
-            .values()
-            .flat_map(|route| &route.domains)
-            .any(|domain| state.ingress.contested.contains_key(domain))
-    };
-    let routes = state.ingress.routes.get(state.workload_of(id)).filter(is_contested);
+    let (ingress, workload) = (&state.ingress, state.workload_of(id));
+    let is_contested = !ingress.contested.is_empty()
+        && ingress.claims_of(workload).any(|site| ingress.contested.contains_key(&site.location()));
+    let routes = ingress
+        .routes
+        .get(workload)
+        .filter(|_| is_contested || !ingress.http.is_empty() && state.has_plain_proxy(host));
     let Some(routes) = routes.filter(|_| state.check_host_version(host).is_ok()) else { return };
     let own = spec.clone();
     for check in &mut spec.health.checks {

@@ -4,8 +4,9 @@ mod certificate;
 mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
-use blixard_types::spec::{Route, Routes};
+use blixard_types::spec::{Auth, HttpRoute, HttpRoutes, Route, Routes};
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +26,16 @@ pub struct Ingress {
     pub thumbprint: Option<Sha256Hash>,
     /// The revision that last changed what the proxies serve.
     pub revision: Revision,
-    /// The workload that serves each domain that an outgoing workload shares with its successor. Set only from version 11.
+    /// The workload that serves each [`Site::location`] that an outgoing workload shares with its successor. Set only from
+    /// version 11, like the next field.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub contested: BTreeMap<Domain, VmId>,
+    pub contested: BTreeMap<String, VmId>,
+    /// The further settings of the ports in `routes`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub http: BTreeMap<VmId, HttpRoutes>,
 }
 
-/// A domain, and where it leads.
+/// A domain or one of its paths, and where it leads.
 #[derive(Debug, Clone, Copy)]
 pub struct Site<'a> {
     pub domain: &'a Domain,
@@ -39,26 +44,76 @@ pub struct Site<'a> {
     /// The name of the port.
     pub port: &'a str,
     pub route: &'a Route,
+    pub http: &'a HttpRoute,
+    /// Empty for the whole domain.
+    pub path: &'a str,
+    /// The domain to which this one redirects.
+    pub redirect: Option<&'a Domain>,
 }
 
-/// The domains of these routes.
-pub fn sites(routes: &BTreeMap<VmId, Routes>) -> impl Iterator<Item = Site<'_>> {
-    let ports = routes
-        .iter()
-        .flat_map(|(workload, routes)| routes.iter().map(move |(port, route)| (workload, port, route)));
-    ports.flat_map(|(workload, port, route)| {
-        route.domains.iter().map(move |domain| Site { domain, workload, port, route })
-    })
+impl<'a> Site<'a> {
+    pub fn location(&self) -> String {
+        format!("{}{}", self.domain, self.path)
+    }
+
+    pub fn auth(&self) -> Option<&'a Auth> {
+        self.http.auth.as_ref().filter(|_| self.redirect.is_none())
+    }
+
+    /// Whether a host from before [`super::Feature::HttpRoutes`] can serve it.
+    pub fn is_plain(&self) -> bool {
+        self.path.is_empty()
+            && self.redirect.is_none()
+            && self.http.auth.is_none()
+            && self.http.speaks == PLAIN.speaks
+    }
 }
+
+static PLAIN: LazyLock<HttpRoute> = LazyLock::new(HttpRoute::default);
 
 impl Ingress {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
+    pub fn http_of(&self, workload: &VmId, port: &str) -> &HttpRoute {
+        self.http.get(workload).and_then(|own| own.get(port)).unwrap_or(&PLAIN)
+    }
+
+    /// The sites that a workload claims, even while another one still serves them.
+    pub fn claims_of<'a>(&'a self, workload: &'a VmId) -> impl Iterator<Item = Site<'a>> {
+        self.routes.get(workload).into_iter().flatten().flat_map(move |(port, route)| {
+            let http = self.http_of(workload, port);
+            http.locations(route).map(move |(domain, path, is_redirect)| {
+                let redirect = is_redirect.then(|| route.host_name()).flatten();
+                Site { domain, workload, port, route, http, path, redirect }
+            })
+        })
+    }
+
+    pub fn claims(&self) -> impl Iterator<Item = Site<'_>> {
+        self.routes.keys().flat_map(|workload| self.claims_of(workload))
+    }
+
+    /// The sites that the proxies serve.
     pub fn sites(&self) -> impl Iterator<Item = Site<'_>> {
-        sites(&self.routes)
-            .filter(|site| self.contested.get(site.domain).is_none_or(|workload| workload == site.workload))
+        self.claims().filter(|site| {
+            self.contested.is_empty()
+                || self.contested.get(&site.location()).is_none_or(|workload| workload == site.workload)
+        })
+    }
+
+    /// One site of each domain.
+    pub fn domains(&self) -> impl Iterator<Item = Site<'_>> {
+        let mut seen = BTreeSet::new();
+        self.sites().filter(move |site| seen.insert(site.domain))
+    }
+
+    /// The workload that `auth` names and its domain, if that port can serve as a sign-in.
+    pub fn sign_in(&self, user: &VmId, auth: &Auth) -> Option<(&VmId, &Domain)> {
+        let (workload, routes) = self.routes.get_key_value(&auth.workload(user.tenant())?)?;
+        let domain = routes.get(&auth.port)?.host_name()?;
+        self.http_of(workload, &auth.port).auth.is_none().then_some((workload, domain))
     }
 
     /// The names of the certificates that some domain needs, and where each comes from.
@@ -118,6 +173,12 @@ impl ClusterState {
             |id: &NodeId| self.nodes.get(id).is_some_and(|node| node.presence == Presence::Present);
         let reports = self.network.reports.iter().filter(move |(id, _)| is_present(id));
         reports.filter_map(|(id, report)| Some((*id, report.proxy.as_ref()?)))
+    }
+
+    /// Whether a host's daemon serves only [plain](Site::is_plain) sites.
+    pub(crate) fn has_plain_proxy(&self, id: NodeId) -> bool {
+        let session = self.nodes.get(&id).and_then(|node| node.session.as_ref());
+        session.is_some_and(|open| !open.facts.machine_version.has(super::Feature::HttpRoutes))
     }
 
     /// Whether a node may have the private keys of the certificates.

@@ -63,7 +63,8 @@ pub struct MapVm {
     /// The group of which the VM is a replica. Older hosts ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<VmId>,
-    /// Whether no other VM may connect, because the VM's data may still be reverted.
+    /// Whether no other VM may connect, because the VM's data may still be reverted, or because a port has `auth`. In that
+    /// case only older hosts close the other ports too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
     /// The guest's ports that have domains, by name.
@@ -244,7 +245,13 @@ impl MapVm {
                 routes.and_then(|routes| routes.get(name)).is_some_and(|route| route.prefer_local);
             Some(Published { protocol: port.protocol, publish: port.publish?, port: port.port, prefer_local })
         });
-        let served = spec.map(|spec| served_ports(state, workload, spec)).unwrap_or_default();
+        let mut served = spec.map(|spec| served_ports(state, workload, spec)).unwrap_or_default();
+        // An earlier generation may still have another way to a port that has `auth` now.
+        let has_auth = |name: &str| state.ingress.http_of(workload, name).auth.is_some();
+        let guarded: Vec<u16> =
+            served.iter().filter(|(name, _)| has_auth(name)).map(|(_, port)| *port).collect();
+        served.retain(|name, port| has_auth(name) || !guarded.contains(port));
+        let published = published.filter(|own| own.protocol != Protocol::Tcp || !guarded.contains(&own.port));
         Some(Self {
             address,
             node,
@@ -252,7 +259,7 @@ impl MapVm {
             allow_from,
             published: published.collect(),
             group,
-            closed: state.data.trials.contains_key(id),
+            closed: state.data.trials.contains_key(id) || !guarded.is_empty(),
             served,
             limits: running.into_iter().chain(state.target_spec(vm)).filter_map(OutboundLimit::of).collect(),
             instance_of: None,

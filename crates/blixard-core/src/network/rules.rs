@@ -107,12 +107,16 @@ fn set<T: Display + Ord>(name: &str, addresses: impl Iterator<Item = T>) -> Stri
 /// One rule for each tenant that may reach some VM on this host.
 fn tenants(map: &NetworkMap, node: NodeId) -> String {
     let mut reachable: BTreeMap<&TenantName, Vec<_>> = BTreeMap::new();
-    for (id, vm) in map.vms.iter().filter(|(_, vm)| vm.node == Some(node) && !vm.closed) {
+    let (mut sets, mut rules) = (String::new(), String::new());
+    for (id, vm) in map.vms.iter().filter(|(_, vm)| vm.node == Some(node)) {
+        let Some(closed) = map.closed_ports(id, vm) else { continue };
+        if !closed.is_empty() {
+            rules += &format!("ip daddr {} tcp dport {{ {} }} drop\n", vm.address, list(closed));
+        }
         for tenant in vm.allow_from.iter().chain([id.tenant()]) {
             reachable.entry(tenant).or_default().push(vm.address);
         }
     }
-    let (mut sets, mut rules) = (String::new(), String::new());
     for (tenant, targets) in reachable {
         let members = map.vms.iter().filter(|(id, _)| id.tenant() == tenant).map(|(_, vm)| vm.address);
         sets += &set(&format!("from_{tenant}"), members);

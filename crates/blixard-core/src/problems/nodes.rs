@@ -1,13 +1,14 @@
 //! Problems of the quorum, the nodes, the ingress and the receivers.
 
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 use blixard_types::NodeId;
 
 use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, is_lost};
 use crate::model::{Eligibility, Node};
 use crate::network::map::NetworkMap;
-use crate::status::ingress::{certificate_problem, ingress_problems};
+use crate::status::ingress::{certificate_problem, ingress_problems, sign_in_problem};
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     if let Some(reason) = &view.observed.stale {
@@ -87,7 +88,25 @@ fn network(view: &ClusterView<'_>, found: &mut Problems) {
                 .held(LASTING_MS / 2),
         );
     }
-    for site in state.ingress.sites() {
+    let mut guarded = BTreeSet::new();
+    for site in state
+        .ingress
+        .sites()
+        .filter(|site| site.auth().is_some() && guarded.insert((site.workload, site.port)))
+    {
+        let Some(reason) = sign_in_problem(state, site) else { continue };
+        let problem = Problem::new(
+            Kind::Ingress,
+            Subject::Cluster,
+            format!("{}: {reason}", site.location()),
+            "ingress list",
+        );
+        found.add(Problem {
+            tenant: Some(site.workload.tenant().clone()),
+            ..problem.about(&site.location()).held(LASTING_MS / 2)
+        });
+    }
+    for site in state.ingress.domains() {
         let Some(reason) = certificate_problem(state, site.domain, view.now) else { continue };
         let summary = format!("the certificate for {} has a problem: {reason}", site.domain);
         let problem = Problem::new(Kind::Certificate, Subject::Cluster, summary, "ingress list");

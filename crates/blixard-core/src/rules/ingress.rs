@@ -7,21 +7,21 @@ use blixard_types::{Domain, SecretId, Spec, VmId};
 
 use crate::model::access::HostResource;
 use crate::model::command::DeployRollout;
-use crate::model::ingress::{Certificate, CertificateSupply, Origin, Site, sites};
+use crate::model::ingress::{Certificate, CertificateSupply, Ingress, Origin, Site};
 use crate::model::rejection::{AccessRejection, IngressRejection as Refused, Rejection};
 use crate::model::{ClusterState, Deletion, Feature, PROXY_PORTS};
 use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
 
 impl ClusterState {
-    /// The routes of all workloads after a deployment of `vms`.
+    /// The `routes` and `http` of all workloads after a deployment of `vms`.
     pub fn routes_after<'a>(
         &self,
         vms: impl IntoIterator<Item = &'a VmId>,
         rollout: &'a DeployRollout,
-    ) -> BTreeMap<VmId, Routes> {
+    ) -> Ingress {
         if self.ingress.routes.is_empty() && rollout.routes.is_empty() {
-            return BTreeMap::new();
+            return Ingress::default();
         }
         let workloads = workloads_of(vms, &rollout.settings);
         let deployed: BTreeSet<&VmId> = workloads.into_iter().flat_map(<[_; 2]>::from).collect();
@@ -31,7 +31,17 @@ impl ClusterState {
             .iter()
             .filter(|(workload, _)| !deployed.contains(workload) && self.holds_domains(workload));
         let new = rollout.routes.iter().filter(|(workload, _)| deployed.contains(workload));
-        kept.chain(new).map(|(workload, routes)| (workload.clone(), routes.clone())).collect()
+        let mut after = Ingress::default();
+        for (workload, routes) in kept.chain(new) {
+            let http = if deployed.contains(workload) {
+                rollout.data.settings.get(workload).map(|own| &own.http)
+            } else {
+                self.ingress.http.get(workload)
+            };
+            after.http.extend(http.filter(|own| !own.is_empty()).map(|own| (workload.clone(), own.clone())));
+            after.routes.insert(workload.clone(), routes.clone());
+        }
+        after
     }
 
     /// Checks the domains that a deployment adds.
@@ -47,21 +57,22 @@ impl ClusterState {
             return Err(Refused::Unsupported.into());
         }
         let after = self.routes_after(vms, rollout);
-        let wanted = sites(&after).count();
+        let wanted = after.claims().count();
         if wanted > DOMAINS_MAX {
             return Err(Refused::TooMany { wanted }.into());
         }
         let held: BTreeSet<_> =
-            sites(&self.ingress.routes).map(|site| (site.domain, site.workload)).collect();
-        let staying = sites(&after).filter(|site| !self.is_workload_outgoing(site.workload));
+            self.ingress.claims().map(|site| (site.domain, site.path, site.workload)).collect();
+        let staying = after.claims().filter(|site| !self.is_workload_outgoing(site.workload));
         let (old, new): (Vec<Site<'_>>, Vec<_>) =
-            staying.partition(|site| held.contains(&(site.domain, site.workload)));
-        let mut owners: BTreeMap<&Domain, &VmId> =
-            old.iter().map(|site| (site.domain, site.workload)).collect();
+            staying.partition(|site| held.contains(&(site.domain, site.path, site.workload)));
+        let mut owners: BTreeMap<_, _> =
+            old.iter().map(|site| ((site.domain, site.path), site.workload)).collect();
+        let all: Vec<_> = after.claims().collect();
         // The tenants of the names that each wildcard matches.
         let mut below: BTreeSet<_> =
             old.iter().map(|site| (site.domain.wildcard(), site.workload.tenant())).collect();
-        for Site { domain, workload, .. } in new {
+        for Site { domain, path, workload, .. } in new {
             let (vm, tenant) = (workload.clone(), workload.tenant());
             if self.network.range.is_none() {
                 return Err(Refused::NeedsNetwork { vm }.into());
@@ -73,14 +84,55 @@ impl ClusterState {
             }
             // A name wins over a wildcard, so it would take the requests of another tenant.
             let wildcard = domain.wildcard();
-            let is_foreign = owners.get(&wildcard).is_some_and(|owner| owner.tenant() != tenant)
+            let is_foreign = owners.iter().any(|((name, _), owner)| **name == wildcard && owner.tenant() != tenant)
+// The paths of a domain share its cookies.
+|| all.iter().any(|other| other.domain == domain && other.path != path && other.workload.tenant() != tenant)
                 || below.iter().any(|(name, other)| name == domain && *other != tenant);
-            let owner = owners.insert(domain, workload);
+            let owner = owners.insert((domain, path), workload);
             if is_foreign || owner.is_some() {
                 let owner = owner.filter(|owner| owner.tenant() == tenant).cloned().map(Box::new);
-                return Err(Refused::Claimed { vm, domain: domain.clone(), owner }.into());
+                return Err(match owner {
+                    Some(owner) if !path.is_empty() => {
+                        Refused::PathClaimed { vm, location: format!("{domain}{path}"), owner }
+                    }
+                    owner => Refused::Claimed { vm, domain: domain.clone(), owner },
+                }
+                .into());
             }
             below.insert((wildcard, tenant));
+        }
+        Ok(())
+    }
+
+    /// Checks the sign-in of each deployed port, for the sake of a clear error. The proxies enforce it by themselves.
+    pub fn check_sign_ins(
+        &self,
+        specs: &BTreeMap<&VmId, &Spec>,
+        rollout: &DeployRollout,
+    ) -> Result<(), Refused> {
+        let after = self.routes_after(specs.keys().copied(), rollout);
+        let workloads = workloads_of(specs.keys().copied(), &rollout.settings);
+        let spec_of = |workload: &VmId| {
+            let deployed = specs.iter().find(|(id, _)| workloads.get(**id) == Some(&workload));
+            deployed
+                .map(|(_, spec)| (*spec).clone())
+                .or_else(|| self.vms_of_workload(workload).find_map(|(_, vm)| self.target_spec(vm).cloned()))
+        };
+        for (vm, settings) in &rollout.data.settings {
+            for auth in settings.http.values().filter_map(|own| own.auth.as_ref()) {
+                let admits = |workload: &VmId| {
+                    workload.tenant() == vm.tenant()
+                        || spec_of(workload)
+                            .and_then(|spec| spec.network)
+                            .is_some_and(|own| own.allow_from.contains(vm.tenant()))
+                };
+                if !after.sign_in(vm, auth).is_some_and(|(workload, _)| admits(workload)) {
+                    return Err(Refused::NoSignIn {
+                        vm: vm.clone(),
+                        sign_in: format!("port {:?} of {}", auth.port, auth.vm),
+                    });
+                }
+            }
         }
         Ok(())
     }

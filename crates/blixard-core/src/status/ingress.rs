@@ -3,6 +3,8 @@
 use blixard_types::Domain;
 
 use crate::model::ClusterState;
+use crate::model::ingress::Site;
+use crate::network::map::MapVm;
 use crate::time::UnixMillis;
 
 /// Why a domain has no valid certificate, or will not get its next one.
@@ -24,6 +26,23 @@ pub fn certificate_problem(state: &ClusterState, domain: &Domain, now: UnixMilli
     })
 }
 
+/// Why no user can sign in to a site. The text reveals nothing about another tenant.
+#[must_use]
+pub fn sign_in_problem(state: &ClusterState, site: Site<'_>) -> Option<String> {
+    let (auth, tenant) = (site.auth()?, site.workload.tenant());
+    let sign_in = state.ingress.sign_in(site.workload, auth);
+    let answers = sign_in
+        .into_iter()
+        .flat_map(|(workload, _)| state.vms_of_workload(workload))
+        .any(|(id, _)| MapVm::of(state, id).is_some_and(|vm| vm.healthy && vm.admits(id, tenant)));
+    (!answers).then(|| {
+        format!(
+            "no user can sign in: VM {} is not healthy, or no longer offers that port to this tenant",
+            auth.vm
+        )
+    })
+}
+
 /// What keeps the ingress as a whole from working, each with its fix.
 #[must_use]
 pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
@@ -31,7 +50,10 @@ pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
     for (id, proxy) in state.ingress_hosts() {
         let name = state.name_of(id);
         problems.extend(proxy.problem.as_ref().map(|problem| format!("{name}: {problem}")));
-        if !state.may_terminate_tls(id) && !state.ingress.wanted().is_empty() {
+        if state.has_plain_proxy(id) && !state.ingress.http.is_empty() {
+            problems.push(format!("{name}: it is too old for `auth`, `paths`, `redirectFrom`, `responseHeaders` and `speaks`: upgrade it"));
+        }
+        if proxy.ports.contains(&443) && !state.may_terminate_tls(id) && !state.ingress.wanted().is_empty() {
             problems.push(format!(
                 "{name}: it may have no certificates: list it in `blixard.cluster.ingress.nodes`"
             ));

@@ -305,7 +305,15 @@ async fn proxy_follows_the_stored_map_although_its_certificates_cannot_be_fetche
     let certificate = Some((name.clone(), blixard_types::Sha256Hash([1; 32])));
     map.sites.insert(
         name,
-        MapSite { workload: vm(1).0, port: "http".into(), position: 0, clients: [].into(), certificate },
+        MapSite {
+            workload: vm(1).0,
+            port: "http".into(),
+            position: 0,
+            clients: [].into(),
+            certificate,
+            passes_challenges: false,
+            routes: Vec::new(),
+        },
     );
     (map.proxy.revision.0, map.proxy.key_holders) = (7, [NODE].into());
     let kernel = FakeHostNetwork::default();

@@ -11,7 +11,7 @@ use crate::v1::{self, CertificateSource};
 /// Converts a domain.
 #[must_use]
 pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1::IngressDomain {
-    let Site { domain, workload, port, route } = site;
+    let Site { domain, workload, port, route, path, .. } = site;
     let source = state.ingress.policy.source_of(domain);
     let replicas: Vec<_> =
         state.vms_of_workload(workload).filter(|(_, vm)| vm.deletion == Deletion::Keep).collect();
@@ -26,7 +26,7 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
     let due = source.and_then(|(name, source)| state.certificate_due(name, source));
     v1::IngressDomain {
         domain: domain.to_string(),
-        url: state.ingress.url_of(domain),
+        url: state.ingress.url_of(domain) + path,
         vm: workload.to_string(),
         port: port.to_owned(),
         replicas: replicas.len() as u64,

@@ -165,16 +165,17 @@ pub(super) fn dns_name(id: &VmId) -> String {
 }
 
 pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Spec) -> Vec<v1::VmPort> {
-    let routes = state.ingress.routes.get(state.workload_of(id));
-    let domains =
-        |name| routes.and_then(|routes| routes.get(name)).into_iter().flat_map(|route| &route.domains);
+    let sites = || state.ingress.claims_of(state.workload_of(id)).filter(|site| site.redirect.is_none());
     let ports = spec.ports.iter().map(|(name, port)| v1::VmPort {
         name: name.clone(),
         port: port.port.into(),
         publish: port.publish.map(u32::from),
         protocol: protocol_to(port.protocol).into(),
         conflicts: Vec::new(),
-        urls: domains(name).map(|domain| state.ingress.url_of(domain)).collect(),
+        urls: sites()
+            .filter(|site| site.port == name)
+            .map(|site| state.ingress.url_of(site.domain) + site.path)
+            .collect(),
     });
     ports.collect()
 }

@@ -10,7 +10,7 @@ use blixard_core::model::command::TakeOver;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_core::rules::groups::workloads_of;
 use blixard_core::schedule::cron::DueTimes;
-use blixard_types::spec::{Backup, Protection, Route};
+use blixard_types::spec::{Backup, HttpRoute, Protection, Route};
 use blixard_types::{Domain, SecretId, Spec, VmId};
 
 use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, size};
@@ -57,6 +57,7 @@ impl Resolved {
                 .check_routes(&flake.vms, &flake.rollout)
         })
         .await?;
+        self.check_current(|state| Ok(state.check_sign_ins(&specs, &flake.rollout)?)).await?;
         self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
             // The secret may just have been set through another server.
@@ -116,8 +117,14 @@ pub(crate) fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String
             .map(|all| all.get(workload).cloned().unwrap_or_default());
         for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let [old, new] = [&old, &new].map(|routes| routes.get(name).cloned().unwrap_or_default());
-            changes
-                .extend(route_changes(&old, &new).map(|change| format!("{workload}: port {name} {change}")));
+            let http = flake.rollout.data.settings.get(workload).and_then(|own| own.http.get(name));
+            let http =
+                http_changes(state.ingress.http_of(workload, name), &http.cloned().unwrap_or_default());
+            changes.extend(
+                route_changes(&old, &new)
+                    .chain(http)
+                    .map(|change| format!("{workload}: port {name} {change}")),
+            );
         }
     }
     changes
@@ -140,6 +147,14 @@ fn route_changes(old: &Route, new: &Route) -> impl Iterator<Item = String> {
         (old.prefer_local != new.prefer_local).then(|| format!("has `preferLocal = {}`", new.prefer_local)),
     ];
     changes.into_iter().flatten()
+}
+
+fn http_changes(old: &HttpRoute, new: &HttpRoute) -> Vec<String> {
+    let [old, new] = [old, new].map(|own| serde_json::json!(own).as_object().cloned().unwrap_or_default());
+    let removed =
+        old.keys().filter(|key| !new.contains_key(*key)).map(|key| format!("no longer has `{key}`"));
+    let changed = new.iter().filter(|(key, value)| old.get(*key) != Some(value));
+    removed.chain(changed.map(|(key, value)| format!("has `{key}` {value}"))).collect()
 }
 
 fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {

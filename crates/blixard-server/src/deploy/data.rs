@@ -50,7 +50,8 @@ impl Resolved {
         let settings: BTreeMap<_, _> =
             own.filter_map(|own| Some(((*workloads.get(&own.vm)?).clone(), own.data.clone()))).collect();
         self.server.state.read(|state| {
-            if !state.has(Feature::Handovers) {
+            // A sign-in is never left out. The check of features refuses it.
+            if !state.has(Feature::Handovers) && settings.values().all(|own| own.http.is_empty()) {
                 return Ok(!settings.is_empty());
             }
             let gone = self.gone(state, flake);

@@ -1,5 +1,5 @@
 //! The keys that tell the cluster which data belongs to a VM: `renamedFrom`, `mountPoint`, `disposable` and `startEmpty`.
-//! `backup.verify` is stored with them.
+//! `backup.verify` and the [`HttpRoutes`] are stored with them, because the released types cannot gain a field.
 //!
 //! Like the [rollout settings](super::Rollout), a flake writes them inside a VM's spec, but hosts never receive them.
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::parse::{duplicate, rule_broken};
-use super::{Schedule, Share, Spec, SpecError, SpecProblem, VolumeKind};
+use super::{HttpRoutes, Schedule, Share, Spec, SpecError, SpecProblem, VolumeKind, http};
 use crate::{NameError, VmId, VolumeName};
 
 /// What a flake says about a VM's data. The serde form is the stored one.
@@ -39,6 +39,9 @@ pub struct DataSettings {
     /// Whether the VM has a writable share and `onPartition = "auto"`, which its [`Spec`] may store as `stop`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_auto_partition: bool,
+    /// How the ingress handles the requests for the ports.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub http: HttpRoutes,
 }
 
 /// The settings as they are written. The comments on the fields go into the JSON schema.
@@ -119,6 +122,7 @@ impl DataSettings {
         let mut settings = Self {
             renamed_from: written.renamed_from.map(|name| former_name(&name, spec)).transpose()?,
             starts_empty: start_empty,
+            http: http::parse(json, spec)?,
             verify,
             disposable: disposable.map(|(share, _)| share.source.clone()).collect(),
             has_auto_partition: spec.writable_shares().next().is_some()
@@ -156,6 +160,11 @@ impl DataSettings {
         set("/backup", "startEmpty", json!(self.starts_empty));
         set("/backup", "verify", json!(self.verify));
         set("/placement", "onPartition", json!(self.has_auto_partition.then_some("auto")));
+        for (port, route) in &self.http {
+            for (key, value) in json!(route).as_object().into_iter().flatten() {
+                set(&format!("/ports/{port}"), key, value.clone());
+            }
+        }
         for (at, share) in spec.shares.iter().enumerate() {
             set(&format!("/shares/{at}"), "disposable", json!(self.disposable.contains(&share.source)));
         }

@@ -25,7 +25,7 @@ pub type Routes = BTreeMap<String, Route>;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Route {
     /// The names under which the ingress hosts serve this port over HTTP and HTTPS, such as `wiki.example.org` or
-    /// `*.example.org`. The guest speaks plain HTTP. Changing them restarts nothing.
+    /// `*.example.org`. Changing them restarts nothing.
     pub domains: Vec<Domain>,
     /// The addresses that may use the port's domains, such as `192.168.0.0/16`. If the list is empty, all may.
     pub allow_clients: BTreeSet<Subnet>,
@@ -46,8 +46,8 @@ impl Route {
 }
 
 pub(super) fn validate(routes: &Routes, spec: &Spec) -> Result<(), SpecError> {
-    let mut seen = BTreeSet::new();
     for (name, route) in routes {
+        let mut seen = BTreeSet::new();
         let key = |key: &str| format!("ports.{name}.{key}");
         let Some(port) = spec.ports.get(name) else {
             return rule_broken("ports".to_owned(), name, "no such port");

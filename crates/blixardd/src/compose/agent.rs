@@ -96,6 +96,7 @@ fn network(
     proxy: Option<Arc<dyn Proxy>>,
 ) -> std::io::Result<ClusterNetwork> {
     let settings = NetworkSettings {
+        proxy: config.ingress.behind_proxy,
         node,
         port: config.network.port,
         key_file: config.storage.data_dir.join("wireguard.key"),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use blixard_core::network::haproxy::ProxySettings;
 use blixard_core::ports::ingress::{AcmeClient, Proxy};
 use blixard_core::ports::webhook::Webhook;
 use blixard_launcher::Launcher;
@@ -14,7 +15,11 @@ use crate::config::Config;
 /// The proxy of an ingress host. On any other node, the one that an earlier configuration enabled is stopped.
 pub(super) async fn proxy(config: &Config, systemd: &Arc<Systemd>) -> Option<Arc<dyn Proxy>> {
     if config.ingress.enable {
-        return Some(Arc::new(HaProxy::new(systemd.clone(), UNIT_PATH)));
+        let settings = ProxySettings {
+            behind_proxy: config.ingress.behind_proxy,
+            access_log: config.ingress.access_log,
+        };
+        return Some(Arc::new(HaProxy::new(systemd.clone(), UNIT_PATH, settings)));
     }
     if let Err(reason) = HaProxy::remove(systemd.as_ref()).await {
         tracing::warn!(reason, "cannot stop the ingress");

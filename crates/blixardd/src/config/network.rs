@@ -1,5 +1,7 @@
 //! `[network]` and `[ingress]`: this host's part of the cluster network.
 
+use std::net::SocketAddrV4;
+
 use blixard_types::network::TUNNEL_PORT;
 use serde::Deserialize;
 
@@ -19,6 +21,9 @@ pub(crate) struct Network {
 pub(crate) struct Ingress {
     /// Whether this host serves the VMs' domains on ports 80 and 443.
     pub(crate) enable: bool,
+    /// The address on which it serves them instead, to another proxy.
+    pub(crate) behind_proxy: Option<SocketAddrV4>,
+    pub(crate) access_log: bool,
 }
 
 impl Default for Network {

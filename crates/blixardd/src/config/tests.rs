@@ -59,6 +59,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);
     expected.transfer.send_bytes_per_s = Some(50_000_000);
     expected.api.listen = Some("[::]:7443".parse().unwrap());
+    expected.ingress.behind_proxy = Some("127.0.0.1:8480".parse().unwrap());
     expected.evaluation.jobs = Some(4);
     expected.host.ceph = Some(blixard_storage::CephAccess::default());
     expected.web.listen = Some("127.0.0.1:7480".parse().unwrap());
@@ -74,7 +75,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 77);
+    assert_eq!(keys, 79);
 }
 
 #[test]

@@ -28,6 +28,7 @@ enum FileKind {
     Workflow,
     JavaScript,
     Css,
+    Lua,
 }
 
 struct Linter {
@@ -36,7 +37,7 @@ struct Linter {
     kinds: &'static [FileKind],
 }
 
-const LINTERS: [Linter; 6] = [
+const LINTERS: [Linter; 7] = [
     Linter {
         program: "ruff",
         arguments: &["check", "--quiet", "--no-cache"],
@@ -48,6 +49,7 @@ const LINTERS: [Linter; 6] = [
         kinds: &[FileKind::PythonSource],
     },
     Linter { program: "shellcheck", arguments: &[], kinds: &[FileKind::Shell] },
+    Linter { program: "selene", arguments: &["--quiet", "--no-summary"], kinds: &[FileKind::Lua] },
     Linter { program: "actionlint", arguments: &[], kinds: &[FileKind::Workflow] },
     Linter {
         program: "biome",
@@ -136,6 +138,7 @@ fn classify(path: &str, first_line: &str) -> Option<FileKind> {
         (Some("sh" | "bash"), _) | (_, Some("sh" | "bash" | "dash")) => Some(FileKind::Shell),
         (Some("yml" | "yaml"), _) if path.starts_with(".github/workflows/") => Some(FileKind::Workflow),
         (Some("js"), _) => Some(FileKind::JavaScript),
+        (Some("lua"), _) => Some(FileKind::Lua),
         (Some("css"), _) => Some(FileKind::Css),
         _ => None,
     }

@@ -40,7 +40,12 @@ impl ClusterState {
             workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
         for VmDefinition { vm: id, spec, .. } in &deploy.vms {
             match workloads.get(id).and_then(|workload| data.settings.get(*workload)) {
-                Some(settings) => self.data.settings.insert(id.clone(), settings.clone()),
+                Some(settings) => {
+                    // The ingress stores these once for a whole group.
+                    let mut settings = settings.clone();
+                    settings.http.clear();
+                    self.data.settings.insert(id.clone(), settings)
+                }
                 None => self.data.settings.remove(id),
             };
             self.data.displaced.retain(|old, _| old.vm != *id || !declares(spec, &old.name));

@@ -15,6 +15,10 @@ pub enum IngressRejection {
         .owner.as_ref().map_or_else(|| "another tenant".to_owned(), |owner| format!("VM {owner}"))
     )]
     Claimed { vm: VmId, domain: Domain, owner: Option<Box<VmId>> },
+    #[error("VM {vm} cannot use {location}: it belongs to VM {owner}")]
+    PathClaimed { vm: VmId, location: String, owner: Box<VmId> },
+    #[error("VM {vm} cannot sign its users in through {sign_in}")]
+    NoSignIn { vm: VmId, sign_in: String },
     #[error("the cluster would have {wanted} domains, and the limit is {DOMAINS_MAX}")]
     TooMany { wanted: usize },
     #[error("VM {vm} has a domain, but the cluster network is disabled")]

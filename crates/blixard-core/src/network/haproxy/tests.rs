@@ -1,6 +1,7 @@
 use super::*;
 use crate::network::map::Published;
 use crate::network::plan::example_with_replicas;
+use crate::network::sites::MapSite;
 
 const ID: Sha256Hash = Sha256Hash([1; 32]);
 
@@ -18,6 +19,8 @@ fn map() -> NetworkMap {
         position: 0,
         clients: [].into(),
         certificate,
+        passes_challenges: false,
+        routes: Vec::new(),
     };
     let clients = ["192.168.0.0/16".parse().unwrap()].into();
     let private = MapSite { port: "admin".into(), clients, certificate: None, ..public.clone() };
@@ -26,7 +29,15 @@ fn map() -> NetworkMap {
 }
 
 fn config(map: &NetworkMap) -> ProxyConfig {
-    ProxyConfig::of(map, ProxyHost { program: "", certificates: &map.certificates(), has_ipv6: false })
+    ProxyConfig::of(
+        map,
+        ProxyHost {
+            program: "",
+            certificates: &map.certificates(),
+            has_ipv6: false,
+            settings: ProxySettings::default(),
+        },
+    )
 }
 
 fn file<'a>(config: &'a ProxyConfig, prefix: &str) -> &'a str {

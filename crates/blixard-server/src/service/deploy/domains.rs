@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::DeployedVm;
+use blixard_core::status::ingress::sign_in_problem;
 use blixard_proto::{certificate_problem, ingress_problems};
 use blixard_types::Domain;
 
@@ -18,7 +19,7 @@ const WARNINGS_MAX: usize = 10;
 
 /// Waits for the first order of each new certificate, and then warns of every problem. None of them fails the deployment.
 pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events) {
-    let domains: Vec<Domain> = server.state.read(|state| {
+    let domains: BTreeSet<Domain> = server.state.read(|state| {
         let workloads: BTreeSet<_> = vms.iter().map(|deployed| state.workload_of(&deployed.vm)).collect();
         state
             .ingress
@@ -50,8 +51,12 @@ pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events)
             let problem = certificate_problem(state, domain, server.clock.wall());
             Some(format!("{domain}: {}", problem.or_else(|| is_pending(state, domain).then(pending))?))
         };
-        let all =
-            ingress_problems(state).into_iter().chain(domains.iter().filter_map(problem).take(WARNINGS_MAX));
+        let sites = state.ingress.sites().filter(|site| domains.contains(site.domain));
+        let closed =
+            sites.filter_map(|site| Some(format!("{}: {}", site.location(), sign_in_problem(state, site)?)));
+        let all = ingress_problems(state)
+            .into_iter()
+            .chain(domains.iter().filter_map(problem).chain(closed).take(WARNINGS_MAX));
         all.map(|problem| format!("warning: {problem}")).collect()
     });
     emit_messages(events, warnings).await;

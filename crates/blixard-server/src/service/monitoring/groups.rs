@@ -10,7 +10,7 @@ use blixard_proto::vm_id;
 use blixard_types::VmId;
 use tonic::Status;
 
-use super::overview::{domains, vm_matches};
+use super::overview::vm_matches;
 use super::page::{Search, page};
 
 pub(super) fn search(
@@ -57,7 +57,10 @@ fn summary(
         replicas: count(|row| row.status != VmStatus::Deleting),
         healthy: count(|row| row.status == VmStatus::Healthy && !row.host_down),
         stopped: count(|row| row.status == VmStatus::Stopped),
-        urls: domains(state, group).map(|domain| state.ingress.url_of(domain)).collect(),
+        urls: (state.ingress.claims_of(group))
+            .filter(|site| site.redirect.is_none())
+            .map(|site| state.ingress.url_of(site.domain) + site.path)
+            .collect(),
         deployment: steps.map(|(number, ..)| number).max().unwrap_or_default(),
         vms: replicas.iter().filter(|_| with_vms).map(|row| super::view::summary(view, row)).collect(),
     }

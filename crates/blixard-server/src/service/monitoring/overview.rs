@@ -78,10 +78,7 @@ pub(super) fn vm_matches(view: &ClusterView<'_>, search: &Search, row: &VmRow<'_
 }
 
 /// The domains of a group, or of a VM that is in none.
-pub(super) fn domains<'a>(
-    state: &'a ClusterState,
-    workload: &VmId,
-) -> impl Iterator<Item = &'a Domain> + use<'a> {
+fn domains<'a>(state: &'a ClusterState, workload: &VmId) -> impl Iterator<Item = &'a Domain> + use<'a> {
     state.ingress.routes.get(workload).into_iter().flat_map(BTreeMap::values).flat_map(|route| &route.domains)
 }
 

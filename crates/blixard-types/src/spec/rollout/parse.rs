@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use super::{Promote, Rollout, UpdateStrategy};
 use crate::spec::parse::{check_schema, duplicate, range, rule_broken};
 use crate::spec::{
-    Backup, Claim, Identity, Protection, Route, Routes, Spec, SpecError, SpecProblem, VmKind, VolumeKind,
-    routing, units,
+    Backup, Claim, HttpRoute, Identity, Protection, Route, Routes, Spec, SpecError, SpecProblem, VmKind,
+    VolumeKind, http, routing, units,
 };
 use crate::{Domain, NameError, Subnet, TenantName, VmId};
 
@@ -33,7 +33,7 @@ struct Written {
     ports: BTreeMap<String, WrittenPort>,
 }
 
-/// The first three keys belong to the spec. They are listed here so that the error for an unknown key names every key.
+/// The ignored keys belong to other types. They are listed so that the error for an unknown key names every key.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default, expecting = "struct Port")]
 struct WrittenPort {
@@ -43,6 +43,11 @@ struct WrittenPort {
     domains: Vec<Domain>,
     allow_clients: BTreeSet<Subnet>,
     prefer_local: bool,
+    paths: IgnoredAny,
+    redirect_from: IgnoredAny,
+    response_headers: IgnoredAny,
+    speaks: IgnoredAny,
+    auth: IgnoredAny,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -121,7 +126,7 @@ impl Rollout {
         let written =
             keys.get_mut("ports").and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
         for port in written.filter_map(Value::as_object_mut) {
-            port.retain(|key, _| !Route::KEYS.contains(&key.as_str()));
+            port.retain(|key, _| !Route::KEYS.iter().chain(&HttpRoute::KEYS).any(|own| own == key));
         }
         let route = |WrittenPort { domains, allow_clients, prefer_local, .. }| Route {
             domains,
@@ -146,6 +151,7 @@ impl Rollout {
             routes,
         };
         rollout.validate(&spec)?;
+        http::parse(json, &spec)?;
         Ok((spec, rollout))
     }
 
@@ -272,4 +278,5 @@ pub(in crate::spec) fn extend_schema(root: &mut Value) {
         }
     }
     crate::spec::data::extend_schema(root);
+    http::extend_schema(root);
 }

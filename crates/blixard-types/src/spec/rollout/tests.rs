@@ -174,7 +174,7 @@ fn routes_stay_out_of_the_spec() {
     ports.http.allowClients: "::1/128" is not allowed: this needs `domains`
     ports.http.allowClients: "::1/128" is not allowed: every client can reach a published port; remove `publish`
     ports.http.preferLocal: "true" is not allowed: this needs `publish`
-    ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `preferLocal`
+    ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `preferLocal`, `paths`, `redirectFrom`, `responseHeaders`, `speaks`, `auth`
     network.egress: "none" is not allowed: this needs `network.mode = "cluster"`
     network.allowTo: "10.0.0.1/32" is not allowed: this needs `network.egress = "internet"` or `"none"`
     network.allowTo: "::1/128" is not allowed: guests have no IPv6

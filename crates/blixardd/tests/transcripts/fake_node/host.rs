@@ -202,7 +202,14 @@ fn network(node: NodeId, state_dir: &Path) -> ClusterNetwork {
         return ClusterNetwork::new(node, None, Arc::new(FakeHostNetwork::default()), None);
     }
     let (services, key_file) = (Arc::new(Processes::default()), state_dir.join("wireguard.key"));
-    let settings = NetworkSettings { node, port: 7441, key_file, peers: [].into(), program: DAEMON.into() };
+    let settings = NetworkSettings {
+        proxy: config.ingress.behind_proxy,
+        node,
+        port: 7441,
+        key_file,
+        peers: [].into(),
+        program: DAEMON.into(),
+    };
     let proxy = Arc::new(HaProxy::new(services.clone(), "/run/test/ingress-bin"));
     let proxy = Path::new("ingress-bin").exists().then_some(proxy as _);
     ClusterNetwork::new(node, None, Arc::new(LinuxNetwork::new(settings, services)), proxy)

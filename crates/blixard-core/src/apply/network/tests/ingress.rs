@@ -1,5 +1,7 @@
 //! Tests of domains, certificates and outbound limits.
 
+mod routes;
+
 use blixard_types::spec::{Egress, Route};
 use blixard_types::{Domain, Sha256Hash};
 
