@@ -1,4 +1,4 @@
-//! The DNS server for a host's guests. It runs in its own unprivileged unit, so it outlives a restart of the daemon, and
+//! The DNS server for a host and its guests. It runs in its own unprivileged unit, so it outlives a restart of the daemon, and
 //! the daemon parses no packets from guests.
 //!
 //! The cluster's names and `/etc/hosts` are answered at once. Only other names wait for the host's name servers, and
@@ -90,10 +90,12 @@ impl Resolver {
         }
     }
 
-    /// `None` unless the address is a guest's.
+    /// `None` unless the address is a guest's or the host's.
     fn limits(&mut self, address: IpAddr) -> Option<&Limits> {
         let guests = self.guests.get();
-        guests.by_address.get(&address)?;
+        if !address.is_loopback() {
+            guests.by_address.get(&address)?;
+        }
         if self.limits.len() > guests.by_address.len() {
             self.limits.retain(|address, _| guests.by_address.contains_key(address));
         }
@@ -105,13 +107,20 @@ impl Resolver {
 
     fn answer(&mut self, from: IpAddr, bytes: &[u8], transport: Transport) -> Option<Answer> {
         let guests = self.guests.get();
-        let (caller, request) = (guests.by_address.get(&from)?, Request::parse(bytes, transport)?);
+        let caller = if from.is_loopback() { None } else { Some(guests.by_address.get(&from)?) };
+        let request = Request::parse(bytes, transport)?;
         if let Some(code) = request.refusal() {
             return request.error(code).map(Answer::Ready);
         }
         let name = request.name();
         let labels: Vec<_> = name.split('.').collect();
-        let reply = match guests.map.resolve(caller, &labels) {
+        let resolved = caller.map_or_else(
+            || guests.map.resolve_for_host(&labels),
+            |caller| guests.map.resolve(caller, &labels),
+        );
+        let reply = match resolved {
+            // The host's own resolver may be the caller, so forwarding could loop.
+            Resolved::Forward if caller.is_none() => request.error(ResponseCode::Refused),
             Resolved::Addresses(addresses) => request.addresses(addresses.into_iter().map(IpAddr::V4)),
             Resolved::Pointer(vm) => request.pointer(&format!("{}.{}.internal", vm.name(), vm.tenant())),
             Resolved::NoAddress => request.error(ResponseCode::NoError),
@@ -137,17 +146,28 @@ impl Answer {
     }
 }
 
-/// Serves queries on the gateway's address until a socket cannot be opened.
+/// Serves queries on the gateway's address and on loopback, until a socket cannot be opened.
 pub async fn serve(gateway: Ipv4Addr) -> io::Result<()> {
     // Each forwarded query has sockets of its own, so a few guests would exhaust the default of 1024 files.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
-    let udp = Arc::new(UdpSocket::from_std(bind(gateway, SocketType::DGRAM)?.into())?);
-    let stream = bind(gateway, SocketType::STREAM)?;
+    let resolver = Arc::new(Mutex::new(Resolver::new()));
+    let for_host = async {
+        // Guests must not depend on this port being free.
+        if let Err(error) = listen(Ipv4Addr::LOCALHOST, Arc::clone(&resolver)).await {
+            tracing::warn!(%error, "cannot answer the host's own queries");
+        }
+        Ok(())
+    };
+    tokio::try_join!(listen(gateway, Arc::clone(&resolver)), for_host).map(drop)
+}
+
+async fn listen(address: Ipv4Addr, resolver: Arc<Mutex<Resolver>>) -> io::Result<()> {
+    let udp = Arc::new(UdpSocket::from_std(bind(address, SocketType::DGRAM)?.into())?);
+    let stream = bind(address, SocketType::STREAM)?;
     rustix::net::listen(&stream, 128)?;
     let tcp = TcpListener::from_std(stream.into())?;
-    let (resolver, mut tasks, mut buffer) =
-        (Arc::new(Mutex::new(Resolver::new())), JoinSet::new(), vec![0; DATAGRAM_MAX]);
+    let (mut tasks, mut buffer) = (JoinSet::new(), vec![0; DATAGRAM_MAX]);
     loop {
         tokio::select! {
             received = udp.recv_from(&mut buffer) => {
@@ -175,12 +195,12 @@ fn lock(resolver: &Mutex<Resolver>) -> std::sync::MutexGuard<'_, Resolver> {
 }
 
 /// The gateway's address exists only while a VM runs on this host, hence `IP_FREEBIND`.
-fn bind(gateway: Ipv4Addr, kind: SocketType) -> io::Result<std::os::fd::OwnedFd> {
+fn bind(address: Ipv4Addr, kind: SocketType) -> io::Result<std::os::fd::OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::INET, kind, flags, None)?;
     sockopt::set_ip_freebind(&socket, true)?;
     sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
-    rustix::net::bind(&socket, &SocketAddr::from((gateway, DNS_PORT)))?;
+    rustix::net::bind(&socket, &SocketAddr::from((address, DNS_PORT)))?;
     Ok(socket)
 }
 

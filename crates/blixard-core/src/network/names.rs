@@ -35,6 +35,14 @@ impl NetworkMap {
         }
     }
 
+    /// Resolves a full name for a program of the host, which reaches the VMs of every tenant.
+    #[must_use]
+    pub fn resolve_for_host(&self, labels: &[&str]) -> Resolved {
+        let [.., tenant, "internal"] = labels else { return Resolved::Forward };
+        let member = self.vms.keys().find(|id| id.tenant().as_str() == *tenant);
+        member.map_or(Resolved::Forward, |member| self.resolve_own(member, labels))
+    }
+
     fn resolve_own(&self, caller: &VmId, labels: &[&str]) -> Resolved {
         let own = caller.tenant();
         let (name, tenant, unknown) = match labels {
