@@ -4,6 +4,7 @@
 //! last map stays in force.
 
 mod ingress;
+mod requests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ use blixard_core::ports::ingress::Proxy;
 use blixard_proto::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
 use blixard_proto::v1::{
     AnnounceTunnelRequest, AwaitRoutesRequest, AwaitRoutesResponse, InspectNetworkRequest,
-    InspectNetworkResponse, PeerProbe, WatchNetworkRequest,
+    InspectNetworkResponse, PeerProbe, ReadRequestsRequest, ReadRequestsResponse, WatchNetworkRequest,
 };
 use blixard_proto::{decode_map_change, encode_network_report};
 use blixard_types::network::GUEST_MTU;
@@ -274,6 +275,14 @@ impl HostNetworkService for ClusterNetwork {
             }
         };
         Ok(Response::new(AwaitRoutesResponse { ready: timeout(ROUTES_TIMEOUT, wait).await.is_ok() }))
+    }
+
+    async fn read_requests(
+        &self,
+        request: Request<ReadRequestsRequest>,
+    ) -> Result<Response<ReadRequestsResponse>, Status> {
+        let proxy = self.0.as_ref().and_then(|shared| shared.proxy.as_deref());
+        requests::read(proxy, request.into_inner()).await.map(Response::new)
     }
 
     async fn inspect(

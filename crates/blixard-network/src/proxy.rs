@@ -17,7 +17,7 @@ use blixard_core::network::haproxy::{
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
-use blixard_core::ports::ingress::{Bundle, Proxy, Responses};
+use blixard_core::ports::ingress::{AccessLog, Bundle, Proxy, Responses};
 use blixard_launcher::find;
 use blixard_types::{Domain, Sha256Hash, chain};
 use tokio::sync::Mutex;
@@ -33,6 +33,7 @@ pub struct HaProxy {
     /// The `PATH` of the unit.
     path: &'static str,
     settings: ProxySettings,
+    log: Arc<dyn AccessLog>,
     applied: Mutex<Applied>,
 }
 
@@ -50,8 +51,13 @@ struct Applied {
 
 impl HaProxy {
     #[must_use]
-    pub fn new(services: Arc<dyn NetworkServices>, path: &'static str, settings: ProxySettings) -> Self {
-        Self { services, path, settings, applied: Mutex::default() }
+    pub fn new(
+        services: Arc<dyn NetworkServices>,
+        path: &'static str,
+        settings: ProxySettings,
+        log: Arc<dyn AccessLog>,
+    ) -> Self {
+        Self { services, path, settings, log, applied: Mutex::default() }
     }
 
     /// Stops the proxy and deletes its keys, if an earlier daemon has started it.
@@ -218,6 +224,10 @@ impl Proxy for HaProxy {
                 ..ProxyReport::default()
             })
         })
+    }
+
+    fn access_log(&self) -> Option<&dyn AccessLog> {
+        self.settings.access_log.then_some(self.log.as_ref())
     }
 
     fn responses(&self) -> BoxFuture<'_, Option<Vec<Responses>>> {

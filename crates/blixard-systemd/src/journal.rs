@@ -1,5 +1,6 @@
 //! Implements [`Journal`] with one `journalctl` child process per open log.
 
+mod access_log;
 mod entry;
 
 use std::path::{Path, PathBuf};
@@ -38,7 +39,7 @@ impl Journalctl {
 impl Journal for Journalctl {
     fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>> {
         Box::pin(async move {
-            let reading = Reading::open(&self.program, &unit, query)?;
+            let reading = Reading::open(&self.program, arguments(&unit, query))?;
             let lines: LogLines = Box::pin(stream::unfold(Some(reading), Reading::step));
             Ok(lines)
         })
@@ -90,11 +91,11 @@ enum Next {
 }
 
 impl Reading {
-    fn open(program: &Path, unit: &RunUnitName, query: LogQuery) -> Result<Self, JournalError> {
+    fn open(program: &Path, arguments: Vec<String>) -> Result<Self, JournalError> {
         #[expect(clippy::disallowed_methods, reason = "the adapter's one wrapper of journalctl")]
         let mut command = Command::new(program);
         let mut child = command
-            .args(arguments(unit, query))
+            .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -154,7 +155,8 @@ impl Reading {
         let read = errors.read_to_end(&mut message).await;
         let status = self.child.wait().await.map_err(|error| broken(error.to_string()))?;
         read.map_err(|error| broken(error.to_string()))?;
-        if status.success() {
+        // A search without a result ends like `grep`.
+        if status.success() || status.code() == Some(1) && message.is_empty() {
             return Ok(());
         }
         let message = String::from_utf8_lossy(&message);

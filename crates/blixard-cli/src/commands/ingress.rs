@@ -1,5 +1,8 @@
 //! `blixard ingress`.
 
+mod logs;
+
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -27,6 +30,11 @@ pub(crate) enum IngressCommand {
         #[arg(long)]
         stale: bool,
     },
+    /// Print a domain's requests, with the replica, the duration and the cause of a failure.
+    ///
+    /// The ingress hosts need `services.blixard.ingress.accessLog = true`. Query strings are not logged.
+    #[command(after_help = "Example:\n  blixard ingress logs wiki.example.org --follow")]
+    Logs(logs::LogsArgs),
     /// Order a domain's certificate now, for example after you have corrected its DNS records.
     ///
     /// Certificates renew by themselves. The command waits up to 45 seconds for the order, and the exit code is 8 if that
@@ -53,6 +61,9 @@ struct Site {
     expires_at_ms: Option<u64>,
     next_attempt_at_ms: Option<u64>,
     error: Option<String>,
+    redirect_to: Option<String>,
+    sign_in: Option<String>,
+    sign_in_error: Option<String>,
 }
 
 impl From<v1::IngressDomain> for Site {
@@ -69,6 +80,9 @@ impl From<v1::IngressDomain> for Site {
             expires_at_ms: Some(site.expires_at_ms).filter(|at| *at > 0),
             next_attempt_at_ms: Some(site.next_attempt_at_ms).filter(|at| *at > 0),
             error: some(site.error),
+            redirect_to: None,
+            sign_in: None,
+            sign_in_error: None,
         }
     }
 }
@@ -76,6 +90,7 @@ impl From<v1::IngressDomain> for Site {
 pub(super) async fn run(session: &mut Session<'_>, command: IngressCommand) -> Result {
     match command {
         IngressCommand::List { stale } => list(session, stale).await,
+        IngressCommand::Logs(args) => logs::run(session, &args).await,
         IngressCommand::Renew { domain } => renew(session, &domain).await,
     }
 }
@@ -86,13 +101,27 @@ async fn list(session: &mut Session<'_>, stale: bool) -> Result {
         .list_domains(call(ListDomainsRequest { stale }))
         .await
         .requires(Feature::Ingress)?;
-    let sites: Vec<Site> = listed.domains.into_iter().map(Site::from).collect();
+    let mut routes = match session.network().list_routes(call(ListDomainsRequest { stale })).await {
+        // An older server has no such routes.
+        Err(status) if status.code() == tonic::Code::Unimplemented => [].into(),
+        other => other.requires(Feature::HttpRoutes)?.routes,
+    };
+    let with_route = |site: v1::IngressDomain| {
+        let v1::IngressRoute { redirect_to, sign_in, error } = routes.remove(&site.url).unwrap_or_default();
+        Site {
+            redirect_to: some(redirect_to),
+            sign_in: some(sign_in),
+            sign_in_error: some(error),
+            ..site.into()
+        }
+    };
+    let sites: Vec<Site> = listed.domains.into_iter().map(with_route).collect();
     for problem in &listed.problems {
         session.reporter.line(format!("warning: {}", one_line(problem)));
     }
     session.print_list(
         &json!({ "domains": sites, "hosts": listed.hosts, "problems": listed.problems }),
-        sites.iter().map(|site| &site.domain),
+        sites.iter().map(|site| &site.domain).collect::<BTreeSet<_>>().into_iter(),
         "no domains; set `blixard.vm.ports.NAME.domains` in a guest",
         |out| write_table(out, &sites),
     )
@@ -104,16 +133,26 @@ fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
     for site in sites {
         table.row([
             cell(&site.url),
-            cell(&site.vm),
+            site.redirect_to.as_ref().map_or_else(|| cell(&site.vm), |target| cell(&format!("to {target}"))),
             format!("{}/{}", site.healthy_replicas, site.replicas),
-            if site.allow_clients.is_empty() { "all" } else { "listed" }.to_owned(),
+            match (site.allow_clients.is_empty() || site.redirect_to.is_some(), &site.sign_in) {
+                (true, None) => "all",
+                (true, Some(_)) => "signed-in",
+                (false, None) => "listed",
+                (false, Some(_)) => "listed,signed-in",
+            }
+            .to_owned(),
             site.certificate.to_owned(),
             or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms))),
         ]);
     }
     table.write(out)?;
+    let mut seen = BTreeSet::new();
     for site in sites {
-        let Some(error) = &site.error else { continue };
+        if let Some(error) = &site.sign_in_error {
+            writeln!(out, "\n{}: {}", one_line(&site.url), one_line(error))?;
+        }
+        let Some(error) = site.error.as_ref().filter(|_| seen.insert(&site.domain)) else { continue };
         let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", out.time(at_ms)));
         writeln!(out, "\n{}: {}{}", one_line(&site.domain), one_line(error), next.unwrap_or_default())?;
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::{Domain, Sha256Hash, VmId};
 
 use super::BoxFuture;
+use super::journal::{JournalError, LogLines};
 use crate::model::ProxyReport;
 use crate::model::ingress::{Acme, CertificatePolicy, OrderFailure};
 use crate::network::map::NetworkMap;
@@ -36,6 +37,21 @@ pub trait Proxy: Send + Sync + 'static {
 
     /// `None` if the proxy does not respond.
     fn responses(&self) -> BoxFuture<'_, Option<Vec<Responses>>>;
+
+    /// `None` if the host keeps none.
+    fn access_log(&self) -> Option<&dyn AccessLog> {
+        None
+    }
+}
+
+/// The lines that the proxy has logged.
+pub trait AccessLog: Send + Sync + 'static {
+    /// The lines from `since` until now whose first word is `owner`, newest first, and the time at which they end.
+    fn read<'a>(
+        &'a self,
+        owner: &'a str,
+        since: UnixMillis,
+    ) -> BoxFuture<'a, Result<(LogLines, UnixMillis), JournalError>>;
 }
 
 /// An order for one certificate.

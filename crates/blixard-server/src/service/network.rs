@@ -3,6 +3,7 @@
 pub(super) mod feed;
 mod ingress;
 pub(crate) mod report;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use blixard_proto::v1::network_service_server::NetworkService;
 use blixard_proto::v1::{
     AnnounceTunnelRequest, CheckNetworkRequest, CheckNetworkResponse, EnableNetworkRequest,
     EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse,
-    ListDomainsRequest, ListDomainsResponse, NetworkHost, NetworkStatusRequest, NetworkStatusResponse,
-    RenewCertificateRequest, RenewCertificateResponse,
+    ListDomainsRequest, ListDomainsResponse, ListRequestsRequest, ListRequestsResponse, ListRoutesResponse,
+    NetworkHost, NetworkStatusRequest, NetworkStatusResponse, RenewCertificateRequest,
+    RenewCertificateResponse,
 };
 use blixard_proto::{address_range, decode_network_report, port_number};
 use blixard_types::NodeId;
@@ -134,6 +136,23 @@ impl NetworkService for NetworkApi {
         let (request, caller) = self.server.called(request)?;
         self.server.linearize_unless(request.stale).await?;
         Ok(Response::new(self.domains(&caller)))
+    }
+
+    async fn list_routes(
+        &self,
+        request: Request<ListDomainsRequest>,
+    ) -> Result<Response<ListRoutesResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.server.linearize_unless(request.stale).await?;
+        Ok(Response::new(self.routes(&caller)))
+    }
+
+    async fn list_requests(
+        &self,
+        request: Request<ListRequestsRequest>,
+    ) -> Result<Response<ListRequestsResponse>, Status> {
+        let (request, caller) = self.server.called(request)?;
+        self.requests(request, &caller).await.map(Response::new)
     }
 
     async fn renew_certificate(

@@ -7,7 +7,7 @@ use blixard_core::ports::ingress::{AcmeClient, Proxy};
 use blixard_core::ports::webhook::Webhook;
 use blixard_launcher::Launcher;
 use blixard_network::{Curl, HaProxy, Lego};
-use blixard_systemd::{Systemd, UNIT_PATH};
+use blixard_systemd::{Journalctl, Systemd, UNIT_PATH};
 
 use super::nix::sandbox;
 use crate::config::Config;
@@ -19,7 +19,12 @@ pub(super) async fn proxy(config: &Config, systemd: &Arc<Systemd>) -> Option<Arc
             behind_proxy: config.ingress.behind_proxy,
             access_log: config.ingress.access_log,
         };
-        return Some(Arc::new(HaProxy::new(systemd.clone(), UNIT_PATH, settings)));
+        return Some(Arc::new(HaProxy::new(
+            systemd.clone(),
+            UNIT_PATH,
+            settings,
+            Arc::new(Journalctl::new("journalctl")),
+        )));
     }
     if let Err(reason) = HaProxy::remove(systemd.as_ref()).await {
         tracing::warn!(reason, "cannot stop the ingress");

@@ -8,8 +8,11 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::Origin;
 use blixard_core::model::rejection::IngressRejection;
+use blixard_core::status::ingress::sign_in_problem;
 use blixard_proto::v1::fetch_certificates_response::Bundle;
-use blixard_proto::v1::{ListDomainsResponse, RenewCertificateRequest, RenewCertificateResponse};
+use blixard_proto::v1::{
+    IngressRoute, ListDomainsResponse, ListRoutesResponse, RenewCertificateRequest, RenewCertificateResponse,
+};
 use blixard_proto::{domain_view, ingress_problems};
 use blixard_types::{Domain, NodeId};
 use tonic::Status;
@@ -22,7 +25,7 @@ use crate::{Caller, Server, status};
 const RENEWAL_WAIT: Duration = Duration::from_secs(45);
 const NAMES_MAX: usize = 100;
 
-fn domain(text: &str) -> Result<Domain, Status> {
+pub(super) fn domain(text: &str) -> Result<Domain, Status> {
     text.parse().map_err(|error: blixard_types::DomainError| Status::invalid_argument(error.to_string()))
 }
 
@@ -32,7 +35,7 @@ impl NetworkApi {
         server.state.read(|state| {
             let sites = state.ingress.sites().filter(|site| caller.sees(site.workload.tenant()));
             let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
-            domains.sort_by(|first, other| first.domain.cmp(&other.domain));
+            domains.sort_by(|first, other| (&first.domain, &first.url).cmp(&(&other.domain, &other.url)));
             let mut problems = ingress_problems(state);
             let client = self.acme.as_ref().filter(|_| state.ingress.policy.acme.is_some());
             let missing = client.and_then(|client| client.check().err());
@@ -40,6 +43,24 @@ impl NetworkApi {
             let mut hosts: Vec<_> = state.ingress_hosts().map(|(id, _)| state.name_of(id)).collect();
             hosts.sort();
             ListDomainsResponse { domains, hosts, problems }
+        })
+    }
+
+    pub(super) fn routes(&self, caller: &Caller) -> ListRoutesResponse {
+        self.server.state.read(|state| {
+            let routes =
+                state.ingress.sites().filter(|site| caller.sees(site.workload.tenant())).map(|site| {
+                    let sign_in = site.auth().and_then(|auth| auth.workload(site.workload.tenant()));
+                    let route = IngressRoute {
+                        redirect_to: site.redirect.map(ToString::to_string).unwrap_or_default(),
+                        sign_in: sign_in.map(|vm| vm.to_string()).unwrap_or_default(),
+                        error: sign_in_problem(state, site).unwrap_or_default(),
+                    };
+                    (state.ingress.url_of(site.domain) + site.path, route)
+                });
+            ListRoutesResponse {
+                routes: routes.filter(|(_, route)| *route != IngressRoute::default()).collect(),
+            }
         })
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use blixard_core::host::unit::{ENV_RUNTIME_DIR, HostLayout};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts};
+use blixard_core::network::haproxy::ProxySettings;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::ports::units::UnitManager as _;
@@ -202,15 +203,14 @@ fn network(node: NodeId, state_dir: &Path) -> ClusterNetwork {
         return ClusterNetwork::new(node, None, Arc::new(FakeHostNetwork::default()), None);
     }
     let (services, key_file) = (Arc::new(Processes::default()), state_dir.join("wireguard.key"));
-    let settings = NetworkSettings {
-        proxy: config.ingress.behind_proxy,
-        node,
-        port: 7441,
-        key_file,
-        peers: [].into(),
-        program: DAEMON.into(),
-    };
-    let proxy = Arc::new(HaProxy::new(services.clone(), "/run/test/ingress-bin"));
+    let settings =
+        NetworkSettings { proxy: None, node, port: 7441, key_file, peers: [].into(), program: DAEMON.into() };
+    let proxy = Arc::new(HaProxy::new(
+        services.clone(),
+        "/run/test/ingress-bin",
+        ProxySettings::default(),
+        Arc::new(blixard_systemd::Journalctl::new("journalctl")),
+    ));
     let proxy = Path::new("ingress-bin").exists().then_some(proxy as _);
     ClusterNetwork::new(node, None, Arc::new(LinuxNetwork::new(settings, services)), proxy)
 }

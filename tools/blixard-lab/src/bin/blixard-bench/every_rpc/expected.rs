@@ -196,6 +196,14 @@ fn reads() -> Vec<Case> {
         case("NetworkService/Status", Viewer, Cluster, &()),
         case("NetworkService/Check", Viewer, Cluster, &()),
         case("NetworkService/ListDomains", Viewer, Cluster, &()),
+        case("NetworkService/ListRoutes", Viewer, Cluster, &()),
+        case(
+            "NetworkService/ListRequests",
+            Level::Operator,
+            Scope::Unknown,
+            &v1::ListRequestsRequest { domain: "a.test".to_owned(), ..Default::default() },
+        )
+        .failing(Code::NotFound),
         case(
             "NetworkService/RenewCertificate",
             Level::Deployer,
@@ -365,7 +373,7 @@ fn daemon() -> Vec<Case> {
         ("ConsoleService", &["Lines", "StateDir"]),
         ("HostGuestService", &["Session", "Journal", "QueryJournal"]),
         ("HostMonitoringService", &["Usage", "History"]),
-        ("HostNetworkService", &["Inspect", "AwaitRoutes"]),
+        ("HostNetworkService", &["Inspect", "AwaitRoutes", "ReadRequests"]),
         ("HostService", &["Attend", "WatchNetwork", "AnnounceTunnel"]),
         ("JoinService", &["Join"]),
         ("LocalService", &["JoinCluster"]),

@@ -1,0 +1,93 @@
+//! Merges a domain's requests from the access logs of the ingress hosts.
+
+use std::time::Duration;
+
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::first_name;
+use blixard_core::model::rejection::IngressRejection;
+use blixard_core::network::haproxy::log::REQUESTS_MAX;
+use blixard_proto::v1::{
+    ListRequestsRequest, ListRequestsResponse, ReadRequestsRequest, ReadRequestsResponse,
+};
+use blixard_types::{Domain, NodeId, TenantName};
+use futures_util::future::join_all;
+use tonic::{Code, Status};
+
+use super::{NetworkApi, ingress};
+use crate::{Caller, status};
+
+const HOST_TIMEOUT: Duration = Duration::from_secs(8);
+
+impl NetworkApi {
+    /// Uses the local state, because the proxies also serve without a quorum.
+    pub(super) async fn requests(
+        &self,
+        request: ListRequestsRequest,
+        caller: &Caller,
+    ) -> Result<ListRequestsResponse, Status> {
+        let ListRequestsRequest { domain, limit, positions } = request;
+        let tenant = self.tenant_of(ingress::domain(&domain)?, caller)?;
+        if limit > REQUESTS_MAX {
+            return Err(Status::invalid_argument(format!("limit: at most {REQUESTS_MAX} requests")));
+        }
+        let hosts: Vec<_> = self
+            .server
+            .state
+            .read(|state| state.ingress_hosts().map(|(id, _)| (id, state.name_of(id))).collect());
+        // A host that has not answered before starts where the others are.
+        let others = positions.values().min().unwrap_or(&0);
+        let answers = join_all(hosts.iter().map(|(node, name)| {
+            let since_ms = *positions.get(name).unwrap_or(others);
+            self.read_host(
+                *node,
+                ReadRequestsRequest { tenant: tenant.to_string(), domain: domain.clone(), limit, since_ms },
+            )
+        }))
+        .await;
+        let mut all = ListRequestsResponse { positions, ..Default::default() };
+        for ((_, name), answer) in hosts.into_iter().zip(answers) {
+            all.positions.extend(answer.iter().map(|own| (name.clone(), own.until_ms)));
+            let (requests, warning) =
+                answer.map_or_else(|reason| (Vec::new(), reason), |own| (own.requests, own.warning));
+            all.warnings.extend((!warning.is_empty()).then(|| format!("{name}: {warning}")));
+            for mut own in requests.into_iter().rev() {
+                let vm = format!("{tenant}/{}", own.replica).parse().ok().as_ref().and_then(first_name);
+                (own.node, own.replica) = (name.clone(), vm.map_or(own.replica, |vm| vm.name().to_string()));
+                all.requests.push(own);
+            }
+        }
+        if all.positions.is_empty() {
+            let reason = all.warnings.first().map_or("no host has the ingress enabled", String::as_str);
+            return Err(Status::failed_precondition(format!("cannot read the requests: {reason}")));
+        }
+        all.requests.sort_by_key(|own| own.at_ms);
+        all.requests.drain(..all.requests.len().saturating_sub(limit as usize));
+        Ok(all)
+    }
+
+    fn tenant_of(&self, domain: Domain, caller: &Caller) -> Result<TenantName, Status> {
+        let tenant = self.server.state.read(|state| {
+            Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.tenant().clone())
+        });
+        let unknown = || status::rejection(&IngressRejection::UnknownDomain { domain }.into());
+        let tenant = tenant.filter(|tenant| caller.sees(tenant)).ok_or_else(unknown)?;
+        caller.require(&tenant, TenantRole::Operator)?;
+        Ok(tenant)
+    }
+
+    async fn read_host(
+        &self,
+        node: NodeId,
+        request: ReadRequestsRequest,
+    ) -> Result<ReadRequestsResponse, String> {
+        let call = async { self.hosts.network_of(node).await?.read_requests(request).await };
+        match tokio::time::timeout(HOST_TIMEOUT, call).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                Err("it is too old for an access log: upgrade it".to_owned())
+            }
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("it does not respond".to_owned()),
+        }
+    }
+}
