@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Account, MovePolicy, NetworkMode, Routes};
+use blixard_types::spec::{Account, MovePolicy, NetworkMode};
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
 };
