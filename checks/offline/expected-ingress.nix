@@ -16,12 +16,29 @@ let
   route = {
     domains = [ "wiki.example.org" ];
     allowClients = [ "10.0.0.0/8" ];
+    paths = [ "/wiki" ];
+    redirectFrom = [ "www.example.org" ];
+    responseHeaders.X-Frame-Options = "DENY";
+    speaks = "h2c";
+    auth = {
+      vm = "sso";
+      port = "http";
+      path = "/";
+      headers = [ "Remote-User" ];
+      except = [ ];
+    };
   };
   plain = runner { };
   routed = runner { ports.http = route; };
   limited = runner { network.egress = "none"; };
 
   enabled = node { ingress.enable = true; };
+  behind = node {
+    ingress = {
+      enable = true;
+      behindProxy = "127.0.0.1:8480";
+    };
+  };
   plainPolicy = blixard.lib.mkCluster {
     tenants.shop = { };
     users.ci = { };
@@ -32,6 +49,8 @@ let
     "notifications"
     "ingress"
     "domains"
+    "speaks"
+    "auth"
     "egress"
     "networks"
     "tokenRenewalLimitMs"
@@ -49,5 +68,7 @@ lib.runTests {
 
   testIngressIsOffByDefault = is false (settingsOf (node { }) ? ingress);
   testIngressReachesTheDaemon = is { enable = true; } (settingsOf enabled).ingress;
+  testBehindProxyReachesTheDaemon = is "127.0.0.1:8480" (settingsOf behind).ingress.behind_proxy;
+  testBehindProxyOpensNoPort = is [ ] behind.config.networking.firewall.allowedTCPPorts;
   testIngressOpensItsPorts = is [ 80 443 ] enabled.config.networking.firewall.allowedTCPPorts;
 }

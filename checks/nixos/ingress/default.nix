@@ -22,6 +22,7 @@ in
       ];
       services.blixard.ingress = {
         enable = true;
+        accessLog = true;
         floating = {
           address = "10.80.0.50";
           interface = "lan0";

@@ -3,7 +3,20 @@ blixard: {
   blixard.vm.ports.http = {
     port = 80;
     domains = [ "Wiki.example.test" ];
+    responseHeaders.X-Frame-Options = "DENY";
   };
+  # A second site, for which the first is the sign-in.
+  blixard.vm.ports.private = {
+    port = 81;
+    domains = [ "wiki.example.test" ];
+    paths = [ "/private" ];
+    auth = {
+      vm = "web";
+      path = "/missing";
+      except = [ "/private/ping" ];
+    };
+  };
+  services.nginx.appendHttpConfig = "server { listen 81; return 200 private; }";
   blixard.vm.network.egress = "none";
   blixard.vm.health.checks = [
     {

@@ -35,6 +35,13 @@ with subtest("with ACME, HTTP redirects to HTTPS with a valid certificate"):
     machine.succeed(PAGE)
     machine.succeed("(blixard doctor || true) | grep '^ok *ingress'")
 
+with subtest("a path has its own port and sign-in, and its requests are logged"):
+    CURL = "curl --insecure --include --silent https://wiki.example.test"
+    assert "x-frame-options: DENY" in machine.succeed(CURL)
+    assert "has not admitted" in machine.succeed(f"{CURL}/private")
+    assert machine.succeed(f"{CURL}/private/ping?secret").endswith("private")
+    assert "/private/ping 200" in machine.succeed("blixard ingress logs wiki.example.test")
+
 with subtest("a guest without egress resolves only the cluster's names"):
     machine.succeed("blixard vm exec web -- getent ahostsv4 web.default.internal")
     machine.fail("blixard vm exec web -- getent ahostsv4 wiki.example.test")

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
+use crate::{Workspace, conda};
 
 const GUEST: &str = "/usr/local/lib/guest.pl";
 /// The roots of pebble, and the self-signed certificates, on the outside machine.
@@ -19,6 +20,19 @@ pub fn install_guest(host: &Host) -> anyhow::Result<()> {
     let hook = "[Service]\nExecStartPost=+/usr/local/lib/adopt.sh %N\n";
     host.write("/etc/systemd/system/blixard-vm-.service.d/adopt.conf", hook, 0o644)?;
     host.shell("systemctl daemon-reload").map(drop)
+}
+
+/// Moves a host's ingress behind Caddy on port 80, with the manual's rule.
+pub fn put_behind_caddy(workspace: &Workspace, host: &Host) -> anyhow::Result<()> {
+    host.copy_in(&conda::program(workspace, "caddy", ">=2.8")?, "/usr/local/bin/caddy", 0o755)?;
+    host.copy_in(&workspace.root().join("docs/manual/routes.md"), "/root/routes.md", 0o644)?;
+    host.shell(r#"sed -i '/^.ingress/a behind_proxy = "127.0.0.1:8480"' /etc/blixard/blixardd.toml; systemctl restart blixardd"#)?;
+    host.await_success("curl -sS 127.0.0.1:8480 && ! curl -s 127.0.0.1")?;
+    host.shell(
+        r"{ echo :80; sed -n '/^```text caddy/{n;p}' /root/routes.md; } >/root/Caddyfile
+          systemd-run -q --unit caddy -E HOME=/root caddy run --config /root/Caddyfile",
+    )?;
+    host.await_success("curl -sS 127.0.0.1").map(drop)
 }
 
 /// A VM that serves its port `http`.

@@ -140,6 +140,7 @@ const UNGROUPED: &[Scenario] = &[
     guest_identity::SCENARIO,
     network_repair::SCENARIO,
     ingress::SCENARIO,
+    ingress::routes::SCENARIO,
     ingress::single::SCENARIO,
     ingress::egress::SCENARIO,
     cluster_network::SCENARIO,

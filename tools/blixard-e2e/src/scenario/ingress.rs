@@ -3,6 +3,7 @@
 mod certificates;
 pub(super) mod egress;
 mod requests;
+pub(super) mod routes;
 pub(super) mod single;
 
 use anyhow::ensure;
