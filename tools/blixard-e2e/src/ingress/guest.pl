@@ -25,7 +25,7 @@ while (1) {
         }
         my $status = $head =~ m{^GET /healthz} && $head !~ /^host: [a-z]/mi ? 400 : 200;
         my $page = sprintf("page %s %s\npeer %s\n%s", $version, $client->sockhost, $client->peerhost, $head =~ s/\r//gr);
-        syswrite($client, "HTTP/1.1 $status OK\r\nContent-Type: text/plain\r\nContent-Length: " . length($page) . "$/$page");
+        syswrite($client, "HTTP/1.1 $status OK\r\nContent-Type: text/plain\r\nContent-Length: " . length($page) . $/ . ($head =~ /^HEAD/ ? "" : $page));
     }
     exit;
 }

@@ -2,7 +2,7 @@
 //!
 //! docs/reference/benchmarks.md describes the method.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
@@ -20,7 +20,7 @@ pub(super) const BENCH: Bench = Bench {
     run,
 };
 
-/// Selects one round with the existing debug binaries.
+/// Selects one failover with the existing debug binaries. HAProxy's CPU time does not depend on those.
 const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const CPU_ROUNDS: u32 = 7;
 const FAILOVERS: u32 = 3;
@@ -41,12 +41,12 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         step::build_release(workspace)?;
         (Binaries::released(workspace)?, BENCH.name)
     };
-    let [cpu_rounds, failovers] = [CPU_ROUNDS, FAILOVERS].map(|rounds| if is_smoke { 1 } else { rounds });
+    let failovers = if is_smoke { 1 } else { FAILOVERS };
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
     let site = Site::install(test_cluster.hosts(), &binaries)?;
     let [first, ..] = site.nodes;
-    let mut outcome = Outcome::new(name, cpu_rounds);
+    let mut outcome = Outcome::new(name, CPU_ROUNDS);
 
     let acme = site.start_authority(first.address())?;
     first.write(
@@ -61,53 +61,87 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
             r#"ingress = {{ acme = {{ {acme} }}; certificates."*.bench.test".secret = "admin/pem"; }};"#
         ),
     )?;
-    for domains in [1, 500] {
-        step::step(&format!("CPU time with {domains} domains"), || {
-            cpu(site, domains, cpu_rounds, &mut outcome)
-        })?;
-    }
+    step::step("CPU time", || cpu(site, CPU_ROUNDS, &mut outcome))?;
     step::step("maintenance, and the death of a replica's host", || requests(site, &mut outcome))?;
     step::step("failovers", || failover(site, failovers, &mut outcome))?;
+    step::step("behind Caddy", || behind_caddy(workspace, site, &mut outcome))?;
     test_cluster.end()?;
     Ok(outcome)
 }
 
-fn cpu(site: Site<'_>, domains: u32, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
+/// The CPU time of a unit of the first host for each request to a URL, in µs.
+fn micros(site: Site<'_>, unit: &str, url: &str) -> anyhow::Result<f64> {
     let [first, ..] = site.nodes;
-    let port = format!(r#"domains = builtins.genList (n: "d${{toString n}}.bench.test") {domains};"#);
-    ingress::deploy(first, &[&Guest::new("load", &port).on(&[first])])?;
-    let name = format!("d{}.bench.test", domains - 1);
-    let page = site.outside.await_success(&format!("{} -f https://{name}", curl(first.address())))?;
-    let backend = page.split_whitespace().nth(2).context("the page has no address")?;
+    let used = || {
+        anyhow::Ok(
+            first.shell(&format!("systemctl show --value -p CPUUsageNSec {unit}"))?.trim().parse::<f64>()?,
+        )
+    };
+    site.outside.await_success(&format!("{} -f {url}", curl(first.address())))?;
+    let before = used()?;
+    let load = format!("{} -f --http1.1 -Z --parallel-max 4 '{url}?[1-{REQUESTS}]'", curl(first.address()));
+    let pages = site.outside.shell(&format!("{load} | grep -c '^page'"))?;
+    ensure!(pages.trim() == REQUESTS.to_string(), "only {pages} requests succeeded");
+    Ok((used()? - before) / 1e3 / f64::from(REQUESTS))
+}
+
+fn cpu(site: Site<'_>, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let [first, ..] = site.nodes;
+    let load = |port| Guest::new("load", port).on(&[first]);
+    let ours = |name| micros(site, "blixard-ingress", &format!("https://{name}.bench.test/p499/a"));
+    let one = r#"domains = [ "d499.bench.test" ];"#;
+    // Every page of `load` has the status 200, so it also serves as a sign-in.
+    let guarded = r#"domains = [ "guarded.bench.test" ]; auth = { vm = "load"; path = "/"; headers = [ "Content-Type" ]; };"#;
+    ingress::deploy(first, &[&load(one), &Guest::new("guarded", guarded).on(&[first])])?;
+    let pairs = alternate(rounds, || ours("guarded"), || ours("d499"))?;
+    outcome.add_rounds(&Rounds {
+        metric: "CPU per request with a sign-in",
+        unit: "µs",
+        pairs,
+        must: 4.0,
+        goal: 2.0,
+    });
+
+    let backend = first
+        .shell("blixard vm delete --yes guarded >&2; dig +short -p 7453 @127.0.0.1 load.default.internal")?;
     let minimal = format!(
         "defaults\n mode http\n timeout connect 1s\n timeout client 1m\n timeout server 1m\n\
-         listen all\n bind :8443 ssl crt /root/bench.pem\n server one {backend}:8000\n"
+         listen all\n bind :8443 ssl crt /root/bench.pem\n server one {}:8000\n",
+        backend.trim()
     );
     first.write("/root/minimal.cfg", minimal, 0o644)?;
     first.shell("systemd-run -q --collect --unit minimal haproxy -f /root/minimal.cfg")?;
-    first.await_success("curl -fsk https://localhost:8443")?;
-    let micros = |unit: &str, port: u16| {
-        let used = || {
-            anyhow::Ok(
-                first
-                    .shell(&format!("systemctl show --value -p CPUUsageNSec {unit}"))?
-                    .trim()
-                    .parse::<f64>()?,
-            )
-        };
-        let before = used()?;
-        let load = format!(
-            "{} -f --http1.1 -Z --parallel-max 4 'https://{name}:{port}/?[1-{REQUESTS}]'",
-            curl(first.address())
-        );
-        let pages = site.outside.shell(&format!("{load} | grep -c '^page'"))?;
-        ensure!(pages.trim() == REQUESTS.to_string(), "only {pages} requests succeeded");
-        Ok((used()? - before) / 1e3 / f64::from(REQUESTS))
-    };
-    let pairs = alternate(rounds, || micros("blixard-ingress", 443), || micros("minimal", 8443))?;
-    let name = format!("CPU per request, domains: {domains}");
-    outcome.add_rounds(&Rounds { metric: &name, unit: "µs", pairs, must: 1.2, goal: 1.05 });
+    let paths = format!(r#"{one} paths = builtins.genList (n: "/p${{toString n}}") 500;"#);
+    for (name, port, must, goal) in [
+        ("domains: 1", one, 1.2, 1.05),
+        ("domains: 500", r#"domains = builtins.genList (n: "d${toString n}.bench.test") 500;"#, 1.2, 1.05),
+        ("paths: 500", &paths, 1.3, 1.1),
+    ] {
+        ingress::deploy(first, &[&load(port)])?;
+        let pairs = alternate(
+            rounds,
+            || ours("d499"),
+            || micros(site, "minimal", "https://d499.bench.test:8443/p499/a"),
+        )?;
+        outcome.add_rounds(&Rounds {
+            metric: &format!("CPU per request, {name}"),
+            unit: "µs",
+            pairs,
+            must,
+            goal,
+        });
+    }
     first.shell("systemctl stop minimal; blixard vm delete --yes load").map(drop)
+}
+
+fn behind_caddy(workspace: &Workspace, site: Site<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let ([first, ..], url) = (site.nodes, "http://web.bench.test");
+    let web = Guest::new("web", r#"domains = [ "web.bench.test" ];"#).with("replicas = 2;");
+    ingress::deploy(first, &[&web])?;
+    ingress::put_behind_caddy(workspace, first)?;
+    let client = Client::start(site.outside, &format!("{} -d x", curl(first.address())), url)?;
+    ingress::deploy(first, &[&Guest { version: "two".to_owned(), ..web }])?;
+    count_failures(outcome, "in a rolling update behind Caddy", client, 0.0)
 }
 
 fn count_failures(outcome: &mut Outcome, what: &str, client: Client<'_>, must: f64) -> anyhow::Result<()> {
