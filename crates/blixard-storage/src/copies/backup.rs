@@ -161,11 +161,12 @@ impl DiskCopies {
         }
         let (root, is_extra, vm) = (self.root(), upload.history.is_extra, job.vm.clone());
         blocking(move || {
-if !is_extra && let Err(error) = make_dir(&root, &kept).and_then(|()| keep(&record, &work, &kept)) {
-tracing::warn!(%vm, error = blixard_types::chain(&error), "the next backup may need a new base");
-}
-Ok(record.result.unwrap_or_default())
-}).await
+            if !is_extra && let Err(error) = make_dir(&root, &kept).and_then(|()| keep(&record, &work, &kept)) {
+                tracing::warn!(%vm, error = blixard_types::chain(&error), "the next backup may need a new base");
+            }
+            Ok(record.result.unwrap_or_default())
+        })
+        .await
     }
 }
 

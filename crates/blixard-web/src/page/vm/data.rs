@@ -80,11 +80,22 @@ pub(crate) async fn backups(page: VmPage) -> Page {
                 .collect();
             let (shown, total) = listing.select(&all, |(_, backup)| backup.id.clone());
             let rows = shown.iter().map(|(own, backup)| {
-let notes = [own.pinned.then_some("pinned"), (!own.of_this_cluster).then_some("of another cluster")];
-let subject = format!("{vm}/{}", backup.id);
-cells![short_backup_id(&backup.id), utc(backup.taken_at_ms), size(backup.added_bytes), own.data.join(", "), optional(own.verified_at_ms.map(time)),
-notes.into_iter().flatten().collect::<Vec<_>>().join(", "), html! { (action("Verify", "verify", &subject)) " " (action("Restore", "restore-backup", &subject)) }]
-});
+                let notes =
+                    [own.pinned.then_some("pinned"), (!own.of_this_cluster).then_some("of another cluster")];
+                let subject = format!("{vm}/{}", backup.id);
+                cells![
+                    short_backup_id(&backup.id),
+                    utc(backup.taken_at_ms),
+                    size(backup.added_bytes),
+                    own.data.join(", "),
+                    optional(own.verified_at_ms.map(time)),
+                    notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
+                    html! {
+                        (action("Verify", "verify", &subject)) " "
+                        (action("Restore", "restore-backup", &subject))
+                    }
+                ]
+            });
             let table =
                 widget::table(["Backup", "Taken", "Added", "Data", "Verified", "Note", "Action"], rows);
             listing.results(
