@@ -266,6 +266,7 @@ in
           network = table {
             port = key (types.ints.between 1 65535) "UDP port of the WireGuard tunnel between hosts. 7441 if null.";
             lan = key (types.strMatching "[^/: ]{1,15}") "Host interface for VMs with `network.mode = \"lan\"`, such as `eno1`. If null, this host cannot run them.";
+            lans = key (types.attrsOf (types.strMatching "[^/: ]{1,15}")) "The host's interface for each LAN that VMs name in `network.lans`, such as `{ iot = \"vlan30\"; }`.";
           };
           ingress = table {
             enable = key types.bool "Whether this host serves the VMs' domains. `services.blixard.ingress` sets it.";

@@ -35,6 +35,7 @@ let
       ip link delete blixard-wg 2>/dev/null
       ip rule delete protocol 213 2>/dev/null
       nft delete table ip blixard
+      nft delete table ip6 blixard 2>/dev/null || true
     fi
     rm -rf /run/blixard/{network.json,ingress,secrets}
   '';

@@ -32,6 +32,7 @@ let
         domains = [ ];
         egress = "all";
         networks = [ ];
+        lans = [ ];
       } tenant.allow;
     };
   repositoryOf = withoutUnused {

@@ -71,6 +71,7 @@ let
       devices = list types.str [ "0000:01:00.0" ] "The PCI devices that VMs may pass through.";
       bridges = list types.str [ "br0" ] "The bridges that the VMs' taps may name.";
       lan = flag "Whether VMs may use the network mode `lan`, macvtaps, and taps that name no bridge.";
+      lans = list types.str [ "iot" ] "The LANs that VMs may name in `network.lans`. No `egress` applies there.";
       accounts = list types.str [ "media" ] "The Unix users and groups that a VM's `account` may name.";
       sharedVolumes = list types.str [ "media" ] "The shared volumes that VMs may use.";
       preemption = flag "Whether VMs may set `placement.preempts`, which can stop the VMs of any tenant.";

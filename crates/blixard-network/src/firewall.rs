@@ -10,8 +10,6 @@ use rustix::net::netlink::NETFILTER;
 use crate::command::run;
 use crate::netlink;
 
-const LIST: &str = "nft list table ip blixard";
-
 /// The table as it was loaded.
 #[derive(Default)]
 pub(crate) struct Firewall {
@@ -24,20 +22,21 @@ pub(crate) struct Firewall {
 
 impl Firewall {
     /// Returns whether the previous table may have been damaged.
-    pub(crate) async fn apply(&mut self, script: String) -> Result<bool, HostNetworkError> {
+    pub(crate) async fn apply(&mut self, family: &str, script: String) -> Result<bool, HostNetworkError> {
+        let list = &format!("nft list table {family} blixard");
         let before = generation().await?;
         let is_intact = self.intact_at == Some(before)
-            || self.listing.is_some() && self.listing == run(LIST, "").await.ok();
+            || self.listing.is_some() && self.listing == run(list, "").await.ok();
         if is_intact && self.script == script {
             self.intact_at = Some(before);
             return Ok(false);
         }
         if !is_intact && self.listing.is_some() {
-            tracing::warn!("another program has changed the nftables table `ip blixard`; restoring it");
+            tracing::warn!("another program has changed the nftables table `{family} blixard`; restoring it");
         }
         *self = Self::default();
         run("nft -f -", &script).await?;
-        let (listing, after) = (run(LIST, "").await.ok(), generation().await?);
+        let (listing, after) = (run(list, "").await.ok(), generation().await?);
         if after == before.wrapping_add(1) {
             *self = Self { script, listing, intact_at: Some(after) };
         }

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
+use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
+use blixard_core::network::plan::LINK_PREFIX;
 use blixard_core::network::plan::Underlay;
 use blixard_core::network::ports::PortTable;
 use blixard_core::network::rules;
@@ -62,6 +64,7 @@ pub struct LinuxNetwork {
 struct Applied {
     map: Option<NetworkMap>,
     firewall: Firewall,
+    ipv6: Firewall,
     flows: Flows,
     conflicts: BTreeSet<PortConflict>,
     report: Option<NodeReport>,
@@ -102,10 +105,12 @@ impl LinuxNetwork {
         let listed = listeners::conflicts(map, &interfaces).await.map(|found| applied.conflicts = found);
         listeners::reserve_own(map, self.settings.proxy, &mut applied.conflicts);
         let own = interfaces::addresses(&interfaces);
-        applied.report = Some(NodeReport::new(range, own.clone(), &applied.conflicts));
+        let all =
+            interfaces::own_addresses()?.into_iter().filter(|own| own.is_ipv4() || map.proxy.records_ipv6);
+        applied.report = Some(NodeReport::new(range, all, &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
         let script = rules::table(map, node, &underlay, &ports);
-        if applied.firewall.apply(script).await? {
+        if applied.firewall.apply("ip", script).await? {
             // Flows that began without the rules are not translated.
             applied.flows = Flows::default();
         }
@@ -113,12 +118,18 @@ impl LinuxNetwork {
         {
             set_kernel_parameter(self.services.as_ref(), "net.ipv4.ip_forward=1").await?;
         }
+        let mut forwards = Ok(());
+        if let Some(script) = ipv6::table(map, node, &underlay) {
+            applied.ipv6.apply("ip6", script).await?;
+            forwards = self.forward_ipv6().await;
+        }
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
         let routes = routes::apply(map, node, range).await;
         applied.tunnel.greet_new_peers();
         let flows = applied.flows.apply(ports, own).await;
         let dns = self.services.ensure(self.dns_service(range)).await;
-        let steps = [listed, tunnel, routes, flows, dns.map_err(|error| HostNetworkError(chain(&error)))];
+        let steps =
+            [listed, forwards, tunnel, routes, flows, dns.map_err(|error| HostNetworkError(chain(&error)))];
         let problems: Vec<_> = steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect();
         for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
             tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");
@@ -127,12 +138,30 @@ impl LinuxNetwork {
         Ok(())
     }
 
+    async fn forward_ipv6(&self) -> Result<(), HostNetworkError> {
+        const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
+        let is_on =
+            |key: &str| std::fs::read(format!("{SETTINGS}/{key}")).is_ok_and(|value| value.starts_with(b"1"));
+        if is_on("all/forwarding") {
+            return Ok(());
+        }
+        // With the value 1, forwarding would remove the default routes that routers have advertised.
+        let links = std::fs::read_dir(SETTINGS).into_iter().flatten().flatten();
+        let keys = links.map(|link| format!("{}/accept_ra", link.file_name().display()));
+        for key in keys.filter(|key| !key.starts_with(LINK_PREFIX) && is_on(key)) {
+            set_kernel_parameter(self.services.as_ref(), &format!("net/ipv6/conf/{key}=2")).await?;
+        }
+        set_kernel_parameter(self.services.as_ref(), "net.ipv6.conf.all.forwarding=1").await
+    }
+
     async fn deactivate(&self, applied: &mut Applied) -> Result<(), HostNetworkError> {
         if tokio::fs::try_exists(MAP_FILE).await.unwrap_or(false) {
             self.services.remove(DNS_UNIT).await.map_err(|error| HostNetworkError(chain(&error)))?;
             applied.tunnel.remove(self.services.as_ref()).await?;
             routes::remove().await;
             run("nft -f -", rules::REMOVE).await?;
+            // The kernel may lack IPv6.
+            drop(run("nft -f -", ipv6::REMOVE).await);
             let _ = tokio::fs::remove_file(MAP_FILE).await;
         }
         *applied = Applied::default();

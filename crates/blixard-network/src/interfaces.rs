@@ -1,10 +1,13 @@
-//! Reads the host's network interfaces and their IPv4 addresses.
+//! Reads the host's network interfaces and their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::net::Ipv4Addr;
 
 use blixard_core::ports::host_network::HostNetworkError;
+use nix::ifaddrs::{InterfaceAddressIterator, getifaddrs};
 use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
 
 #[derive(Debug, Default)]
 pub(crate) struct Interface {
@@ -16,9 +19,8 @@ pub(crate) struct Interface {
 pub(crate) type Interfaces = BTreeMap<String, Interface>;
 
 pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
-    let failed = |cause| HostNetworkError(format!("cannot list the network interfaces: {cause}"));
     let mut interfaces = Interfaces::new();
-    for entry in nix::ifaddrs::getifaddrs().map_err(failed)? {
+    for entry in entries()? {
         let interface = interfaces.entry(entry.interface_name).or_default();
         interface.is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
         interface.addresses.extend(entry.address.and_then(|address| Some(address.as_sockaddr_in()?.ip())));
@@ -26,9 +28,16 @@ pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
     Ok(interfaces)
 }
 
-/// The IPv4 addresses of this machine.
-pub fn own_addresses() -> Result<BTreeSet<Ipv4Addr>, HostNetworkError> {
-    Ok(addresses(&read()?))
+/// The addresses of this machine.
+pub fn own_addresses() -> Result<BTreeSet<IpAddr>, HostNetworkError> {
+    let ip = |own: SockaddrStorage| {
+        own.as_sockaddr_in().map(|own| own.ip().into()).or_else(|| Some(own.as_sockaddr_in6()?.ip().into()))
+    };
+    Ok(entries()?.filter_map(|entry| ip(entry.address?)).collect())
+}
+
+fn entries() -> Result<InterfaceAddressIterator, HostNetworkError> {
+    getifaddrs().map_err(|cause| HostNetworkError(format!("cannot list the network interfaces: {cause}")))
 }
 
 pub(crate) fn addresses(interfaces: &Interfaces) -> BTreeSet<Ipv4Addr> {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::{TUNNEL_LINK, link_name};
 use blixard_core::ports::host_network::HostNetworkError;
@@ -28,6 +29,8 @@ struct LinkRoutes {
     route: String,
     /// Whether the link may be down because its unit is still configuring it.
     may_be_starting: bool,
+    /// The commands that restore its IPv6.
+    ipv6: String,
 }
 
 pub(crate) async fn apply(
@@ -41,18 +44,20 @@ pub(crate) async fn apply(
         address: range.gateway(),
         route: vm.address.to_string(),
         may_be_starting: !vm.healthy,
+        ipv6: if vm.has_ipv6() { ipv6::link_commands(vm.address).join("\n") + "\n" } else { String::new() },
     });
     let tunnel = map.tunnel_of(node).map(|own| LinkRoutes {
         name: TUNNEL_LINK.to_owned(),
         address: own.address,
         route: range.to_string(),
         may_be_starting: false,
+        ipv6: String::new(),
     });
     let links: Vec<_> = tunnel.into_iter().chain(vms).collect();
     let (routes, rules) = (list(&format!("route show root {range}")).await?, list("rule show").await?);
     let commands = rule_commands(&rules, range) + &link_commands(&links, &interfaces::read()?, &routes);
     if !commands.is_empty() {
-        run("ip -4 -force -batch -", &commands).await?;
+        run("ip -force -batch -", &commands).await?;
     }
     Ok(())
 }
@@ -75,7 +80,7 @@ pub(crate) fn text<'a>(object: &'a Value, key: &str) -> &'a str {
 fn link_commands(links: &[LinkRoutes], interfaces: &interfaces::Interfaces, routes: &[Value]) -> String {
     let routes: BTreeSet<_> = routes.iter().map(|route| (text(route, "dst"), text(route, "dev"))).collect();
     let mut commands = String::new();
-    for LinkRoutes { name, address, route, may_be_starting } in links {
+    for LinkRoutes { name, address, route, may_be_starting, ipv6 } in links {
         let Some(found) = interfaces.get(name) else { continue };
         // The address is the unit's last setting before the link goes up. A guest that arrives live stops there.
         if *may_be_starting && !found.is_up && !found.addresses.contains(address) {
@@ -84,7 +89,7 @@ fn link_commands(links: &[LinkRoutes], interfaces: &interfaces::Interfaces, rout
         if !found.is_up || !found.addresses.contains(address) || !routes.contains(&(route, name)) {
             commands += &format!(
                 "address replace {address}/32 dev {name}\nlink set {name} mtu {GUEST_MTU} up\n\
-                 route replace {route} dev {name} src {address}\n"
+                 route replace {route} dev {name} src {address}\n{ipv6}"
             );
         }
     }

@@ -13,6 +13,7 @@ pub mod failed_units;
 mod health;
 mod http;
 mod identity;
+mod lan;
 mod network;
 mod parse;
 mod partition;
@@ -41,6 +42,7 @@ pub use device::{
 pub use health::{Check, Health};
 pub use http::{Auth, HeaderName, HeaderValue, HttpRoute, HttpRoutes, PathPrefix, RequestTarget, Speaks};
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
+pub use lan::{LABEL_LANS, LAN_NAME_RULE, is_lan_name};
 pub use network::{Egress, Network, NetworkMode, Port, Protocol};
 pub use parse::{SpecError, SpecProblem};
 pub use placement::{

@@ -16,7 +16,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_types::Sha256Hash;
-use blixard_types::spec::{Hypervisor, LABEL_LAN};
+use blixard_types::spec::{Hypervisor, LABEL_LAN, LABEL_LANS};
 
 use crate::config::{Config, uses};
 
@@ -89,12 +89,13 @@ fn offered_memory_mib(Config { host, .. }: &Config) -> u64 {
 
 fn policy(config: &Config) -> HostPolicy {
     let lan = config.network.lan.clone().map(|interface| (LABEL_LAN.to_owned(), interface));
+    let lans = config.network.lans.iter().map(|(name, link)| (format!("{LABEL_LANS}{name}"), link.clone()));
     let is_configured =
         config.host.memory_reserve_mib.is_some() || config.host.memory_overcommit_percent != 100;
     let memory =
         is_configured.then(|| (NodeFacts::LABEL_MEMORY.to_owned(), installed_memory_mib().to_string()));
     HostPolicy {
-        labels: config.node.labels.clone().into_iter().chain(lan).chain(memory).collect(),
+        labels: config.node.labels.clone().into_iter().chain(lan).chain(lans).chain(memory).collect(),
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),
         hypervisors: config.host.hypervisors.clone(),

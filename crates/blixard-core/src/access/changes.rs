@@ -197,6 +197,7 @@ fn tenant_facts(Tenant { quota, allow }: &Tenant) -> Vec<String> {
         list("devices", &allow.devices),
         list("bridges", &allow.bridges),
         allow.lan.then(|| "the LAN".to_owned()),
+        list("LANs", &allow.lans),
         list("accounts", &allow.accounts),
         list("shared volumes", &allow.shared_volumes),
         allow.preemption.then(|| "preemption".to_owned()),

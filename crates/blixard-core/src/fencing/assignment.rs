@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
+use blixard_types::spec::LABEL_LANS;
 use blixard_types::spec::{Account, MovePolicy, NetworkMode};
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
@@ -130,22 +131,24 @@ impl Attachment {
                 let allocated = state.network.addresses.get(id).zip(state.network.range);
                 allocated.map(|(&address, range)| Self::Cluster { address, range })
             }
-            Some(NetworkMode::Lan) => state.identity.map(|identity| {
-                // DHCP reservations depend on this address, so its derivation must never change.
-                let seed = [
-                    &b"blixard lan mac "[..],
-                    &identity.cluster.0[..],
-                    state.key_name(id).to_string().as_bytes(),
-                ]
-                .concat();
-                let Sha256Hash([first, second, third, fourth, fifth, sixth, ..]) = Sha256Hash::of(&seed);
-                // The two low bits of the first byte mark a locally administered unicast address.
-                Self::Lan { mac: [(first & 0xfc) | 0x02, second, third, fourth, fifth, sixth] }
-            }),
+            Some(NetworkMode::Lan) => lan_mac(state, id, "").map(|mac| Self::Lan { mac }),
             Some(NetworkMode::None) | None => None,
         };
         attachment.unwrap_or_default()
     }
+}
+
+/// DHCP reservations depend on this address, so its derivation must never change.
+fn lan_mac(state: &ClusterState, id: &VmId, suffix: &str) -> Option<[u8; 6]> {
+    let name = format!("{}{suffix}", state.key_name(id));
+    let seed = [&b"blixard lan mac "[..], &state.identity?.cluster.0[..], name.as_bytes()].concat();
+    let Sha256Hash([first, second, third, fourth, fifth, sixth, ..]) = Sha256Hash::of(&seed);
+    // The two low bits of the first byte mark a locally administered unicast address.
+    Some([(first & 0xfc) | 0x02, second, third, fourth, fifth, sixth])
+}
+
+pub(crate) fn mac_text(mac: [u8; 6]) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 impl RunIntent {
@@ -268,6 +271,10 @@ impl Index {
             let (host_name, machine_id) =
                 (identity.host_name_of(owner), identity.machine_id_of(state.key_name(owner)));
             (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
+        }
+        for (name, _) in state.target_spec(vm)?.lans().filter(|(_, mac)| mac.is_none()) {
+            let mac = lan_mac(state, owner, &format!(" {name}"));
+            spec.labels.extend(mac.map(|mac| (format!("{LABEL_LANS}{name}"), mac_text(mac))));
         }
         name_contested_hosts(state, owner, host, &mut spec);
         let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));

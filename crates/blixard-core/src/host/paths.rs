@@ -19,6 +19,8 @@ pub struct HostLayout {
     pub runtime_dir: String,
     /// The default bridge for tap interfaces.
     pub bridge: Option<String>,
+    /// The interface of each named LAN.
+    pub lans: BTreeMap<String, String>,
     /// Path of `blixard-lease`. It executes each VM's program, provided that the VM may still start.
     pub lease_program: String,
     /// Directory of the epoch tombstones: files that record each VM's last ended placement, to prevent a late start. It
@@ -44,6 +46,7 @@ impl Default for HostLayout {
             state_dir,
             runtime_dir,
             bridge: None,
+            lans: BTreeMap::new(),
             lease_program,
             epochs_dir: EPOCHS_DIR.to_owned(),
             shared: BTreeMap::new(),

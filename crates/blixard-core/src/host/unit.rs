@@ -141,7 +141,7 @@ pub fn run_unit(
 pub fn reserved(mut unit: TransientUnit, vm: &VmId, run: &RunIntent, layout: &HostLayout) -> TransientUnit {
     unit.environment.insert(ENV_RESERVED.to_owned(), layout.activation_mark(vm));
     if let Some(namespace) = &mut unit.namespace {
-        let connection = attach::connection(run.network);
+        let connection = attach::connection(run.network, &run.spec);
         namespace.setup.retain(|command| !connection.contains(command));
     }
     unit
@@ -209,7 +209,7 @@ fn environment(
         variables.extend((!pairs.is_empty()).then(|| (ENV_VOLUMES, pairs.join(" "))));
     }
     if let Some(identity) = &run.spec.identity {
-        variables.push((ENV_IDENTITY, identity_values(vm, identity, run.network)));
+        variables.push((ENV_IDENTITY, identity_values(vm, identity, run)));
     }
     if run.volumes.values().any(|volume| volume.rbd.is_some()) {
         variables.push((ENV_RBD, layout.rbd_dir(vm)));
@@ -225,10 +225,13 @@ fn environment(
 }
 
 /// The non-secret credentials on a VM's identity disk. Values must not contain whitespace.
-fn identity_values(vm: &VmId, identity: &Identity, network: Attachment) -> String {
+fn identity_values(vm: &VmId, identity: &Identity, run: &RunIntent) -> String {
     let values =
         [("system.hostname", identity.host_name_of(vm)), ("system.machine_id", identity.machine_id_of(vm))];
-    let values = values.into_iter().chain(attach::identity_values(vm, network));
+    let values = values
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .chain(attach::identity_values(vm, &run.spec, run.network));
     values.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
@@ -279,7 +282,8 @@ pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
             .map(str::to_owned),
         macvtap: interface.macvtap.clone().map(|macvtap| (macvtap, interface.mac.clone())),
     };
-    spec.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User).map(tap).collect()
+    // A VM with a namespace has its taps there.
+    spec.host_interfaces().filter(|_| !attach::has_tap(spec)).map(tap).collect()
 }
 
 /// Minimum delay before systemd restarts a VM that depends on the host's lease. A VM that was killed at lease expiry

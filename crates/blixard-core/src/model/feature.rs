@@ -4,6 +4,7 @@
 //! released feature never changes. Versions 1, 9 and 10 were released, and 2 to 8 occur only in logs of test clusters.
 
 use blixard_types::Spec;
+use blixard_types::spec::NetworkMode;
 use blixard_types::spec::{Check, MovePolicy, OnPartition, VolumeKind};
 
 use super::command::{
@@ -132,6 +133,7 @@ features! {
         MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
         Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
         HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
+        Lans: "`network.lans`, `network.ipv6`, or `interfaces` beside `network`",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
 }
@@ -140,7 +142,13 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 13] = [
+const SPEC_KEYS: [(Feature, UsedBy); 14] = [
+    (Feature::Lans, |spec| {
+        spec.has_ipv6()
+            || spec.lans().next().is_some()
+            || spec.host_interfaces().next().is_some()
+                && spec.network_mode().is_some_and(|mode| mode != NetworkMode::None)
+    }),
     (Feature::Rbd, |spec| spec.volumes_of(VolumeKind::Rbd).next().is_some()),
     (Feature::MoveKeys, |spec| spec.live_migration || spec.placement.move_policy != MovePolicy::Auto),
     (Feature::TaskArguments, |spec| spec.arguments.is_some()),
@@ -195,16 +203,6 @@ impl Command {
         Some(match self {
             Self::Report { report: VmReport::Diagnosed { .. }, .. } => Feature::Diagnoses,
             Self::Data(super::command::DataCommand::EndClusterRetention(_)) => Feature::Problems,
-            Self::Access(AccessCommand::ApplyPolicy { policy })
-                if policy.gitops.values().any(super::gitops::GitopsPolicy::has_newer_keys) =>
-            {
-                Feature::GitopsInputs
-            }
-            Self::Access(AccessCommand::ApplyPolicy { policy })
-                if policy.backups().all().any(|(.., own)| own.location() != *own) =>
-            {
-                Feature::Upkeep
-            }
             Self::Data(command) if command.needs_upkeep() => Feature::Upkeep,
             Self::Data(command) if command.needs_identities() => Feature::DataIdentity,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.data.is_default()) => {
@@ -231,6 +229,7 @@ impl Command {
             Self::Fence(FenceCommand::ExtendLease { .. } | FenceCommand::EndExtension { .. }) => {
                 Feature::LeaseExtension
             }
+            Self::Network(NetworkCommand::Report { report, .. }) if !report.ipv6.is_empty() => Feature::Lans,
             Self::Network(NetworkCommand::Report { .. }) => Feature::NetworkReport,
             Self::Network(_) => Feature::ClusterNetwork,
             Self::Secret(
@@ -254,35 +253,18 @@ impl Command {
             Self::Ingress(command) => command.feature(),
             Self::Automation(command) => command.feature(),
             Self::Deploy(deploy) if deploy.rollout.gitops.is_some() => Feature::Gitops,
-            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.gitops.is_empty() => {
-                Feature::Gitops
-            }
-            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.notifications.is_empty() => {
-                Feature::Notifications
-            }
             Self::StaleEvaluation { .. } => Feature::StaleEvaluations,
             Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.rollout.routes.is_empty()) => {
                 Feature::Ingress
             }
             Self::Deploy(deploy) if !deploy.rollout.routes.is_empty() => Feature::Ingress,
-            Self::Access(AccessCommand::ApplyPolicy { policy }) if policy.has_ingress_keys() => {
-                Feature::Ingress
-            }
             Self::CacheEvaluation(cached)
                 if cached.vms.iter().any(|vm| !vm.rollout.protection.is_default()) =>
             {
                 Feature::Operations
             }
             Self::Deploy(deploy) if !deploy.rollout.protection.is_empty() => Feature::Operations,
-            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.backups().is_empty() => {
-                Feature::Operations
-            }
-            Self::Access(AccessCommand::ApplyPolicy { policy }) if !policy.nodes.is_empty() => {
-                Feature::NodePolicy
-            }
-            Self::Access(AccessCommand::ApplyPolicy { policy }) if policy.has_renewal_keys() => {
-                Feature::TokenRenewal
-            }
+            Self::Access(AccessCommand::ApplyPolicy { policy }) => policy_feature(policy),
             Self::Access(AccessCommand::RenewToken { .. }) => Feature::TokenRenewal,
             Self::Access(AccessCommand::RecordTokenUse { .. }) => Feature::TokenUse,
             Self::Access(_) => Feature::AccessControl,
@@ -293,6 +275,24 @@ impl Command {
             _ => return None,
         })
     }
+}
+
+fn policy_feature(policy: &super::access::Policy) -> Feature {
+    let newest_first = [
+        (policy.tenants.values().any(|own| !own.allow.lans.is_empty()), Feature::Lans),
+        (policy.gitops.values().any(super::gitops::GitopsPolicy::has_newer_keys), Feature::GitopsInputs),
+        (policy.backups().all().any(|(.., own)| own.location() != *own), Feature::Upkeep),
+        (!policy.gitops.is_empty(), Feature::Gitops),
+        (!policy.notifications.is_empty(), Feature::Notifications),
+        (policy.has_ingress_keys(), Feature::Ingress),
+        (!policy.backups().is_empty(), Feature::Operations),
+        (!policy.nodes.is_empty(), Feature::NodePolicy),
+        (policy.has_renewal_keys(), Feature::TokenRenewal),
+    ];
+    newest_first
+        .into_iter()
+        .find(|(is_used, _)| *is_used)
+        .map_or(Feature::AccessControl, |(_, feature)| feature)
 }
 
 impl AutomationCommand {

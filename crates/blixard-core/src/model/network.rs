@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
@@ -142,6 +143,9 @@ pub struct NodeReport {
     /// Set if the host has the ingress enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ProxyReport>,
+    /// Set only from state machine version 11.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ipv6: BTreeSet<Ipv6Addr>,
 }
 
 impl NodeReport {
@@ -149,9 +153,17 @@ impl NodeReport {
     #[must_use]
     pub fn new(
         range: AddressRange,
-        addresses: BTreeSet<Ipv4Addr>,
+        all: impl Iterator<Item = IpAddr>,
         conflicts: &BTreeSet<PortConflict>,
     ) -> Self {
+        let (mut addresses, mut ipv6) = (BTreeSet::new(), BTreeSet::new());
+        for address in all {
+            match address {
+                IpAddr::V4(own) => addresses.insert(own),
+                IpAddr::V6(own) => ipv6.insert(own),
+            };
+        }
+        ipv6.retain(|own| !own.is_loopback() && !own.is_unicast_link_local());
         let is_needed = |address: &Ipv4Addr| {
             !(address.is_loopback() || address.is_link_local() || range.contains(*address))
         };
@@ -162,6 +174,7 @@ impl NodeReport {
             addresses: addresses.into_iter().filter(is_needed).take(REPORT_ENTRIES_MAX).collect(),
             conflicts: closing.into_iter().chain(others).take(REPORT_ENTRIES_MAX).collect(),
             proxy: None,
+            ipv6: ipv6.into_iter().take(REPORT_ENTRIES_MAX).collect(),
         }
     }
 
@@ -171,7 +184,7 @@ impl NodeReport {
             proxy.ports.iter().all(|port| PROXY_PORTS.contains(port))
                 && proxy.problem.as_ref().is_none_or(|problem| problem.len() <= super::REASON_MAX_BYTES)
         };
-        self.addresses.len().max(self.conflicts.len()) <= REPORT_ENTRIES_MAX
+        self.addresses.len().max(self.conflicts.len()).max(self.ipv6.len()) <= REPORT_ENTRIES_MAX
             && self.proxy.as_ref().is_none_or(is_valid)
     }
 }

@@ -88,13 +88,15 @@ pub struct MapVm {
 pub struct OutboundLimit {
     pub egress: Egress,
     pub allow_to: BTreeSet<Subnet>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
 }
 
 impl OutboundLimit {
     #[must_use]
     pub fn of(spec: &Spec) -> Option<Self> {
-        let network = spec.network.as_ref().filter(|network| !network.egress.is_all())?;
-        Some(Self { egress: network.egress, allow_to: network.allow_to.clone() })
+        let network = spec.network.as_ref().filter(|network| !network.egress.is_all() || spec.has_ipv6())?;
+        Some(Self { egress: network.egress, allow_to: network.allow_to.clone(), ipv6: spec.has_ipv6() })
     }
 }
 

@@ -48,20 +48,26 @@ const fn ipv4(address: &IpAddr) -> Option<Ipv4Addr> {
     }
 }
 
-fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
+pub(super) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
     values.into_iter().map(|value| value.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Matches the destinations of one family that `allowTo` does not name.
+pub(super) fn exceptions(limit: &super::map::OutboundLimit, is_ipv4: bool) -> String {
+    // A set must not have overlapping ranges.
+    let is_widest =
+        |own: &&Subnet| !limit.allow_to.iter().any(|other| other != *own && other.contains(**own));
+    let allowed = list(limit.allow_to.iter().filter(|own| own.is_ipv4() == is_ipv4).filter(is_widest));
+    let family = if is_ipv4 { "ip" } else { "ip6" };
+    if allowed.is_empty() { allowed } else { format!(" {family} daddr != {{ {allowed} }}") }
 }
 
 /// The rules for the new connections of this host's VMs that leave the cluster network.
 fn limits(map: &NetworkMap, node: NodeId) -> String {
     let mut rules = String::new();
     for vm in map.vms.values().filter(|vm| vm.node == Some(node)) {
-        for limit in &vm.limits {
-            // A set must not have overlapping ranges.
-            let is_widest =
-                |own: &&Subnet| !limit.allow_to.iter().any(|other| other != *own && other.contains(**own));
-            let allowed = list(limit.allow_to.iter().filter(|own| own.is_ipv4()).filter(is_widest));
-            let except = if allowed.is_empty() { allowed } else { format!(" ip daddr != {{ {allowed} }}") };
+        for limit in vm.limits.iter().filter(|limit| !limit.egress.is_all()) {
+            let except = exceptions(limit, true);
             let only = match limit.egress {
                 Egress::Internet => format!(" ip daddr {{ {} }}", list(Egress::PRIVATE)),
                 Egress::None | Egress::All => String::new(),

@@ -27,6 +27,9 @@ pub struct MapProxy {
     /// The VMs with `auth` that are [closed](MapVm::closed) as a whole, and not only on those ports.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub on_trial: BTreeSet<Ipv4Addr>,
+    /// Whether the cluster records its nodes' IPv6 addresses.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub records_ipv6: bool,
 }
 
 /// Where a domain leads.
@@ -121,6 +124,7 @@ impl MapProxy {
                 .filter(|id| state.ingress.http.contains_key(state.workload_of(id)))
                 .filter_map(|id| state.network.addresses.get(id).copied())
                 .collect(),
+            records_ipv6: state.network.range.is_some() && state.has(crate::model::Feature::Lans),
             hosts: state.ingress_hosts().map(|(id, _)| id).collect(),
         }
     }

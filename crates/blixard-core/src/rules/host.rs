@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use blixard_types::spec::{Constraint, Hypervisor, KvmUse, VolumeKind};
+use blixard_types::spec::{ConstraintOperator, LABEL_LANS};
 use blixard_types::{NodeId, Spec, TenantName, VolumeName};
 
 use crate::model::pending::RefusalReason;
@@ -55,13 +56,18 @@ pub(crate) struct HostRequirement {
 
 impl HostRequirement {
     pub(crate) fn of(system: &str, spec: &Spec) -> Self {
+        let lans = spec.lans().map(|(name, _)| Constraint {
+            label: format!("{LABEL_LANS}{name}"),
+            operator: ConstraintOperator::Exists,
+            values: Vec::new(),
+        });
         Self {
             system: system.to_owned(),
             tenant: spec.tenant.clone(),
             hypervisor: spec.hypervisor,
             needs_kvm: spec.kvm == KvmUse::Required,
             needs_ceph: spec.volumes_of(VolumeKind::Rbd).next().is_some(),
-            constraints: spec.placement.constraints.clone(),
+            constraints: spec.placement.constraints.iter().cloned().chain(lans).collect(),
             shared: spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).collect(),
             shares: ShareRequirement::of(spec),
             devices: spec.devices.iter().cloned().collect(),

@@ -12,7 +12,7 @@ use crate::model::{ClusterState, Feature, HealthStatus, Phase, Run, Step, Vm};
 pub(crate) fn guest_view(spec: &Spec) -> Spec {
     let mut spec = spec.clone();
     if spec.kind == VmKind::Service {
-        spec.labels.clear();
+        spec.clear_labels();
         spec.live_migration = false;
         // It decides whether the unit depends on the lease.
         spec.placement = Placement { on_partition: spec.placement.on_partition, ..Placement::default() };

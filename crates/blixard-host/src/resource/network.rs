@@ -24,8 +24,8 @@ pub(crate) async fn prepare(
     }
     unit.tap_removals = taps.iter().map(|tap| host.networks.removal(tap)).collect();
     host.networks.prepare(vm.clone(), taps).await?;
-    unit.namespace =
-        attach::namespace(vm, &run.spec, run.network, host.network.lan()).map_err(HostFailure::of_policy)?;
+    unit.namespace = attach::namespace(vm, &run.spec, run.network, host.network.lan(), &host.layout)
+        .map_err(HostFailure::of_policy)?;
     Ok(())
 }
 

@@ -97,7 +97,12 @@ pub fn encode_network_report(report: &NodeReport) -> v1::NetworkReport {
         privileged: conflict.privileged,
     });
     let addresses = report.addresses.iter().map(|address| address.to_bits()).collect();
-    v1::NetworkReport { addresses, conflicts: conflicts.collect(), proxy: json_to(&report.proxy) }
+    v1::NetworkReport {
+        addresses,
+        conflicts: conflicts.collect(),
+        proxy: json_to(&report.proxy),
+        ipv6: json_to(&report.ipv6),
+    }
 }
 
 /// Decodes a node's addresses and port conflicts.
@@ -110,6 +115,7 @@ pub fn decode_network_report(message: v1::NetworkReport) -> Result<NodeReport, C
         addresses: message.addresses.into_iter().map(Into::into).collect(),
         conflicts: message.conflicts.into_iter().map(conflict).collect::<Result<_, ConvertError>>()?,
         proxy: json_from("proxy", &message.proxy)?,
+        ipv6: json_from("ipv6", &message.ipv6)?,
     })
 }
 
@@ -283,6 +289,7 @@ pub(super) fn example_report() -> NodeReport {
     let address = [192, 0, 2, 1].into();
     let conflict = PortConflict { protocol: Protocol::Udp, port: 53, address, uid: 991, privileged: true };
     NodeReport {
+        ipv6: ["2001:db8::1".parse().unwrap()].into(),
         addresses: [address].into(),
         conflicts: [conflict].into(),
         proxy: Some(blixard_core::model::ProxyReport::default()),
@@ -333,7 +340,7 @@ mod tests {
                 Some(MapVm {
                     node: None,
                     healthy: false,
-                    limits: [OutboundLimit { egress: Egress::None, allow_to: [].into() }].into(),
+                    limits: [OutboundLimit { egress: Egress::None, allow_to: [].into(), ipv6: true }].into(),
                     ..vm(&["ops"])
                 }),
             ),

@@ -50,6 +50,7 @@ impl Spec {
         let of_interface = outside
             .flat_map(|one| [Claim::Interface(one.id.clone()), Claim::Mac(one.mac.to_ascii_lowercase())]);
         let ports = self.ports.values().filter_map(|port| Some(Claim::Port(port.protocol, port.publish?)));
-        of_interface.chain(self.vsock_cid.map(Claim::VsockCid)).chain(ports).collect()
+        let on_lans = self.lans().filter_map(|(_, mac)| Some(Claim::Mac(mac?.to_ascii_lowercase())));
+        of_interface.chain(on_lans).chain(self.vsock_cid.map(Claim::VsockCid)).chain(ports).collect()
     }
 }

@@ -112,10 +112,7 @@ impl DataSettings {
     /// # Errors
     /// Returns the first problem and its key.
     pub fn parse(json: &Value, spec: &Spec) -> Result<Self, SpecError> {
-        let written: Written = serde_path_to_error::deserialize(json).map_err(|error| {
-            let key = error.path().to_string();
-            SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
-        })?;
+        let written: Written = super::parse::read(json)?;
         let disposable = spec.shares.iter().zip(&written.shares).filter(|(_, own)| own.disposable);
         let WrittenBackup { start_empty, verify } = written.backup.unwrap_or_default();
         verify.iter().try_for_each(|schedule| schedule.check("backup.verify"))?;

@@ -107,11 +107,11 @@ impl Auth {
             rule_broken(format!("{key}.vm"), &self.vm, "expected NAME or TENANT/NAME")
         } else if self.except.iter().any(|path| path.trimmed().is_empty()) {
             rule_broken(format!("{key}.except"), &"/", "this would open every path; remove it")
-        } else if !spec.interfaces.is_empty() {
+        } else if !spec.interfaces.is_empty() || spec.is_on_lan() {
             rule_broken(
                 format!("{key}.vm"),
                 &self.vm,
-                "the VM's own `interfaces` would bypass the sign-in; remove them",
+                "the VM's own `interfaces` or `network.lans` would bypass the sign-in; remove them",
             )
         } else {
             Ok(())

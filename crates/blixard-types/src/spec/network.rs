@@ -28,7 +28,7 @@ pub struct Network {
     #[serde(default, skip_serializing_if = "Egress::is_all")]
     #[schemars(extend("default" = "all"))]
     pub egress: Egress,
-    /// IPv4 addresses and ranges that the VM may reach although `egress` excludes them, such as `192.168.1.10`.
+    /// Addresses and ranges that the VM may reach although `egress` excludes them, such as `192.168.1.10`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allow_to: BTreeSet<Subnet>,
 }
@@ -73,6 +73,7 @@ impl Egress {
         let mut private = Self::PRIVATE.iter().filter_map(|text| text.parse::<Subnet>().ok());
         self.is_all()
             || self == Self::Internet
+                && subnet.is_ipv4()
                 && !private.any(|range| range.contains(subnet) || subnet.contains(range))
     }
 }
@@ -171,7 +172,9 @@ impl fmt::Display for Protocol {
     }
 }
 
-const NEEDS_CLUSTER: &str = "this needs `network.mode = \"cluster\"`";
+/// How the names of the links begin that Blixard creates for a VM.
+const OWN_LINKS: [&str; 4] = ["guest0", "outer", "lan-", "bx"];
+pub(super) const NEEDS_CLUSTER: &str = "this needs `network.mode = \"cluster\"`";
 
 impl Spec {
     /// The VM's network mode, or `None` if the spec has no `network` key.
@@ -184,6 +187,17 @@ impl Spec {
     #[must_use]
     pub fn uses_cluster_network(&self) -> bool {
         self.network_mode() == Some(NetworkMode::Cluster)
+    }
+
+    /// The VM's own taps and macvtaps.
+    pub fn host_interfaces(&self) -> impl Iterator<Item = &super::Interface> {
+        self.interfaces.iter().filter(|own| own.kind != InterfaceKind::User)
+    }
+
+    /// Whether Blixard puts the VM on one of its host's LANs.
+    #[must_use]
+    pub fn is_on_lan(&self) -> bool {
+        self.network_mode() == Some(NetworkMode::Lan) || self.lans().next().is_some()
     }
 
     /// The VM's outbound limit. Only the cluster network has one.
@@ -226,13 +240,15 @@ impl Spec {
             return rule_broken("network.egress".to_owned(), &network.egress, NEEDS_CLUSTER);
         }
         range("network.allowTo", network.allow_to.len() as u64, 0..=SUBNETS_MAX as u64)?;
-        if let Some(subnet) =
-            network.allow_to.iter().find(|subnet| network.egress.is_all() || !subnet.is_ipv4())
+        if let Some(subnet) = network
+            .allow_to
+            .iter()
+            .find(|subnet| network.egress.is_all() || !subnet.is_ipv4() && !self.has_ipv6())
         {
-            let rule = if subnet.is_ipv4() {
+            let rule = if network.egress.is_all() {
                 "this needs `network.egress = \"internet\"` or `\"none\"`"
             } else {
-                "guests have no IPv6"
+                "this needs `network.ipv6`"
             };
             return rule_broken("network.allowTo".to_owned(), subnet, rule);
         }
@@ -243,9 +259,9 @@ impl Spec {
         };
         let rule = if self.identity.is_none() {
             "this needs the identity disk: set `blixard.vm.identity.enable = true`"
-        } else if self.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User) {
-            // The runner has a network namespace of its own, in which the host's taps do not exist.
-            "a VM cannot also have tap, bridge or macvtap interfaces; remove `interfaces` or `network`"
+        } else if self.host_interfaces().any(|own| OWN_LINKS.iter().any(|prefix| own.id.starts_with(prefix)))
+        {
+            "the `id` of an interface must not begin with `guest0`, `outer`, `lan-` or `bx`"
         } else {
             return Ok(());
         };
@@ -344,7 +360,7 @@ mod tests {
     #[test]
     fn invalid_network_setting_names_its_key() {
         let (web, lan) = (json!({ "port": 80, "publish": 8080 }), json!({ "mode": "lan" }));
-        let tap = json!({ "kind": "tap", "id": "vm-a", "mac": "02:00:00:00:00:01" });
+        let tap = json!({ "kind": "tap", "id": "guest0", "mac": "02:00:00:00:00:01" });
         let port_check = json!({ "checks": [{ "kind": "tcp", "port": 80 }] });
         for (extra, key) in [
             (json!({ "identity": null }), "network.mode"),

@@ -67,11 +67,10 @@ impl Spec {
     /// is not reported as having unknown keys.
     pub fn from_json(json: &Value) -> Result<Self, SpecError> {
         check_schema(json)?;
-        let mut spec: Self = serde_path_to_error::deserialize(json).map_err(|error| {
-            let key = error.path().to_string();
-            let key = if key == "." { "spec".to_owned() } else { key };
-            SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
-        })?;
+        let mut stored = json.clone();
+        let labels = super::lan::take_labels(&mut stored)?;
+        let mut spec: Self = read(&stored)?;
+        spec.labels.extend(labels);
         spec.default_on_partition(json);
         spec.validate()?;
         Ok(spec)
@@ -87,6 +86,7 @@ impl Spec {
         self.check_agent()?;
         self.check_identity()?;
         self.check_network()?;
+        self.check_lans()?;
         self.check_account()?;
         self.check_interfaces()?;
         self.check_volumes()?;
@@ -269,6 +269,15 @@ impl Spec {
     }
 }
 
+/// Deserializes a written spec, or some of its keys.
+pub(super) fn read<T: serde::de::DeserializeOwned>(json: &Value) -> Result<T, SpecError> {
+    serde_path_to_error::deserialize(json).map_err(|error| {
+        let key = error.path().to_string();
+        let key = if key == "." { "spec".to_owned() } else { key };
+        SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
+    })
+}
+
 pub(super) fn is_file_name(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=255).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with('.')
@@ -343,7 +352,7 @@ fn is_interface_name(text: &str) -> bool {
     (1..=15).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with(['-', '.'])
 }
 
-fn is_mac(text: &str) -> bool {
+pub(super) fn is_mac(text: &str) -> bool {
     let mut parts = text.split(':');
     let all_bytes = parts.clone().all(|part| part.len() == 2 && u8::from_str_radix(part, 16).is_ok());
     let unicast =

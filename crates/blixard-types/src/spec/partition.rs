@@ -47,8 +47,8 @@ impl Spec {
             "two instances cannot use one local or shared volume; make the volume `ephemeral`, or use `auto`"
         } else if self.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User) {
             "two instances would have the same MAC address; use an interface of kind `user`, or use `stop`"
-        } else if self.network_mode() == Some(NetworkMode::Lan) {
-            "two instances would have the same MAC address on the LAN; use the network mode `cluster`, or use `stop`"
+        } else if self.is_on_lan() {
+            "two instances would have the same MAC address on the LAN; use only the cluster network, or use `stop`"
         } else {
             return Ok(());
         };

@@ -105,10 +105,7 @@ impl Spec {
             ),
             (!self.devices.is_empty(), "two instances cannot share a PCI device"),
             (has_tap, "two instances cannot share the taps in `interfaces`"),
-            (
-                self.network_mode() == Some(NetworkMode::Lan),
-                "two instances cannot share a MAC address on the LAN",
-            ),
+            (self.is_on_lan(), "two instances cannot share a MAC address on the LAN"),
             (self.vsock_cid.is_some(), "two instances cannot share a `vsockCid`"),
         ];
         obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, obstacle)| obstacle)

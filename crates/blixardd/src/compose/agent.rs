@@ -117,6 +117,7 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
         state_dir: config.host.state_dir.display().to_string(),
         runtime_dir: config.host.runtime_dir.display().to_string(),
         bridge: config.host.bridge.clone(),
+        lans: config.network.lans.clone(),
         lease_program: lease_program(config)?,
         epochs_dir: EPOCHS_DIR.to_owned(),
         shared: config.host.shared_paths(),

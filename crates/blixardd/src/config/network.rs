@@ -1,8 +1,10 @@
 //! `[network]` and `[ingress]`: this host's part of the cluster network.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
 use blixard_types::network::TUNNEL_PORT;
+use blixard_types::spec::{LAN_NAME_RULE, is_lan_name};
 use serde::Deserialize;
 
 use super::{InvalidKey, ensure};
@@ -14,6 +16,8 @@ pub(crate) struct Network {
     pub(crate) port: u16,
     /// The interface for guests with `network.mode = "lan"`.
     pub(crate) lan: Option<String>,
+    /// The interface of each LAN that guests name in `network.lans`.
+    pub(crate) lans: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -28,15 +32,20 @@ pub(crate) struct Ingress {
 
 impl Default for Network {
     fn default() -> Self {
-        Self { port: TUNNEL_PORT, lan: None }
+        Self { port: TUNNEL_PORT, lan: None, lans: BTreeMap::new() }
     }
 }
 
 impl Network {
     pub(super) fn check(&self) -> Result<(), InvalidKey> {
         ensure(self.port != 0, "network.port", "must be from 1 to 65535")?;
-        let Some(lan) = &self.lan else { return Ok(()) };
-        let is_name = (1..=15).contains(&lan.len()) && lan.bytes().all(|byte| byte.is_ascii_graphic());
-        ensure(is_name, "network.lan", format!("{lan:?} is not an interface name such as eno1"))
+        for name in self.lans.keys() {
+            ensure(is_lan_name(name), "network.lans", format!("{name:?}: {LAN_NAME_RULE}"))?;
+        }
+        let named = self.lans.values().map(|lan| ("network.lans", lan));
+        self.lan.iter().map(|lan| ("network.lan", lan)).chain(named).try_for_each(|(key, lan)| {
+            let is_name = (1..=15).contains(&lan.len()) && lan.bytes().all(|byte| byte.is_ascii_graphic());
+            ensure(is_name, key, format!("{lan:?} is not an interface name such as eno1"))
+        })
     }
 }

@@ -3,6 +3,7 @@
 use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::*;
+use crate::fencing::assignment::Attachment;
 use crate::ports::units::{Credential, UnitState};
 
 fn intent(spec: Spec) -> RunIntent {

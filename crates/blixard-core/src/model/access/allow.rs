@@ -40,6 +40,9 @@ pub struct Allow {
     /// The ranges beyond `egress` that `network.allowTo` may name.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub networks: BTreeSet<Subnet>,
+    /// The names that `network.lans` may have.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lans: BTreeSet<String>,
 }
 
 /// Something outside its tenant that a VM's spec uses.
@@ -63,6 +66,7 @@ pub enum HostResource {
     /// Each narrower value is listed too, so that a VM that exceeds the policy can approach it.
     Egress(Egress),
     Network(Subnet),
+    NamedLan(String),
 }
 
 impl HostResource {
@@ -84,6 +88,7 @@ impl HostResource {
             }
         }));
         used.extend((spec.network_mode() == Some(NetworkMode::Lan)).then_some(Self::Lan));
+        used.extend(spec.lans().map(|(name, _)| Self::NamedLan(name.to_owned())));
         let accounts = spec.account.iter().flat_map(|account| [&account.user, &account.group]);
         used.extend(accounts.cloned().map(Self::Account));
         used.extend(spec.volumes_of(VolumeKind::Shared).map(|(name, _)| Self::SharedVolume(name)));
@@ -110,6 +115,7 @@ impl HostResource {
             Self::Device(_) => "devices",
             Self::Bridge(_) => "bridges",
             Self::Lan => "lan",
+            Self::NamedLan(_) => "lans",
             Self::Account(_) => "accounts",
             Self::SharedVolume(_) => "sharedVolumes",
             Self::Preemption => "preemption",
@@ -129,6 +135,7 @@ impl fmt::Display for HostResource {
             Self::WritableDirectory(path) => write!(out, "the host directory {path} with write access"),
             Self::Device(address) => write!(out, "the PCI device {address}"),
             Self::Bridge(name) => write!(out, "the bridge {name}"),
+            Self::NamedLan(name) => write!(out, "the LAN {name}"),
             Self::Lan => out.write_str("the host's LAN"),
             Self::Account(name) => write!(out, "the host account {name}"),
             Self::SharedVolume(name) => write!(out, "the shared volume {name}"),
@@ -152,6 +159,7 @@ impl Allow {
             HostResource::Device(address) => self.devices.contains(address),
             HostResource::Bridge(name) => self.bridges.contains(name),
             HostResource::Lan => self.lan,
+            HostResource::NamedLan(name) => self.lans.contains(name),
             HostResource::Account(name) => self.accounts.contains(name),
             HostResource::SharedVolume(name) => self.shared_volumes.contains(name),
             HostResource::Preemption => self.preemption,
@@ -174,6 +182,7 @@ impl Allow {
         let directory = "an absolute path without `.`, `..` or a trailing slash";
         check("directories", &self.directories, is_plain_directory, directory)?;
         check("devices", &self.devices, is_pci_address, "a PCI address such as 0000:01:00.0")?;
+        check("lans", &self.lans, blixard_types::spec::is_lan_name, "the name of a LAN")?;
         check("bridges", &self.bridges, |name| is_name(name, 15), "an interface name")?;
         check("accounts", &self.accounts, |name| is_name(name, 31), "the name of a Unix user or group")
     }

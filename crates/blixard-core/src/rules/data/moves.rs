@@ -282,7 +282,7 @@ fn bound_to_host(spec: &Spec) -> Option<String> {
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "it has a shared volume"),
         (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "it has an RBD volume"),
         (!spec.interfaces.is_empty(), "it has network interfaces of its own"),
-        (spec.network_mode() == Some(NetworkMode::Lan), "it is on its host's LAN"),
+        (spec.is_on_lan(), "it is on its host's LAN"),
         (spec.vsock_cid.is_some() || spec.notify, "it has a vsock device"),
         (!spec.live_migration, "its runner lacks `liveMigration`, which Blixard's guest module provides"),
     ];

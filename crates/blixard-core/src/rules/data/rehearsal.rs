@@ -148,7 +148,9 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
     let mut spec = spec.clone();
     spec.isolated = true;
     spec.schedule = None;
-    spec.labels.clear();
+    spec.clear_labels();
+    // The real VM has claimed these addresses.
+    spec.labels.values_mut().filter(|mac| mac.contains(':')).for_each(|mac| "auto".clone_into(mac));
     spec.placement = Placement { constraints: spec.placement.constraints, ..Placement::default() };
     // Such a check would reach the real VM.
     spec.health.checks.retain(|check| match check {

@@ -1,7 +1,7 @@
 //! Records the nodes' addresses and port conflicts in the cluster state.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, NetworkCommand};
@@ -34,14 +34,19 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
 }
 
 /// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
-pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<Ipv4Addr>, HostNetworkError>) {
+pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<IpAddr>, HostNetworkError>) {
+    let is_recorded = |own: &IpAddr| own.is_ipv4() || server.state.read(|state| state.has(Feature::Lans));
     loop {
         let range =
             server.state.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
         if let Some(range) = range
             && let Ok(addresses) = read()
-            && let Err(status) =
-                record(&server, server.node, NodeReport::new(range, addresses, &BTreeSet::new())).await
+            && let Err(status) = record(
+                &server,
+                server.node,
+                NodeReport::new(range, addresses.into_iter().filter(is_recorded), &BTreeSet::new()),
+            )
+            .await
         {
             tracing::debug!(reason = status.message(), "cannot report this server's addresses; retrying");
         }

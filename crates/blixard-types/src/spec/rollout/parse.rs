@@ -227,6 +227,9 @@ fn check_replicable(replicas: u32, spec: &Spec) -> Result<(), SpecError> {
     let rule = match claim {
         _ if spec.kind == VmKind::Task => "a task cannot have replicas",
         Some(Claim::VsockCid(_)) => "the replicas would share one `vsockCid`; remove it",
+        Some(_) if spec.interfaces.is_empty() => {
+            "the replicas would share a `mac` in `network.lans`; remove it"
+        }
         Some(_) => "the replicas would share the MAC addresses in `interfaces`; use `network.mode` instead",
         None if spec.volumes.iter().any(|volume| volume.kind == VolumeKind::Shared) => {
             "the replicas would write to the same shared volume; use a local volume, of which each gets its own"
@@ -279,4 +282,5 @@ pub(in crate::spec) fn extend_schema(root: &mut Value) {
     }
     crate::spec::data::extend_schema(root);
     http::extend_schema(root);
+    crate::spec::lan::extend_schema(root);
 }
