@@ -89,6 +89,12 @@ in
 
     networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall (map portOf listening);
 
+    # The name by which the host's own units depend on a VM.
+    systemd.targets."blixard-vm@" = {
+      description = "Blixard VM %i";
+      unitConfig.DefaultDependencies = false;
+    };
+
     systemd.services.blixardd = {
       description = "Blixard";
       wantedBy = [ "multi-user.target" ];

@@ -109,6 +109,7 @@ in
         networks = named { address = strings; };
       };
       package = withDefault types.package pkgs.systemd;
+      targets = freeform;
       services = named {
         after = strings;
         description = withDefault types.str "";

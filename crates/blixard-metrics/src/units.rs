@@ -107,6 +107,10 @@ impl UnitManager for MeteredUnits {
         self.inner.start(unit)
     }
 
+    fn start_host_units(&self, vm: VmId, paths: Vec<String>) -> BoxFuture<'_, Result<(), UnitError>> {
+        self.inner.start_host_units(vm, paths)
+    }
+
     fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
         self.inner.stop(unit)
     }

@@ -12,6 +12,7 @@ mod device_groups;
 mod directory;
 mod error;
 mod hardening;
+mod host_units;
 mod journal;
 mod lease_watchdog;
 mod logind;

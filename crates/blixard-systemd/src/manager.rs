@@ -91,6 +91,10 @@ async fn read_all(
 }
 
 impl UnitManager for Systemd {
+    fn start_host_units(&self, vm: VmId, paths: Vec<String>) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async move { crate::host_units::start(&self.bus.link()?, &vm, paths).await })
+    }
+
     fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
         Box::pin(async move { start::start(&self.bus, &unit).await })
     }

@@ -68,7 +68,11 @@ pub(crate) async fn stop_run(link: &BusLink, unit: &RunUnitName) -> Result<(), U
     };
     let failed =
         |_| UnitError::Job { action: ACTION, unit: unit.as_str().to_owned(), result: "timeout".to_owned() };
-    timeout(JOB_MARGIN, emptied).await.map_err(failed)
+    timeout(JOB_MARGIN, emptied).await.map_err(failed)?;
+    if let Err(error) = crate::host_units::stop(link, unit).await {
+        tracing::warn!(%unit, reason = error.words(), "cannot stop the VM's target");
+    }
+    Ok(())
 }
 
 /// How long stopping this unit may take. systemd sends two rounds of kill signals, and waits for the unit's stop
@@ -79,7 +83,7 @@ fn limit(unit: &UnitProperties) -> Duration {
 }
 
 /// Creates the systemd job that stops the unit, and waits for its result.
-async fn run_job(link: &BusLink, name: &str) -> Result<String, CallError> {
+pub(crate) async fn run_job(link: &BusLink, name: &str) -> Result<String, CallError> {
     let mut ticket = link.expect_job(name);
     let job = match link.stop(name).await {
         Ok(job) => job,

@@ -243,6 +243,11 @@ pub enum UnitError {
 
 /// Starts, stops and inspects the systemd units that run VMs.
 pub trait UnitManager: Send + Sync + 'static {
+    /// Waits for the mounts of these paths, and for the host's own units that precede the VM. By default there are none.
+    fn start_host_units(&self, _vm: VmId, _paths: Vec<String>) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Starts a transient unit and waits for its job. No unit with that name may be loaded.
     fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>>;
 

@@ -4,6 +4,8 @@
 
 mod unit;
 
+use std::collections::BTreeSet;
+
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::reconcile::{Ended, Exit, StopCause};
 use blixard_core::host::shares::with_shares;
@@ -103,6 +105,14 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     }
     unit = with_shares(unit, vm, run, &host.layout).map_err(HostFailure::of_policy)?;
     unit.devices.extend(devices::prepare(host, vm, &run.spec).await?);
+    let shares = run.spec.shares.iter().filter(|own| !own.is_store()).map(|own| &own.source);
+    let paths: BTreeSet<_> =
+        shares.chain(&unit.writable).filter(|path| path.starts_with('/')).cloned().collect();
+    tokio::select! {
+        biased;
+        started = host.units.start_host_units(vm.clone(), paths.into_iter().collect()) => started.map_err(HostFailure::from)?,
+        () = cancel.cancelled() => return Ok(Attempt::Cancelled),
+    }
     volumes::attach(host, vm, *epoch, run, lease.is_some()).await?;
     let new_volumes = volumes::prepare(host, vm, *epoch, run).await?;
     unit::start(host.units.as_ref(), unit, cancel)

@@ -71,7 +71,8 @@ pub(crate) fn with_programs_of_debian(text: &str) -> String {
 }
 
 /// The shipped units for fencing and for guest shutdown.
-const UNITS: [(&str, &str); 3] = [
+const UNITS: [(&str, &str); 4] = [
+    ("blixard-vm@.target", include_str!("../../../../crates/blixardd/systemd/blixard-vm@.target")),
     ("blixard-lease.service", include_str!("../../../../crates/blixard-lease/systemd/blixard-lease.service")),
     ("blixard-fence.service", include_str!("../../../../crates/blixard-lease/systemd/blixard-fence.service")),
     ("blixard-drain.service", include_str!("../../../../crates/blixardd/systemd/blixard-drain.service")),
