@@ -30,6 +30,8 @@ pub(super) const CHUNK_BYTES: u64 = CHUNK as u64;
 pub(super) const BLOCK_BYTES: usize = 4096;
 /// A copy is synced after this much, so that a guest's own sync never waits behind much of it.
 pub(super) const SYNC_BYTES: u64 = 32 << 20;
+/// Each queue and buffer between an image and its export's client holds a few of these.
+const EXTENT_BYTES: u64 = 256 << 10;
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn no_space(dir: &Path) -> CopyError {
@@ -48,7 +50,7 @@ pub(super) fn check_space(dir: &Path, bytes: u64) -> Result<(), CopyError> {
 }
 
 /// Cancels another program's work before it fills the disk, which would pause the guests.
-pub(super) async fn within_space<T>(
+pub(crate) async fn within_space<T>(
     dir: &Path,
     work: impl Future<Output = Result<T, CopyError>>,
 ) -> Result<T, CopyError> {
@@ -117,7 +119,7 @@ pub(super) fn cache_mode(image: &Path) -> &'static str {
 
 /// Makes the files of a work directory durable, and writable only for the daemon.
 pub(super) fn finish(dir: &Path) -> Result<(), CopyError> {
-    for path in names(dir)?.into_iter().map(|name| dir.join(name)) {
+    for path in names(dir)?.into_iter().map(|name| dir.join(name)).filter(|path| !path.is_dir()) {
         set_mode(&path, 0o644).and_then(|()| sync(&path))?;
     }
     sync(dir)
@@ -287,7 +289,7 @@ impl ImageReader for Reader {
                     (Arc::clone(&self.file), self.offset, self.size, failed("read", &self.path));
                 (self.offset, self.pending) = blocking(move || {
                     let (file, ranges) = &*file;
-                    let Some(range) = ranges.next(file, offset, size, CHUNK_BYTES).map_err(&unreadable)?
+                    let Some(range) = ranges.next(file, offset, size, EXTENT_BYTES).map_err(&unreadable)?
                     else {
                         return Ok((size, Vec::new()));
                     };
