@@ -28,6 +28,7 @@ let
 
   images = lib.filter (path: !isBelow "/dev" path) (
     lib.mapAttrsToList (_: volume: volume.path) cfg.settings.host.shared_volumes
+    ++ lib.defaultTo [ ] cfg.settings.host.image_directories
   );
 
   givesDevices = cfg.settings.host.devices != null && cfg.settings.host.devices != [ ];
@@ -131,6 +132,10 @@ in
         pkgs.qemu-utils
         pkgs.restic
         pkgs.openssh
+        # Shares that hold state. `zfs` comes from the system, so that it matches the kernel module.
+        pkgs.bash
+        pkgs.rsync
+        pkgs.gnutar
         pkgs.util-linux
         config.systemd.package
       ];

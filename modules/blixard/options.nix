@@ -219,6 +219,7 @@ in
                 }
               );
             };
+            image_directories = key (types.listOf types.str) "Directories below which a volume's absolute `image` is used in place. Every VM on this host may use them, unless its tenant's `allow` forbids that.";
             shared_directories = mkOption {
               default = { };
               example = {

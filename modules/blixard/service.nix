@@ -3,7 +3,7 @@
   package,
   # Configured directories that the daemon writes, in addition to its own.
   directories,
-  # Shared volumes that are files. The daemon makes each VM's account their owner.
+  # Shared volumes that are files, and the directories of absolute images. The daemon gives an image to its VM's account.
   images,
   # The sysfs paths for unbinding PCI devices, if VMs may use any. The rest of /sys stays read-only.
   drivers,

@@ -33,6 +33,7 @@ let
         egress = "all";
         networks = [ ];
         lans = [ ];
+        imageDirectories = [ ];
       } tenant.allow;
     };
   repositoryOf = withoutUnused {

@@ -68,6 +68,7 @@ let
         The host directories that VMs may share, without their subdirectories. `/nix/store` must be listed too, because
         it contains the closures of other tenants.
       '';
+      imageDirectories = list types.str [ "/tank/shop" ] "The host directories below which VMs may use images in place.";
       devices = list types.str [ "0000:01:00.0" ] "The PCI devices that VMs may pass through.";
       bridges = list types.str [ "br0" ] "The bridges that the VMs' taps may name.";
       lan = flag "Whether VMs may use the network mode `lan`, macvtaps, and taps that name no bridge.";

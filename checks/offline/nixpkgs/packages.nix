@@ -370,6 +370,8 @@ lib.fix (
     "python3"
     "qemu-utils"
     "restic"
+    "rsync"
+    "gnutar"
     "time"
     "virtiofsd"
     "wireguard-go"

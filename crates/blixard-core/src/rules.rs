@@ -18,6 +18,7 @@ mod network;
 pub(crate) mod order;
 pub(crate) mod pinning;
 mod placement;
+mod places;
 mod relocation;
 mod rename;
 pub mod retention;

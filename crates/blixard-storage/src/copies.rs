@@ -16,6 +16,7 @@ mod moves;
 pub(crate) mod qemu;
 mod rbd;
 mod rename;
+mod shares;
 mod sparse;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use blixard_core::ports::copies::{BackupQuery, Copies, CopyError, ImageReader, J
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::Mirrors;
+use blixard_types::spec::is_directory;
 use blixard_types::{VmId, VolumeName};
 
 use crate::DiskVolumes;
@@ -52,6 +54,8 @@ pub struct DiskCopies {
     programs: Programs,
     restic: Restic,
     ceph: Option<Arc<crate::Ceph>>,
+    /// Guards the number of links to the record of a frozen share.
+    releasing: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The file of a volume in a work directory or a snapshot.
@@ -69,7 +73,7 @@ impl DiskCopies {
         programs: Programs,
         restic: Restic,
     ) -> Self {
-        Self { volumes, mirrors, migrations, programs, restic, ceph: None }
+        Self { volumes, mirrors, migrations, programs, restic, ceph: None, releasing: Arc::default() }
     }
 
     #[must_use]
@@ -107,6 +111,7 @@ impl DiskCopies {
     /// Creates an empty work directory. A repeated phase trusts none of the earlier attempt's files.
     async fn fresh_work_dir(&self, job: &Job) -> Result<PathBuf, CopyError> {
         let (root, dir) = (self.root(), self.work_dir(job));
+        self.release(&dir).await?;
         blocking(move || remove(&dir).and_then(|()| make_dir(&root, &dir)).map(|()| dir)).await
     }
 
@@ -121,7 +126,9 @@ impl DiskCopies {
 
     async fn copy_images(&self, job: &Job, from: PathBuf) -> Result<(), CopyError> {
         let work = self.fresh_work_dir(job).await?;
-        let order = job.order.clone();
+        self.link_shares(job, &from).await?;
+        let mut order = job.order.clone();
+        order.volumes.retain(|_, own| !is_directory(&own.image));
         let open = move || {
             order
                 .volumes
@@ -217,6 +224,11 @@ impl DiskCopies {
         let has_mirrors = tokio::fs::try_exists(&marker).await.unwrap_or(true);
         let unused = dir.clone();
         // The files go first, because the disk may be full.
+        for name in names(&work)? {
+            if Some(&name) != kept.as_ref() {
+                self.release(&work.join(name)).await?;
+            }
+        }
         blocking(move || {
             let mut others = names(&work)?.into_iter().filter(|name| Some(name) != kept.as_ref());
             others.try_for_each(|name| remove(&work.join(name)))?;
@@ -300,7 +312,10 @@ impl Copies for DiskCopies {
 
     fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
         let dir = self.snapshot_dir(&vm, &snapshot);
-        Box::pin(blocking(move || remove(&dir)))
+        Box::pin(async move {
+            self.release(&dir).await?;
+            blocking(move || remove(&dir)).await
+        })
     }
 
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use crate::copies::backup::qcow2::{ReadAt, length_before};
+use crate::tree::{Status, Tree};
 
 const ROOT: u64 = 2;
-const LINKS_MAX: usize = 40;
 
 const NEEDS_RECOVERY: u64 = 0x4;
 const META_GROUPS: u64 = 0x10;
@@ -21,10 +21,6 @@ const EXTENTS: u64 = 0x40;
 const WIDE: u64 = 0x80;
 /// The incompatible features that do not change where data is, or that mark each inode which uses them.
 const HARMLESS: u64 = 0x2 | 0x100 | 0x200 | 0x400 | 0x2000 | 0x4000 | 0x8000 | 0x1_0000 | 0x2_0000;
-
-const DIRECTORY: u64 = 0o04;
-const FILE: u64 = 0o10;
-const LINK: u64 = 0o12;
 
 fn damaged() -> io::Error {
     io::Error::other("its file system is damaged; restore it under another name, and run e2fsck on an export")
@@ -37,11 +33,11 @@ fn unsupported(reason: &str) -> io::Error {
 }
 
 /// A little-endian number. Bytes beyond the end count as 0.
-fn number(bytes: &[u8], at: usize, length: usize) -> u64 {
+pub(crate) fn number(bytes: &[u8], at: usize, length: usize) -> u64 {
     bytes.iter().skip(at).take(length).rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
 
-fn small(number: u64) -> usize {
+pub(crate) fn small(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
@@ -51,10 +47,6 @@ struct Inode(Vec<u8>);
 impl Inode {
     fn mode(&self) -> u64 {
         number(&self.0, 0, 2)
-    }
-
-    fn kind(&self) -> u64 {
-        self.mode() >> 12
     }
 
     fn size(&self) -> u64 {
@@ -224,44 +216,6 @@ impl<D: ReadAt> Ext4<D> {
         }
         Ok(entries)
     }
-
-    /// Follows the links that stay in the file system.
-    fn find(&self, path: &str) -> io::Result<u64> {
-        let parts = |path: &[u8]| path.rsplit(|&byte| byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
-        let (mut rest, mut above, mut current, mut links) = (parts(path.as_bytes()), Vec::new(), ROOT, 0);
-        let failure = |problem: &str| io::Error::other(format!("{path} {problem}"));
-        while let Some(name) = rest.pop() {
-            match name.as_slice() {
-                b"" | b"." => {}
-                b".." => current = above.pop().ok_or_else(|| failure("leads out of the volume"))?,
-                _ => {
-                    let directory = Some(self.inode(current)?).filter(|inode| inode.kind() == DIRECTORY);
-                    let found = directory
-                        .map(|own| self.entries(&own))
-                        .transpose()?
-                        .and_then(|all| all.get(&name).copied());
-                    let found = found.ok_or_else(|| {
-                        failure("does not exist; list its directory, or choose an earlier copy")
-                    })?;
-                    let inode = self.inode(found)?;
-                    if inode.kind() != LINK {
-                        above.push(std::mem::replace(&mut current, found));
-                        continue;
-                    }
-                    let target = self.link(&inode)?;
-                    links += 1;
-                    if target.starts_with(b"/") || links > LINKS_MAX {
-                        return Err(failure(&format!(
-                            "has a link to {}; use that path",
-                            target.escape_ascii()
-                        )));
-                    }
-                    rest.extend(parts(&target));
-                }
-            }
-        }
-        Ok(current)
-    }
 }
 
 struct Contents<'a, D> {
@@ -290,5 +244,31 @@ impl<D: ReadAt> Read for Contents<'_, D> {
         };
         self.offset += bytes.len() as u64;
         bytes.as_slice().read(buffer)
+    }
+}
+
+impl<D: ReadAt> Tree for Ext4<D> {
+    type Node = u64;
+
+    fn status(&self, id: &u64) -> io::Result<Status> {
+        let inode = self.inode(*id)?;
+        Ok(Status {
+            mode: inode.mode(),
+            owner: inode.owner(),
+            size: inode.size(),
+            modified_s: inode.modified_s(),
+        })
+    }
+
+    fn children(&self, id: &u64) -> io::Result<BTreeMap<Vec<u8>, u64>> {
+        self.entries(&self.inode(*id)?)
+    }
+
+    fn target(&self, id: &u64) -> io::Result<Vec<u8>> {
+        self.link(&self.inode(*id)?)
+    }
+
+    fn reader(&self, id: &u64) -> io::Result<impl Read> {
+        self.contents(&self.inode(*id)?)
     }
 }

@@ -3,20 +3,23 @@
 //! The runner may plant symlinks there, and the daemon runs as root. Every step therefore goes through an open
 //! directory, follows no symlink, and only touches regular files with a single link.
 
-use std::fs::{DirBuilder, File, metadata};
+mod shared;
+
+use std::fs::{DirBuilder, File};
 use std::io::{Error, ErrorKind};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::VmId;
 use blixard_types::spec::OwnNumber;
+use blixard_types::spec::{is_in_place, is_own_image};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,
     ftruncate, ioctl_getflags, ioctl_setflags, linkat, mkdirat, openat, readlinkat, renameat_with, statat,
-    symlinkat, unlinkat,
+    unlinkat,
 };
 use rustix::io::Errno;
 
@@ -40,7 +43,6 @@ pub(crate) struct VmDir {
 
 const DIR: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const IMAGE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
-const LENT: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 const PRIVATE_DIR: Mode = Mode::RWXU;
 const PRIVATE_FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 
@@ -67,15 +69,32 @@ impl VmDir {
     }
 
     fn refused(&self, action: &'static str, image: &str) -> impl Fn(Errno) -> VolumeError {
-        let path = self.path_of(image);
+        let (path, is_absolute) = (self.path_of(image), is_in_place(image));
         move |cause| match cause {
             Errno::LOOP | Errno::NOTDIR | Errno::ISDIR => VolumeError::NotPlain { image: path.clone() },
+            Errno::ROFS if is_absolute => crate::places::refused(
+                &path,
+                "it is read-only for blixardd; restart blixardd with the directory in its `ReadWritePaths=`",
+            ),
             cause => VolumeError::Disk { action, path: path.clone(), cause: cause.into() },
         }
     }
 
+    /// The directory of an absolute image with its name there, or else this directory. Only the host's administrator can put a
+    /// link on the way to the first.
+    pub(crate) fn around<'a>(&self, image: &'a str) -> Result<(Self, &'a str), VolumeError> {
+        let (path, name) =
+            image.rsplit_once('/').filter(|_| is_in_place(image)).unwrap_or((&self.path, image));
+        let dir =
+            openat(CWD, path, DIR - OFlags::NOFOLLOW, Mode::empty()).map_err(self.refused("open", image))?;
+        Ok((Self { dir, path: path.to_owned() }, name))
+    }
+
     /// Opens the image's parent directory, if it exists, and returns it with the file name.
     fn place<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
+        if is_in_place(image) {
+            return self.around(image).map(|(own, name)| (Some(own.dir), name));
+        }
         let (dirs, name) = image.rsplit_once('/').unwrap_or(("", image));
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
         if !plain(name) || dirs.split('/').any(|part| !dirs.is_empty() && !plain(part)) {
@@ -220,6 +239,11 @@ impl VmDir {
         Ok(())
     }
 
+    /// Removes a volume's image, unless it is outside this directory.
+    pub(crate) fn discard(&self, image: &str) -> Result<(), VolumeError> {
+        if is_own_image(image) { self.remove(image) } else { Ok(()) }
+    }
+
     /// Removes a disk image if it exists. If it is a symlink, only the link is removed.
     pub(crate) fn remove(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
@@ -228,6 +252,9 @@ impl VmDir {
 
     /// Removes the symlink at the disk image's path, if there is one. The symlink's target stays.
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
+        if !is_own_image(image) {
+            return Ok(());
+        }
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         let Ok(target) = readlinkat(&dir, name, Vec::new()) else { return Ok(()) };
         tracing::warn!(image, ?target, "replacing a symlink with a local volume; its target is kept");
@@ -237,6 +264,9 @@ impl VmDir {
     /// Renames the disk image of another instance of a volume to `aside`, a file name directly in the VM's directory,
     /// to make room for the requested instance.
     pub(crate) fn set_aside(&self, image: &str, aside: &str) -> Result<(), VolumeError> {
+        if !is_own_image(image) {
+            return Ok(());
+        }
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
             Ok(()) => {
@@ -252,7 +282,7 @@ impl VmDir {
 
     /// The absolute path of a file in the VM's state directory.
     pub(crate) fn path_of(&self, image: &str) -> String {
-        format!("{}/{image}", self.path)
+        if is_in_place(image) { image.to_owned() } else { format!("{}/{image}", self.path) }
     }
 
     /// Lists the file names directly in the VM's state directory.
@@ -310,39 +340,6 @@ impl VmDir {
         renameat_with(&old_dir, old_name, &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
         fsync(&dir).and_then(|()| fsync(&old_dir)).map_err(&refused)
     }
-
-    /// Creates a symlink at the disk image's path that points to a shared volume provided by the operator.
-    pub(crate) fn link(
-        &self,
-        wanted: &VolumeImage,
-        path: &str,
-        owner: Option<Owner>,
-    ) -> Result<(), VolumeError> {
-        let not_there = || VolumeError::NotThere { volume: wanted.name.clone(), path: path.to_owned() };
-        if !Path::new(path).exists() || wanted.image.starts_with('/') && wanted.image != path {
-            return Err(not_there());
-        }
-        lend(path, owner, may_run).map_err(|cause| VolumeError::Disk {
-            action: "change the owner of",
-            path: path.to_owned(),
-            cause,
-        })?;
-        if wanted.image.starts_with('/') {
-            return Ok(());
-        }
-        let image = wanted.image.as_str();
-        let (dir, name) = self.make_place(image, owner)?;
-        match readlinkat(&dir, name, Vec::new()) {
-            Ok(target) if target.to_bytes() == path.as_bytes() => return Ok(()),
-            Ok(_) => unlink(&dir, name).map_err(self.refused("remove", image))?,
-            Err(Errno::NOENT) => {}
-            Err(_) => {
-                let (volume, image) = (wanted.name.clone(), image.to_owned());
-                return Err(VolumeError::Foreign { volume, image });
-            }
-        }
-        symlinkat(path, &dir, name).map_err(self.refused("link", image))
-    }
 }
 
 fn unlink(dir: &OwnedFd, name: &str) -> Result<(), Errno> {
@@ -350,51 +347,6 @@ fn unlink(dir: &OwnedFd, name: &str) -> Result<(), Errno> {
         Err(Errno::NOENT) => Ok(()),
         other => other,
     }
-}
-
-/// Chowns a shared volume's file to a per-VM account, whose UID the operator cannot know in advance. Block devices are
-/// accessed through group membership instead. A file is not taken from a VM that may be running, because its hypervisor
-/// could not reopen it.
-fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -> Result<(), Error> {
-    let Some(own) = owner.and_then(|owner| owner.own) else { return Ok(()) };
-    let found = metadata(path)?;
-    let open_to_all = |access: u32| found.mode() & access == access;
-    if !found.is_file() || open_to_all(0o006) || found.uid() == own.uid() {
-        return Ok(());
-    }
-    if OwnNumber::of_uid(found.uid()).is_some_and(may_run) {
-        let taken = "another VM on this host owns the file; run `chmod a+rw` on it to share it between VMs";
-        if !open_to_all(0o004) {
-            return Err(Error::other(taken));
-        }
-        // Another VM owns the shared volume's file, which is fine for read-only use. Log a warning, because a
-        // hypervisor that needs to write fails without a clear reason.
-        tracing::warn!(path, "{taken}; until then this VM can only read it");
-        return Ok(());
-    }
-    let file = openat(CWD, path, LENT, Mode::empty()).map_err(|error| match error {
-        Errno::LOOP => Error::other("the path is a symlink; list its target in `shared_volumes`"),
-        error => error.into(),
-    })?;
-    fchown(&file, Some(Uid::from_raw(own.uid())), None).map_err(|error| chown_error(path, error))
-}
-
-/// Explains a failure to chown a shared volume's file. A file that was created after the daemon started is read-only to
-/// it, because systemd sets up the daemon's writable paths only at its start.
-fn chown_error(path: &str, error: Errno) -> Error {
-    match error {
-        Errno::ROFS => Error::other(format!(
-            "the file is read-only for blixardd; restart blixardd now that the file exists, and check that \
-             its unit has ReadWritePaths=-{path}"
-        )),
-        error => error.into(),
-    }
-}
-
-/// Whether the VM with this Unix account may be running. The account's systemd user record exists only while that is
-/// the case.
-fn may_run(account: OwnNumber) -> bool {
-    Path::new(OwnNumber::RECORDS).join(format!("{}.user", account.uid())).exists()
 }
 
 /// Sets the owner of a disk image. Without an owner, the file stays root's.
@@ -410,46 +362,5 @@ pub(crate) fn disable_copy_on_write(file: &impl AsFd) {
         ioctl_getflags(file.as_fd()).and_then(|flags| ioctl_setflags(file.as_fd(), flags | IFlags::NOCOW));
     if let Err(error) = set {
         tracing::debug!(%error, "cannot disable copy-on-write");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs::{Permissions, set_permissions, write};
-    use std::os::unix::fs::{PermissionsExt as _, symlink};
-
-    use super::*;
-
-    #[test]
-    fn read_only_error_suggests_read_write_paths() {
-        let message = |error| chown_error("/srv/media.img", error).to_string();
-        assert!(message(Errno::ROFS).ends_with("ReadWritePaths=-/srv/media.img"), "{}", message(Errno::ROFS));
-        assert!(!message(Errno::PERM).contains("ReadWritePaths"));
-    }
-
-    #[test]
-    #[ignore = "needs root"]
-    fn shared_file_is_not_taken_from_running_vm() {
-        let dir = tempfile::tempdir().unwrap();
-        let [file, link] = ["media.img", "link.img"].map(|name| dir.path().join(name));
-        write(&file, "films").unwrap();
-        let uid = || file.metadata().unwrap().uid();
-        let (first, second) = (OwnNumber::after(6), OwnNumber::after(7));
-        let lend = |path: &Path, to: OwnNumber, runs: bool| {
-            let owner = Owner { user: to.uid(), group: to.uid(), own: Some(to) };
-            lend(path.to_str().unwrap(), Some(owner), |_| runs).map_err(|error| error.to_string())
-        };
-        set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-        symlink(&file, &link).unwrap();
-        assert!(lend(&link, first, false).unwrap_err().starts_with("the path is a symlink"));
-        assert_eq!(uid(), 0);
-        lend(&file, first, true).unwrap();
-        assert_eq!(uid(), first.uid());
-        assert!(lend(&file, second, true).unwrap_err().starts_with("another VM on this host owns"));
-        set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
-        lend(&file, second, true).unwrap();
-        assert_eq!(uid(), first.uid(), "a readable file keeps its owner");
-        lend(&file, second, false).unwrap();
-        assert_eq!(uid(), second.uid());
     }
 }

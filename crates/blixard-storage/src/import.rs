@@ -15,6 +15,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{VolumeName, chain};
 
 use crate::image::VmDir;
@@ -51,7 +52,7 @@ fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(),
     let entry = register.get(&import.volume.name).filter(|entry| entry.kind == Kind::Local);
     let image = entry.map(|entry| entry.image.clone());
     for name in image.into_iter().chain([import_name(&import.volume.name)]) {
-        if vm_dir.is_there(&name)? {
+        if is_directory(&name) || vm_dir.is_there(&name)? {
             return Err(VolumeError::Exists { volume: import.volume.clone(), path: vm_dir.path_of(&name) });
         }
     }
@@ -63,6 +64,7 @@ pub(crate) fn keep_replaced(vm_dir: &VmDir, volume: &VolumeName, file: &str) -> 
     if !vm_dir.is_there(file)? {
         return Ok(());
     }
+    let (vm_dir, file) = vm_dir.around(file)?;
     let (taken, mut number) = (vm_dir.names()?, 1);
     let name = |number: u32| format!("{volume}.replaced-{number}");
     while taken.contains(&name(number)) {
@@ -153,6 +155,7 @@ impl Work {
         waiting.retain(|name| imported.iter().all(|image| image.name != *name));
         let starts_empty = |image: &&VolumeImage| {
             matches!(image.origin, ImageOrigin::Local { made, .. } if made != Creation::Created)
+                && !is_in_place(&image.image)
                 && self.register.get(&image.name).is_none()
         };
         if let (Some(name), Some(empty)) = (waiting.pop(), others.iter().find(starts_empty)) {
@@ -167,20 +170,34 @@ impl Work {
     pub(crate) fn adopt_imports(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
         for (done, image) in images.iter().enumerate() {
             let Err(error) = self.adopt_import(image) else { continue };
-            for image in images.iter().take(done) {
+            for image in images.iter().take(done).filter(|own| !is_directory(&own.image)) {
                 if let Err(error) = self.vm_dir.rename(&image.image, &import_name(&image.name), None) {
                     tracing::error!(image = image.image, error = chain(&error), "cannot undo an import");
                 }
             }
             return Err(error);
         }
-        Ok(())
+        images
+            .iter()
+            .filter(|own| is_directory(&own.image))
+            .try_for_each(|own| self.vm_dir.remove(&import_name(&own.name)))
     }
 
     /// Makes one imported disk the image of its volume. The rename is the last step, so that the next start repeats an
     /// adoption that a crash interrupted.
     fn adopt_import(&mut self, wanted: &VolumeImage) -> Result<(), VolumeError> {
-        let waiting = import_name(&wanted.name);
+        if is_directory(&wanted.image) {
+            return self.prepare_share(wanted, true).map(drop);
+        }
+        let (waiting, mut magic) = (import_name(&wanted.name), [0; 5]);
+        if self.vm_dir.open(&waiting)?.is_some_and(|file| file.read_exact_at(&mut magic, 257).is_ok())
+            && magic == *b"ustar"
+        {
+            return Err(crate::places::refused(
+                &self.vm_dir.path_of(&waiting),
+                "a directory was imported, but the volume is a disk; remove this file",
+            ));
+        }
         self.vm_dir.adopt(&VolumeImage { image: waiting.clone(), ..wanted.clone() }, self.owner)?;
         self.vm_dir.remove_link(&wanted.image)?;
         keep_replaced(&self.vm_dir, &wanted.name, &wanted.image)?;

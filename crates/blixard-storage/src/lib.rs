@@ -20,20 +20,24 @@ mod ext4;
 mod format;
 mod image;
 mod import;
+mod places;
 mod program;
 mod register;
 mod restic;
+mod tree;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use blixard_core::host::shares::share_name;
 use blixard_core::model::Creation;
 use blixard_core::model::data::{FoundVolume, Identities, Image};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_types::spec::{Account, OwnNumber};
+use blixard_types::spec::{is_directory, is_in_place, is_own_image};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
@@ -42,6 +46,7 @@ pub use copies::DiskCopies;
 pub use ext4::program::read_files;
 use format::Formatter;
 use image::{Owner, VmDir};
+pub use places::ListedPaths;
 pub use program::Programs;
 use register::{Entry, Kind, Register};
 pub use restic::Restic;
@@ -55,19 +60,36 @@ pub struct DiskVolumes {
     formatter: Formatter,
     /// One lock for each VM that has running or queued volume operations.
     locks: Arc<std::sync::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>,
+    script: places::Script,
+    listed: Arc<ListedPaths>,
+    /// Held from the check of an absolute path until it is registered.
+    claiming: Arc<Mutex<()>>,
 }
 
 impl DiskVolumes {
     /// Creates the volume manager without any I/O. Directories are created on demand.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>) -> Self {
-        Self { state_dir: state_dir.into(), formatter: Formatter::default(), locks: Arc::default() }
+        Self {
+            state_dir: state_dir.into(),
+            formatter: Formatter::default(),
+            locks: Arc::default(),
+            script: places::Script::default(),
+            listed: Arc::default(),
+            claiming: Arc::default(),
+        }
     }
 
     /// Uses the `mkfs` programs in `dir`, with the given timeout.
     #[must_use]
     pub fn formatting_by(self, dir: impl Into<PathBuf>, limit: Duration) -> Self {
         Self { formatter: Formatter::new(dir.into(), limit), ..self }
+    }
+
+    /// Allows shares that hold state, and images at absolute paths.
+    #[must_use]
+    pub fn with_places(self, programs: Programs, listed: ListedPaths) -> Self {
+        Self { script: places::Script(Some(programs)), listed: Arc::new(listed), ..self }
     }
 
     fn inventory(&self) -> Vec<FoundVolume> {
@@ -106,7 +128,11 @@ impl DiskVolumes {
             local.map(move |(name, Entry { image, instance, .. })| {
                 let file =
                     std::fs::symlink_metadata(self.state_dir.join("vms").join(vm.to_string()).join(&image));
-                let size_mib = file.map_or(0, |file| file.len().div_ceil(1 << 20));
+                let size_mib = if is_directory(&image) {
+                    u64::from(is_in_place(&image) || self.share_path(&vm, &name, &image, instance).exists())
+                } else {
+                    file.map_or(0, |file| file.len().div_ceil(1 << 20))
+                };
                 (VolumeId { vm: vm.clone(), name }, Image { image, size_mib, instance })
             })
         };
@@ -153,17 +179,35 @@ impl Volumes for DiskVolumes {
             return Box::pin(async move { self.end(vm).await.map(|()| Vec::new()) });
         }
         let formatter = self.formatter.clone();
-        self.with_vm_lock(&vm.clone(), move |state_dir| {
+        Box::pin(async move {
             let owner = account.map(|account| ids(&account)).transpose()?;
-            let vm_dir = VmDir::make(state_dir, &vm)?;
-            let mut work = Work { vm_dir, register: Register::read(state_dir, &vm)?, owner, formatter, vm };
-            work.clear_conflicts(&images)?;
-            let (imported, others) = work.split_imported(images)?;
-            let made = work.prepare(&others)?;
-            // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
-            // placement of the VM that the cluster then discards.
-            work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
-            Ok(made)
+            let _alone = if images.iter().any(|own| is_in_place(&own.image)) {
+                Some(self.claiming.lock().await)
+            } else {
+                None
+            };
+            for wanted in images.iter().filter(|own| !is_own_image(&own.image)) {
+                self.stage(&vm, owner, wanted).await?;
+            }
+            self.with_vm_lock(&vm.clone(), move |state_dir| {
+                let vm_dir = VmDir::make(state_dir, &vm)?;
+                let mut work = Work {
+                    vm_dir,
+                    register: Register::read(state_dir, &vm)?,
+                    owner,
+                    formatter,
+                    shares: places::home(state_dir, &vm),
+                    vm,
+                };
+                work.clear_conflicts(&images)?;
+                let (imported, others) = work.split_imported(images)?;
+                let made = work.prepare(&others)?;
+                // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
+                // placement of the VM that the cluster then discards.
+                work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
+                Ok(made)
+            })
+            .await
         })
     }
 
@@ -194,28 +238,38 @@ impl Volumes for DiskVolumes {
         volume: VolumeName,
         instance: Epoch,
     ) -> BoxFuture<'_, Result<(), VolumeError>> {
-        self.with_vm_lock(&vm.clone(), move |state_dir| {
-            let mut register = Register::read(state_dir, &vm)?;
-            let entry =
-                register.get(&volume).filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
-            let known = entry.is_some();
-            let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
-            // Do not delete the file if it is another volume's image, which may happen to have the name used for a
-            // set-aside image.
-            if !known && register.entries().any(|(_, other)| other.image == image) {
-                return Ok(());
-            }
-            VmDir::make(state_dir, &vm)?.remove(&image)?;
-            if known {
-                register.drop_entry(&volume)?;
-            }
-            tracing::info!(%vm, %volume, image, "deleted volume");
-            Ok(())
+        Box::pin(async move {
+            self.script
+                .remove(&places::home(&self.state_dir, &vm).join(share_name(&volume, instance)))
+                .await?;
+            self.with_vm_lock(&vm.clone(), move |state_dir| {
+                let mut register = Register::read(state_dir, &vm)?;
+                let entry = register
+                    .get(&volume)
+                    .filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
+                let known = entry.is_some();
+                let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
+                // Do not delete the file if it is another volume's image, which may happen to have the name used for a
+                // set-aside image.
+                if !known && register.entries().any(|(_, other)| other.image == image) {
+                    return Ok(());
+                }
+                VmDir::make(state_dir, &vm)?.discard(&image)?;
+                if known {
+                    register.drop_entry(&volume)?;
+                }
+                tracing::info!(%vm, %volume, image, "deleted volume");
+                Ok(())
+            })
+            .await
         })
     }
 
     fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
-        self.with_vm_lock(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove())
+        Box::pin(async move {
+            self.script.remove(&places::home(&self.state_dir, &vm)).await?;
+            self.with_vm_lock(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove()).await
+        })
     }
 }
 
@@ -228,6 +282,8 @@ fn aside(volume: &VolumeName, instance: Epoch) -> String {
 struct Work {
     vm: VmId,
     vm_dir: VmDir,
+    /// The directory of its relative shares.
+    shares: PathBuf,
     register: Register,
     owner: Option<Owner>,
     formatter: Formatter,
@@ -285,7 +341,7 @@ impl Work {
     fn roll_back(&mut self, made: &[VolumeName]) {
         for name in made {
             let Some(image) = self.register.get(name).map(|entry| entry.image.clone()) else { continue };
-            let gone = self.vm_dir.remove(&image).and_then(|()| self.register.drop_entry(name));
+            let gone = self.vm_dir.discard(&image).and_then(|()| self.register.drop_entry(name));
             if let Err(error) = gone {
                 tracing::error!(image, error = chain(&error), "cannot remove an unused new image");
             }
@@ -301,6 +357,9 @@ impl Work {
             ImageOrigin::Local { made, .. } => *made,
             ImageOrigin::Ephemeral { .. } => Creation::Reserved,
         };
+        if is_directory(&wanted.image) {
+            return self.prepare_share(wanted, false);
+        }
         let known = self.register.get(&wanted.name).is_some();
         if !known && made == Creation::Reserved {
             // Remove any symlink at the image's path. It is left over from a shared volume, because Blixard's own
@@ -309,6 +368,11 @@ impl Work {
         }
         match (self.vm_dir.is_there(&wanted.image)?, known) {
             (true, true) => self.vm_dir.adopt(wanted, self.owner).map(|()| false),
+            (true, false) if is_in_place(&wanted.image) => {
+                self.vm_dir.adopt(wanted, self.owner)?;
+                Entry::of(wanted).map(|entry| self.register.add(&wanted.name, entry)).transpose()?;
+                Ok(made == Creation::Reserved)
+            }
             (true, false) if matches!(wanted.origin, ImageOrigin::Local { .. }) => {
                 let volume = VolumeId { vm: self.vm.clone(), name: wanted.name.clone() };
                 Err(VolumeError::NotImported { volume, path: self.vm_dir.path_of(&wanted.image) })

@@ -24,6 +24,7 @@ use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Uploaded;
 use blixard_core::ports::copies::{BackupQuery, CopyError, Job, RepositoryAccess};
+use blixard_core::ports::sandbox::Privilege;
 use blixard_core::ports::sandbox::{Mount, MountMode};
 use blixard_types::chain;
 use tokio::sync::{Mutex, Semaphore};
@@ -95,6 +96,7 @@ impl Restic {
             dir: &session.directory_with(name, bytes)?,
             parent: None,
             reused: Vec::new(),
+            shares: Vec::new(),
             job: None,
         };
         self.back_up(repository, &backup, upload).await
@@ -128,20 +130,27 @@ impl Restic {
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        let (tag, used) = (history::tags(upload, backup.reused.len()), session.dir.join("used"));
+        let (tag, used) = (history::tags(upload, backup.proof()?), session.dir.join("used"));
         let time =
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
         let time = time.replace('T', " ").replace('Z', "");
+        let excluded: Vec<String> = backup.shares.iter().flat_map(MountedShare::exclusions).collect();
         let mut arguments =
             vec!["backup", ".", "--json", "--host", backup.host, "--tag", &tag, "--time", &time];
-        match backup.parent.filter(|_| !backup.reused.is_empty()) {
-            Some(id) => arguments.extend(["--parent", id, "--ignore-inode", "--ignore-ctime"]),
-            None => arguments.push("--force"),
+        arguments.extend(excluded.iter().map(String::as_str));
+        match backup.parent {
+            Some(id) if !backup.shares.is_empty() => arguments.extend(["--parent", id]),
+            Some(id) if !backup.reused.is_empty() => {
+                arguments.extend(["--parent", id, "--ignore-inode", "--ignore-ctime"]);
+            }
+            _ => arguments.push("--force"),
         }
         let files = Some(Mount { from: backup.dir.to_owned(), to: FILES.into(), mode: MountMode::Read });
         let call = Call {
             arguments,
             files,
+            shares: backup.shares.iter().map(MountedShare::mount).collect(),
+            privilege: if backup.shares.is_empty() { Privilege::None } else { Privilege::ReadsFiles },
             job: backup.job,
             limit_kib: upload.limit_kib,
             skipped_bytes: backup.reused.iter().sum(),
@@ -197,12 +206,12 @@ impl Restic {
         &self,
         repository: &RepositoryAccess,
         id: &str,
-        dir: &Path,
+        (dir, privilege): (&Path, Privilege),
         job: &Job,
     ) -> Result<(), CopyError> {
         let arguments = ["restore", "--json", "--sparse", "--target", FILES, "--", id];
         let files = Some(Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Write });
-        let call = Call { files, job: Some(job), reads_backup: true, ..Call::of(&arguments) };
+        let call = Call { files, privilege, job: Some(job), reads_backup: true, ..Call::of(&arguments) };
         let unlocked = Call { arguments: [&["--no-lock"], &arguments[..]].concat(), ..call.clone() };
         let session = ResticSession::open(self, repository)?;
         let (mut done_bytes, mut moved, mut was_damaged) = (0, Instant::now(), false);
@@ -242,12 +251,52 @@ pub(crate) struct NewBackup<'a> {
     pub(crate) parent: Option<&'a str>,
     /// The size of each placeholder, whose contents restic must take from the parent.
     pub(crate) reused: Vec<u64>,
+    pub(crate) shares: Vec<MountedShare<'a>>,
     pub(crate) job: Option<&'a Job>,
 }
 
+/// A copy of a share, which restic sees in place of the empty directory `name`.
+pub(crate) struct MountedShare<'a> {
+    pub(crate) from: PathBuf,
+    pub(crate) name: PathBuf,
+    pub(crate) files: u64,
+    pub(crate) excluded: &'a [String],
+}
+
+impl MountedShare<'_> {
+    fn mount(&self) -> Mount {
+        Mount {
+            from: self.from.clone(),
+            to: format!("{FILES}/{}", self.name.display()).into(),
+            mode: MountMode::Read,
+        }
+    }
+
+    fn exclusions(&self) -> Vec<String> {
+        let escaped = |path: &String| {
+            ["\\", "*", "?", "["]
+                .iter()
+                .fold(path.clone(), |text, sign| text.replace(sign, &format!("\\{sign}")))
+        };
+        self.excluded.iter().map(|path| format!("--exclude={}/{}", self.mount().to, escaped(path))).collect()
+    }
+}
+
 impl NewBackup<'_> {
+    /// The tag that says what the summary of a complete backup shows.
+    fn proof(&self) -> Result<String, CopyError> {
+        if self.shares.is_empty() {
+            return Ok(format!("reused:{}", self.reused.len()));
+        }
+        let others = names(self.dir)?.len().saturating_sub(self.shares.len()) as u64;
+        Ok(format!("files:{}", self.shares.iter().map(|own| own.files).sum::<u64>() + others))
+    }
+
     /// Whether restic has stored every file, and has read exactly those that are no placeholders.
     fn matches(&self, summary: &Summary) -> Result<bool, CopyError> {
+        if !self.shares.is_empty() {
+            return Ok(self.proof()? == format!("files:{}", summary.total_files_processed));
+        }
         let sizes: Vec<u64> = names(self.dir)?
             .iter()
             .map(|name| fs::metadata(self.dir.join(name)).map_or(0, |found| found.len()))

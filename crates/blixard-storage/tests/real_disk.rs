@@ -192,7 +192,10 @@ async fn planted_links_cannot_escape_vm_directory() {
     for image in ["../data.img", "/etc/data.img", "a/../../x", "", "a//b"] {
         let refused = scene.prepare(local(image, Creation::Reserved)).await;
         assert!(
-            matches!(refused, Err(VolumeError::NotPlain { .. } | VolumeError::Foreign { .. })),
+            matches!(
+                refused,
+                Err(VolumeError::NotPlain { .. } | VolumeError::Foreign { .. } | VolumeError::Place { .. })
+            ),
             "{image}: {refused:?}"
         );
     }

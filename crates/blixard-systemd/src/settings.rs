@@ -51,6 +51,7 @@ pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     all.extend(directories(unit)?);
     all.extend(identity_mount(unit));
     all.extend(rbd_mount(unit));
+    all.extend(shares_mount(unit));
     all.extend(order(unit));
     all.extend(lifecycle(unit));
     all.extend(restart(unit.restart));
@@ -144,6 +145,12 @@ fn identity_mount(unit: &TransientUnit) -> Option<Setting> {
     // The source, the target, whether the source may be missing, and the mount flags.
     let mount = (unit.runtime_directory.clone(), IDENTITY_DIR.to_owned(), false, 0_u64);
     unit.environment.contains_key(ENV_IDENTITY).then(|| ("BindPaths", vec![mount].into()))
+}
+
+fn shares_mount(unit: &TransientUnit) -> Option<Setting> {
+    use blixard_core::host::shares::{ENV_SHARES, SHARES_DIR};
+    let mount = (unit.environment.get(ENV_SHARES)?.clone(), SHARES_DIR.to_owned(), false, 0_u64);
+    Some(("BindPaths", vec![mount].into()))
 }
 
 fn rbd_mount(unit: &TransientUnit) -> Option<Setting> {

@@ -301,7 +301,7 @@ impl<'de> Deserialize<'de> for VolumeId {
 
 impl VmName {
     /// The VM name of a microvm.nix guest. Configurations often have names such as `web-x86_64`, which are not valid host
-    /// names. `vmName` in `evaluate.nix` does the same.
+    /// names. `vmName` in `from-microvm.nix` does the same.
     ///
     /// # Errors
     /// Fails if the name is still invalid. The error quotes `attribute`.

@@ -17,6 +17,7 @@ mod lan;
 mod network;
 mod parse;
 mod partition;
+mod place;
 mod placement;
 mod protection;
 mod rollout;
@@ -44,7 +45,8 @@ pub use http::{Auth, HeaderName, HeaderValue, HttpRoute, HttpRoutes, PathPrefix,
 pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
 pub use lan::{LABEL_LANS, LAN_NAME_RULE, is_lan_name};
 pub use network::{Egress, Network, NetworkMode, Port, Protocol};
-pub use parse::{SpecError, SpecProblem};
+pub use parse::{SpecError, SpecProblem, paths_overlap};
+pub use place::{is_directory, is_in_place, is_own_image};
 pub use placement::{
     Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, MovePolicy, OnPartition, Placement,
     Strategy,

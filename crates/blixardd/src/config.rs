@@ -109,6 +109,8 @@ pub(crate) struct Host {
     pub(crate) ceph: Option<blixard_storage::CephAccess>,
     /// Host directories that may be shared with guests, by absolute path.
     pub(crate) shared_directories: BTreeMap<String, SharedDirectory>,
+    /// The directories below which volumes may have absolute images.
+    pub(crate) image_directories: BTreeSet<String>,
     /// Addresses of the PCI devices available for passthrough.
     pub(crate) devices: BTreeSet<String>,
     /// Absolute path of `virtiofsd`. By default the usual locations are searched.
@@ -195,6 +197,7 @@ impl Default for Host {
             shared_volumes: BTreeMap::new(),
             ceph: None,
             shared_directories: BTreeMap::new(),
+            image_directories: BTreeSet::new(),
             devices: BTreeSet::new(),
             virtiofsd_command: None,
             lease_command: None,

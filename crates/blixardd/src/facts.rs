@@ -99,10 +99,7 @@ fn policy(config: &Config) -> HostPolicy {
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),
         hypervisors: config.host.hypervisors.clone(),
-        sharing: Sharing {
-            virtiofs: virtiofsd(config).is_some(),
-            directories: uses(&config.host.shared_directories),
-        },
+        sharing: Sharing { virtiofs: virtiofsd(config).is_some(), directories: uses(&config.host) },
         devices: config.host.devices.clone(),
     }
 }
@@ -152,7 +149,9 @@ fn used(dir: &Path, deep: usize) -> u64 {
     let sizes = entries.flatten().filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
         if metadata.is_dir() {
-            return deep.checked_sub(1).map(|deep| used(&entry.path(), deep));
+            // No record reserves the space of a copied share.
+            let is_share = entry.path().extension().is_some_and(|end| end == "files");
+            return deep.checked_sub(1).filter(|_| !is_share).map(|deep| used(&entry.path(), deep));
         }
         metadata.is_file().then(|| metadata.blocks() * BLOCK_BYTES)
     });

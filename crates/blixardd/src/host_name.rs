@@ -25,7 +25,7 @@ pub(crate) fn exec(HostNameArguments { name, program, arguments }: &HostNameArgu
 fn isolate(name: &str) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWUTS)?;
     rustix::system::sethostname(name.as_bytes())?;
-    // This also clears the ambient set, and `NoNewPrivileges` keeps the program from gaining any again.
-    let none = CapabilitySet::empty();
-    Ok(set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?)
+    // This also removes it from the ambient set, and `NoNewPrivileges` keeps the program from gaining it again.
+    let kept = rustix::thread::capabilities(None)?.inheritable - CapabilitySet::SYS_ADMIN;
+    Ok(set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: kept })?)
 }

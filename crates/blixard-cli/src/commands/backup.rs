@@ -89,7 +89,7 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         restore: RestoreArgs,
     },
-    /// List a directory in a backup. Its volume must have ext4.
+    /// List a directory in a backup. A disk must have ext4.
     #[command(
         override_usage = "blixard backup files [OPTIONS] <VM> [ID] [PATH]",
         after_help = "Examples:\n  blixard backup files shop/web\n  blixard backup files shop/web 4f2a9c1e /var/lib/shop"
@@ -104,7 +104,7 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         place: Place,
     },
-    /// Copy a file or directory from a backup to this machine. Its volume must have ext4.
+    /// Copy a file or directory from a backup to this machine. A disk must have ext4.
     ///
     /// Only the needed parts of the backup are downloaded.
     #[command(

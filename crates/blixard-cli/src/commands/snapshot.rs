@@ -57,7 +57,7 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         stale: StaleArg,
     },
-    /// List a directory in a snapshot. Its volume must have ext4.
+    /// List a directory in a snapshot. A disk must have ext4.
     #[command(after_help = "Example:\n  blixard snapshot files shop/db before-import /var/lib/postgresql")]
     Files {
         #[command(flatten)]
@@ -66,7 +66,7 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_name = "PATH", default_value = "/", value_parser = files::guest_path)]
         path: String,
     },
-    /// Copy a file or directory from a snapshot to this machine. Its volume must have ext4.
+    /// Copy a file or directory from a snapshot to this machine. A disk must have ext4.
     #[command(
         after_help = "Example:\n  blixard snapshot cp shop/web before-import /var/lib/shop/orders.db ."
     )]

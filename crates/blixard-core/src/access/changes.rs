@@ -194,6 +194,7 @@ fn tenant_facts(Tenant { quota, allow }: &Tenant) -> Vec<String> {
     let allowed = [
         list("ports", &allow.ports),
         list("directories", &allow.directories),
+        list("image directories", &allow.image_directories),
         list("devices", &allow.devices),
         list("bridges", &allow.bridges),
         allow.lan.then(|| "the LAN".to_owned()),

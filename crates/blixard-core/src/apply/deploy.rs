@@ -60,6 +60,13 @@ impl ClusterState {
         self.set_data_settings(deploy, context);
         let vms = self.define_all(deploy, &digests, context);
         self.inherit_desired(&deploy.rollout.data, context);
+        for DeployedVm { vm, .. } in vms.iter().filter(|own| own.change == VmChange::Added) {
+            if self.data.settings.get(vm).is_some_and(|own| own.starts_stopped)
+                && !deploy.rollout.data.renames.contains_key(vm)
+            {
+                drop(self.set_desired(vm, Desired::Stopped, context));
+            }
+        }
         self.set_routes(deploy, context);
         for entry in &vms {
             let workload = self.workload_of(&entry.vm).clone();
@@ -83,6 +90,7 @@ impl ClusterState {
         self.check_tenant_limits(&defined)?;
         self.check_pinned_growth(&defined)?;
         self.check_claims(&defined)?;
+        self.check_places(&defined)?;
         self.check_network(vms)?;
         self.check_proxy_ports(&defined)?;
         vms.iter().try_for_each(|definition| self.check_secrets(&definition.vm, &definition.spec))?;

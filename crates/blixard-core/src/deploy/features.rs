@@ -36,6 +36,11 @@ pub fn check(
             format!("VM {}: `auth`, `paths`, `redirectFrom`, `responseHeaders` or `speaks`", own.vm);
         state.require(Feature::HttpRoutes).map_err(|error| error.about(subject))?;
     }
+    if let Some(own) = vms.iter().find(|own| own.data.starts_stopped) {
+        state
+            .require(Feature::Handovers)
+            .map_err(|error| error.about(format!("VM {}: `autostart`", own.vm)))?;
+    }
     if named.is_some() {
         state.require(Feature::FlakeName)?;
     }

@@ -1,4 +1,4 @@
-//! Specs that `evaluate.nix` converted from the options of a microvm.nix guest.
+//! Specs that `from-microvm.nix` converted from the options of a microvm.nix guest.
 //!
 //! The author of such a guest never wrote a spec, so an error has to name the `microvm.*` option that the value came
 //! from. The conversion keeps the order of lists, so an index in the spec is also the index in the option.
@@ -49,4 +49,30 @@ pub(crate) fn describe(key: &str, problem: &str) -> String {
         _ => (key.to_owned(), ""),
     };
     format!("microvm.{option}: {problem}{fix}")
+}
+
+/// Each removal repeats the parsing of the spec.
+const REMOVALS_MAX: usize = 32;
+
+/// Removes the item or the optional key that `key` names, and returns its option. Corrects the index in `key` for the items that
+/// were `removed` before.
+pub(crate) fn remove_part(
+    spec: &mut Value,
+    key: &mut String,
+    removed: &mut Vec<(String, usize)>,
+) -> Option<String> {
+    let keys = spec.as_object_mut().filter(|_| removed.len() < REMOVALS_MAX)?;
+    let Some((list, rest)) = key.split_once('[') else {
+        let name = ["credentials", "vsockCid"].into_iter().find(|name| key.starts_with(name))?;
+        return keys.remove(name).map(|_| format!("microvm.{name}"));
+    };
+    let (index, rest) = rest.split_once(']')?;
+    let index: usize = index.parse().ok()?;
+    keys.get_mut(list)?.as_array_mut().filter(|items| index < items.len())?.remove(index);
+    let earlier = removed.iter().rev().filter(|(own, _)| own == list);
+    let item =
+        format!("{list}[{}]", earlier.fold(index, |index, (_, gone)| index + usize::from(*gone <= index)));
+    removed.push((list.to_owned(), index));
+    *key = format!("{item}{rest}");
+    Some(format!("microvm.{item}"))
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::OnPartition;
+use blixard_types::spec::is_in_place;
 use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
@@ -18,6 +19,8 @@ pub struct Notes {
     /// The volumes that become unused, each with one that starts empty.
     pub displaced: BTreeMap<VolumeId, VolumeId>,
     pub empty: Vec<VolumeId>,
+    /// The VMs that begin to use a path in place, which may be empty.
+    pub adopting: BTreeSet<VmId>,
     unused: Vec<VolumeId>,
 }
 
@@ -84,7 +87,15 @@ impl Notes {
                 {
                     self.warn(id, &format!("volume {name} was renamed to {other}, which keeps the data"));
                 }
-                self.empty.push(VolumeId { vm: id.clone(), name });
+                if is_in_place(&wanted.image) {
+                    self.say(
+                        id,
+                        &format!("volume {name} uses {} in place, with any data that is there", wanted.image),
+                    );
+                    self.adopting.insert(id.clone());
+                } else {
+                    self.empty.push(VolumeId { vm: id.clone(), name });
+                }
                 continue;
             };
             used.insert(old);
@@ -132,6 +143,7 @@ impl Notes {
         }
         for source in spec
             .writable_shares()
+            .filter(|share| spec.volume_of(share).is_none())
             .map(|share| &share.source)
             .filter(|source| !data.disposable.contains(*source))
         {
@@ -139,7 +151,7 @@ impl Notes {
             if rollout.protection.is_default() {
                 self.say(id, &uncovered);
             } else {
-                self.warn(id, &uncovered);
+                self.warn(id, &format!("{uncovered}; mark it as state"));
             }
             let is_local = state.nodes.iter().any(|(node, host)| {
                 host.session

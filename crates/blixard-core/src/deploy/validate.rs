@@ -21,7 +21,7 @@ use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 pub const SPEC_MAX_BYTES: usize = 32 << 10;
 
 /// Directories that `ProtectHome=` and `PrivateTmp=` hide from every hypervisor.
-const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+pub const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 /// A VM with a valid definition. It is not built yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,9 +202,11 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
         };
         let converted = refusals.is_some();
         let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
-        let checked = match refusals.filter(|refusals| !refusals.is_empty()) {
-            Some(refusals) => Err(refusals.into_iter().map(ValidationProblem::MicrovmOption).collect()),
-            None => admit_one(vm).and_then(|vm| seen.record(name, vm)),
+        let obstacles = refusals.map(|refusals| obstacles(vm.spec.clone(), refusals)).unwrap_or_default();
+        let checked = if obstacles.is_empty() {
+            admit_one(vm).and_then(|vm| seen.record(name, vm))
+        } else {
+            Err(obstacles)
         };
         match checked {
             Ok(vm) => admitted.push(vm),
@@ -269,6 +271,27 @@ impl Seen {
         self.groups.extend(vm.rollout.replicas.map(|replicas| (vm.vm.clone(), replicas)));
         Ok(vm)
     }
+}
+
+/// All problems of a converted guest. Parsing stops at the first, so it is repeated without the part that has failed.
+fn obstacles(mut spec: Value, refusals: Vec<String>) -> Vec<ValidationProblem> {
+    let (mut found, mut removed) = (Vec::new(), Vec::new());
+    while spec.get("schema").is_some()
+        && let Err(mut problems) = admit_spec(&spec)
+    {
+        let [ValidationProblem::Spec(error)] = problems.as_mut_slice() else {
+            found.extend(problems);
+            break;
+        };
+        let part = microvm_nix::remove_part(&mut spec, &mut error.key, &mut removed);
+        if part.as_ref().is_none_or(|part| !refusals.iter().any(|text| text.starts_with(part))) {
+            found.extend(problems);
+        }
+        if part.is_none() {
+            break;
+        }
+    }
+    refusals.into_iter().map(ValidationProblem::MicrovmOption).chain(found).collect()
 }
 
 fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {

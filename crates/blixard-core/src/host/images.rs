@@ -1,5 +1,6 @@
 //! Maps a VM's spec to the disk images that the VM opens on this host.
 
+use blixard_types::spec::{ShareProtocol, is_directory};
 use blixard_types::spec::{Volume, VolumeKind};
 use blixard_types::{Epoch, VmId, VolumeName};
 
@@ -60,14 +61,20 @@ fn image(
         },
     };
     let Volume { image, size_mib, fs_type, label, .. } = volume.clone();
-    Ok(VolumeImage { name, image, size_mib, origin, fs_type, label })
+    let is_9p = run
+        .spec
+        .shares
+        .iter()
+        .any(|own| own.protocol == ShareProtocol::NineP && run.spec.volume_of(own) == Some(volume));
+    Ok(VolumeImage { name, image, size_mib, origin, fs_type, label, is_9p })
 }
 
-/// The paths of a VM's shared volumes, which the VM's process may write to in addition to its own directories.
+/// The paths of a VM's shared volumes and absolute images, which its process may write to in addition to its own directories.
 #[must_use]
 pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     let shared = run.spec.volumes_of(VolumeKind::Shared);
-    shared.filter_map(|(name, _)| layout.shared.get(&name).cloned()).collect()
+    let images = run.spec.places().filter(|path| !is_directory(path)).map(str::to_owned);
+    shared.filter_map(|(name, _)| layout.shared.get(&name).cloned()).chain(images).collect()
 }
 
 #[cfg(test)]

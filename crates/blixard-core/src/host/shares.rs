@@ -4,8 +4,10 @@
 //! serves 9p shares itself, with the permissions of its account.
 
 use blixard_types::VmId;
+use blixard_types::spec::is_in_place;
 use blixard_types::spec::{Share, ShareProtocol};
 use blixard_types::unit::FilesUnitName;
+use blixard_types::{Epoch, VolumeName};
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::paths::HostLayout;
@@ -15,16 +17,45 @@ use crate::ports::units::{FilesUnit, TransientUnit};
 /// The `blixard-lease` subcommand that shares host directories with a guest over virtiofs.
 pub const SERVE: &str = "serve";
 
+/// Environment variable: the host's directory that a hypervisor with relative 9p shares sees as [`SHARES_DIR`].
+pub const ENV_SHARES: &str = "BLIXARD_SHARES";
+pub const SHARES_DIR: &str = "/run/blixard-shares";
+
+/// Has a VM's relative shares. In the VM's own directory, its runner could replace one with a link.
+#[must_use]
+pub fn shares_dir(state_dir: &str, vm: &VmId) -> String {
+    format!("{state_dir}/shares/{vm}")
+}
+
+#[must_use]
+pub fn share_name(volume: &VolumeName, instance: Epoch) -> String {
+    format!("{volume}.{instance}")
+}
+
 /// Adds a VM's shared host directories to the systemd unit that runs the VM. Fails if the host policy forbids one of
 /// the shares.
 pub fn with_shares(
-    unit: TransientUnit,
+    mut unit: TransientUnit,
     vm: &VmId,
     run: &RunIntent,
     layout: &HostLayout,
 ) -> Result<TransientUnit, NoShare> {
     layout.sharing.grants(&ShareRequirement::of(&run.spec))?;
-    let by = |protocol: ShareProtocol| run.spec.shares.iter().filter(move |share| share.protocol == protocol);
+    let home = shares_dir(&layout.state_dir, vm);
+    let mut shares = run.spec.shares.clone();
+    for share in shares.iter_mut().filter(|own| !is_in_place(&own.source)) {
+        let volume = run.spec.volume_of(share).and_then(|own| run.volumes.get_key_value(&own.volume_name()?));
+        let (name, own) = volume.ok_or_else(|| NoShare::NotNamed { directory: share.source.clone() })?;
+        share.source = format!("{home}/{}", share_name(name, own.epoch));
+    }
+    if shares
+        .extract_if(.., |own| own.protocol == ShareProtocol::NineP && own.source.starts_with(&home))
+        .count()
+        > 0
+    {
+        unit.environment.insert(ENV_SHARES.to_owned(), home);
+    }
+    let by = |protocol: ShareProtocol| shares.iter().filter(move |share| share.protocol == protocol);
     let served: Vec<&Share> = by(ShareProtocol::Virtiofs).collect();
     let written_by_hypervisor = by(ShareProtocol::NineP).filter_map(written);
     let writable = unit.writable.iter().cloned().chain(written_by_hypervisor).collect();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, LeaseName, StartUnder};
+use blixard_types::spec::is_directory;
 use blixard_types::spec::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
     VmKind, Volume, encode_arguments,
@@ -12,7 +13,7 @@ use blixard_types::unit::{
 };
 use blixard_types::{Epoch, Spec, VmId};
 
-use crate::fencing::assignment::{Attachment, RunIntent};
+use crate::fencing::assignment::RunIntent;
 use crate::host::attach;
 use crate::host::images::shared_paths;
 use crate::ports::taps::Tap;
@@ -205,7 +206,8 @@ fn environment(
         variables.push((ENV_AGENT, agent.to_string()));
         let pair =
             |volume: &Volume| format!("{}={}", volume.name, volume.label.as_deref().unwrap_or_default());
-        let pairs: Vec<String> = run.spec.volumes.iter().map(pair).collect();
+        let pairs: Vec<String> =
+            run.spec.volumes.iter().filter(|own| !is_directory(&own.image)).map(pair).collect();
         variables.extend((!pairs.is_empty()).then(|| (ENV_VOLUMES, pairs.join(" "))));
     }
     if let Some(identity) = &run.spec.identity {

@@ -5,6 +5,7 @@
 
 use blixard_types::Spec;
 use blixard_types::spec::NetworkMode;
+use blixard_types::spec::is_own_image;
 use blixard_types::spec::{Check, MovePolicy, OnPartition, VolumeKind};
 
 use super::command::{
@@ -133,6 +134,7 @@ features! {
         MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
         Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
         HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
+        Places: "a share that holds state, or an image at an absolute path",
         Lans: "`network.lans`, `network.ipv6`, or `interfaces` beside `network`",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
@@ -142,7 +144,8 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 14] = [
+const SPEC_KEYS: [(Feature, UsedBy); 15] = [
+    (Feature::Places, |spec| spec.volumes_of(VolumeKind::Local).any(|(_, own)| !is_own_image(&own.image))),
     (Feature::Lans, |spec| {
         spec.has_ipv6()
             || spec.lans().next().is_some()
@@ -279,6 +282,7 @@ impl Command {
 
 fn policy_feature(policy: &super::access::Policy) -> Feature {
     let newest_first = [
+        (policy.tenants.values().any(|own| !own.allow.image_directories.is_empty()), Feature::Places),
         (policy.tenants.values().any(|own| !own.allow.lans.is_empty()), Feature::Lans),
         (policy.gitops.values().any(super::gitops::GitopsPolicy::has_newer_keys), Feature::GitopsInputs),
         (policy.backups().all().any(|(.., own)| own.location() != *own), Feature::Upkeep),

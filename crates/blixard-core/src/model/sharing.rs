@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use blixard_types::spec::{OnPartition, Share, ShareProtocol};
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{NodeId, STORE_DIR, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -27,15 +28,17 @@ pub enum DirectoryUse {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sharing {
     pub virtiofs: bool,
-    /// The host directories that may be shared with guests, by absolute path.
+    /// The host directories that may be shared with guests, by absolute path. One with a trailing slash holds images
+    /// instead.
     pub directories: BTreeMap<String, DirectoryUse>,
 }
 
 /// What a VM's shared directory requires of a host, without the settings that only the guest sees.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareRequirement {
-    protocol: ShareProtocol,
-    /// The host directory to share, and whether the guest may write to it. `None` for the Nix store.
+    /// `None` for an image that is used in place.
+    protocol: Option<ShareProtocol>,
+    /// The host's path, and whether the guest may write to it. `None` for the Nix store and a relative share.
     directory: Option<(String, DirectoryUse)>,
 }
 
@@ -52,27 +55,42 @@ pub enum NoShare {
     NotWritable { directory: String },
     #[error("the host has no virtiofsd, which the VM's shares require")]
     NoVirtiofs,
+    #[error("the host does not allow the image {image}: add its directory to the host's `image_directories`")]
+    NoImageDirectory { image: String },
 }
 
 impl ShareRequirement {
     /// What a host must allow in order to share the directories that a VM's spec lists.
     #[must_use]
     pub fn of(spec: &Spec) -> BTreeSet<Self> {
-        spec.shares.iter().map(Self::of_share).collect()
+        let images = spec.places().filter(|path| !is_directory(path));
+        let images = images
+            .map(|path| Self { protocol: None, directory: Some((path.to_owned(), DirectoryUse::Write)) });
+        spec.shares.iter().map(Self::of_share).chain(images).collect()
     }
 
     fn of_share(share: &Share) -> Self {
         let access = if share.read_only { DirectoryUse::Read } else { DirectoryUse::Write };
-        let directory = (!share.is_store()).then(|| (share.source.clone(), access));
-        Self { protocol: share.protocol, directory }
+        let directory =
+            (!share.is_store() && is_in_place(&share.source)).then(|| (share.source.clone(), access));
+        Self { protocol: Some(share.protocol), directory }
     }
 }
 
 impl ClusterState {
-    /// The host directories in which a VM keeps data.
+    /// The host directories in which a VM keeps data, unless they are recorded as its volumes.
     pub fn data_shares<'a>(&'a self, id: &VmId, spec: &'a Spec) -> impl Iterator<Item = &'a str> + use<'a> {
         let settings = self.data.settings.get(self.owner_of(id));
-        let sources = spec.writable_shares().map(|share| share.source.as_str());
+        let records = self.volumes.get(id);
+        let is_recorded = move |share: &Share| {
+            spec.volume_of(share)
+                .zip(records)
+                .is_some_and(|(own, all)| all.values().any(|record| record.image == own.image))
+        };
+        let sources = spec
+            .writable_shares()
+            .filter(move |share| is_in_place(&share.source) && !is_recorded(share))
+            .map(|share| share.source.as_str());
         sources.filter(move |source| settings.is_none_or(|own| !own.disposable.contains(*source)))
     }
 
@@ -123,9 +141,19 @@ impl Sharing {
         requirements.into_iter().try_for_each(|requirement| self.grant(requirement))
     }
 
+    /// Each has a trailing slash.
+    pub fn image_directories(&self) -> impl Iterator<Item = &String> {
+        self.directories.keys().filter(|path| is_directory(path))
+    }
+
     fn grant(&self, requirement: &ShareRequirement) -> Result<(), NoShare> {
         if let Some((directory, wanted)) = &requirement.directory {
             match self.directories.get(directory) {
+                _ if requirement.protocol.is_none() => {
+                    if !self.image_directories().any(|above| directory.starts_with(above)) {
+                        return Err(NoShare::NoImageDirectory { image: directory.clone() });
+                    }
+                }
                 None => return Err(NoShare::NotNamed { directory: directory.clone() }),
                 Some(allowed) if allowed < wanted => {
                     return Err(NoShare::NotWritable { directory: directory.clone() });
@@ -133,7 +161,7 @@ impl Sharing {
                 Some(_) => {}
             }
         }
-        if requirement.protocol == ShareProtocol::Virtiofs && !self.virtiofs {
+        if requirement.protocol == Some(ShareProtocol::Virtiofs) && !self.virtiofs {
             Err(NoShare::NoVirtiofs)
         } else {
             Ok(())

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::VolumeKind;
+use blixard_types::spec::is_in_place;
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,7 @@ pub struct Volume {
     pub instance: Epoch,
     /// The volume's size, which never shrinks.
     pub size_mib: u64,
-    /// The path of the volume's disk image, relative to the VM's state directory.
+    /// The path of the volume's disk image, as in its spec.
     pub image: String,
     /// Whether the volume's disk image exists and may hold data.
     pub made: Creation,
@@ -63,9 +64,9 @@ impl Volume {
         self.rbd.is_none().then_some(self.node)
     }
 
-    /// The space that the image takes on the disk of `node`.
-    pub(crate) const fn disk_mib(&self) -> u64 {
-        if self.rbd.is_some() { 0 } else { self.size_mib }
+    /// The space that the image takes in the state directory of `node`.
+    pub(crate) fn disk_mib(&self) -> u64 {
+        if self.rbd.is_some() || is_in_place(&self.image) { 0 } else { self.size_mib }
     }
 }
 
@@ -244,7 +245,9 @@ impl ClusterState {
 
     /// The additional resources that a VM with this spec needs on a host, excluding volumes that are already counted.
     pub fn needs(&self, id: &VmId, spec: &Spec) -> Usage {
-        let new = self.local_volumes(id, spec).filter(|(_, _, record)| record.is_none());
+        let new = self
+            .local_volumes(id, spec)
+            .filter(|(_, own, record)| record.is_none() && !is_in_place(&own.image));
         let new_mib = new.map(|(_, wanted, _)| wanted.size_mib).sum();
         Usage::of(spec).and(Usage { disk_mib: new_mib, ..Usage::default() })
     }

@@ -115,6 +115,10 @@ pub enum CopyError {
     )]
     NoSocket,
     #[error(
+        "the share {path} can be copied only while its VM is stopped; stop the VM, or put the share on ZFS or in a subvolume of btrfs"
+    )]
+    NotFreezable { path: String },
+    #[error(
         "the imported disk {path} has not replaced its volume yet; start the VM once, or remove that file"
     )]
     PendingImport { path: String },

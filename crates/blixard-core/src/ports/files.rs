@@ -11,6 +11,7 @@ use crate::model::data::SnapshotKey;
 pub struct FilesQuery {
     pub source: FilesSource,
     pub volume: VolumeName,
+    pub is_share: bool,
     /// The path in the volume's file system.
     pub path: String,
     pub extracts: bool,

@@ -79,6 +79,9 @@ pub trait ChangedBlocks: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
 }
 
+/// Work that must happen at the instant of a seal, while the guest is paused.
+pub type InPause = BoxFuture<'static, std::io::Result<()>>;
+
 /// A guest has at most one set of mirrors. Every call returns within a few seconds.
 pub trait Mirrors: ChangedBlocks {
     /// Starts one mirror for each target, after removing those of an earlier attempt.
@@ -96,7 +99,12 @@ pub trait Mirrors: ChangedBlocks {
     ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
 
     /// Ends `count` mirrors at one instant. The guest may be paused for that, and is resumed even if the daemon dies.
-    fn seal(&self, guest: RunningGuest, count: usize) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    fn seal(
+        &self,
+        guest: RunningGuest,
+        count: usize,
+        meanwhile: Option<InPause>,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
 
     /// Removes the guest's mirrors, if it has any.
     fn remove(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>>;

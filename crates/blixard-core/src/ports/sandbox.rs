@@ -71,6 +71,19 @@ pub struct Access {
     pub is_background: bool,
     /// Whether the program is a trusted wrapper that gives itself a host name, and then drops the capability for that.
     pub sets_host_name: bool,
+    pub privilege: Privilege,
+}
+
+/// What a program needs for the files of a share, which have any owner.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Privilege {
+    #[default]
+    None,
+    ReadsFiles,
+    /// It can also set owners and modes in its writable mounts, but create no device.
+    OwnsFiles,
+    /// It is not confined, so that it can mount and snapshot file systems. It must read no guest's file.
+    Root,
 }
 
 /// A directory of the host that the program sees at another path. The permissions of its files still apply.

@@ -33,7 +33,7 @@ pub trait ImportWriter: Send {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeImage {
     pub name: VolumeName,
-    /// The volume's disk image file, relative to the VM's directory. A shared image may have an absolute path.
+    /// The volume's disk image file, as in its spec.
     pub image: String,
     /// The volume's requested size. If the existing image is larger, a local one is left as it is and an ephemeral one
     /// is recreated.
@@ -43,6 +43,8 @@ pub struct VolumeImage {
     pub fs_type: Option<FileSystem>,
     /// The file system label.
     pub label: Option<String>,
+    /// Whether it is a share that the hypervisor itself serves, under its account.
+    pub is_9p: bool,
 }
 
 /// The lifetime and origin of a volume's disk image.
@@ -115,6 +117,9 @@ pub enum VolumeError {
     /// The disk image's path escapes the VM's directory, or is not a regular file.
     #[error("{image} is not a regular file inside the VM's directory")]
     NotPlain { image: String },
+    /// About a share that holds state, or an image at an absolute path.
+    #[error("cannot use {path}: {reason}")]
+    Place { path: String, reason: String },
     #[error("shared volume {volume} does not exist at {path}")]
     NotThere { volume: VolumeName, path: String },
     #[error(transparent)]

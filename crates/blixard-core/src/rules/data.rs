@@ -11,7 +11,8 @@ mod restore;
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::Hypervisor;
+use blixard_types::spec::is_directory;
+use blixard_types::spec::is_in_place;
 use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
 
 use crate::model::access::QuotaResource;
@@ -44,7 +45,10 @@ impl ClusterState {
                 self.check_space(&operation, operation.size_mib(), 0)?;
                 Ok(operation)
             }
-            OperationRequest::Export { volume, snapshot } => self.plan_export(id, volume, snapshot.as_ref()),
+            OperationRequest::Export { volume, snapshot } => {
+                let export = self.plan_export(id, volume, snapshot.as_ref())?;
+                check_only_images(&export).map(|()| export)
+            }
             OperationRequest::Backup { repository, initializes }
             | OperationRequest::PinnedBackup { repository, initializes } => {
                 self.usable_repository(id.tenant(), repository)?;
@@ -123,9 +127,17 @@ impl ClusterState {
         id: &VmId,
         select: impl Fn(&VolumeName) -> bool,
     ) -> Result<(NodeId, Images), Rejection> {
-        let created = self.volumes_of(id).filter(|(name, volume)| {
-            volume.made == Creation::Created && volume.disposition == VolumeDisposition::Keep && select(name)
-        });
+        // A path that the VM no longer declares is the user's again, or an ordinary share.
+        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let is_left = |image: &str| {
+            is_in_place(image) && spec.is_some_and(|spec| spec.places().all(|own| own != image))
+        };
+        let created =
+            self.volumes_of(id).filter(|(_, volume)| !is_left(&volume.image)).filter(|(name, volume)| {
+                volume.made == Creation::Created
+                    && volume.disposition == VolumeDisposition::Keep
+                    && select(name)
+            });
         let (mut node, mut images) = (None, Images::new());
         for (name, volume) in created {
             let host = self.host_for(id, name, volume);
@@ -158,7 +170,9 @@ impl ClusterState {
                 if *generation == vm.target && vm.should_keep_placement() =>
             {
                 let hypervisor = self.target_spec(vm).map(|spec| spec.hypervisor).unwrap_or_default();
-                if hypervisor != Hypervisor::Qemu && volumes.keys().any(|name| self.uses(id, name)) {
+                if self.target_spec(vm).is_some_and(|spec| !spec.copies_while_running())
+                    && volumes.keys().any(|name| self.uses(id, name))
+                {
                     let hypervisor = hypervisor.name().to_owned();
                     return Err(Refused::NotLive { vm: id.clone(), hypervisor }.into());
                 }
@@ -312,4 +326,12 @@ impl ClusterState {
             None => Ok(repository),
         }
     }
+}
+
+/// Only an image can leave its host.
+fn check_only_images(export: &Operation) -> Result<(), Rejection> {
+    let share = export.volumes.iter().find(|(_, own)| is_directory(&own.image));
+    share.map_or(Ok(()), |(name, _)| {
+        Err(VolumeRejection::IsShare { id: VolumeId { vm: export.vm.clone(), name: name.clone() } }.into())
+    })
 }

@@ -127,7 +127,7 @@ impl ClusterState {
             .flat_map(|spec| spec.volumes_of(VolumeKind::Local))
             .map(|(name, volume)| (name, volume.size_mib))
             .collect();
-        let there = self.volumes_of(id).filter(|(_, record)| record.stored_on() == Some(node));
+        let there = self.volumes_of(id).filter(|(_, record)| record.node == node && record.disk_mib() > 0);
         there.map(|(name, record)| wanted.get(name).copied().unwrap_or_default().max(record.size_mib)).sum()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use blixard_types::spec::VolumeKind;
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use crate::model::command::VmDefinition;
@@ -59,7 +60,9 @@ impl ClusterState {
                     (None, _) => return Err(Refused::IsLocal { id }.into()),
                     (Some(_), _) => return Err(Refused::IsRbd { id }.into()),
                 }
-                if volume.image != record.image && (owner, own) == (vm, &name) {
+                let (old, new) = (&record.image, &volume.image);
+                let is_fixed = is_in_place(old) || is_in_place(new) || is_directory(old) != is_directory(new);
+                if old != new && (is_fixed || (owner, own) == (vm, &name)) {
                     let image = record.image.clone();
                     return Err(Refused::OtherImage { id, image }.into());
                 }

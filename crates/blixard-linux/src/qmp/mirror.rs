@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
+use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget, Mirrors, NO_DISK};
 use blixard_core::ports::sandbox::{Access, Input, Limits, Network, Sandbox, SandboxedProgram};
 use serde::Deserialize;
@@ -27,6 +28,8 @@ const PREFIX: &str = "blixard-copy-";
 const BUFFER_BYTES: u64 = 1 << 20;
 /// A guest counts as busy if it has used a disk within this time.
 const BUSY_IDLE_MAX: Duration = Duration::from_millis(100);
+/// Shorter than the time after which the guard resumes the guest.
+const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Longer than the longest pause.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -77,15 +80,25 @@ impl Mirrors for QmpMirrors {
         Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| session.mirror_progress(count).await))
     }
 
-    fn seal(&self, guest: RunningGuest, count: usize) -> BoxFuture<'_, Result<(), HypervisorError>> {
+    fn seal(
+        &self,
+        guest: RunningGuest,
+        count: usize,
+        meanwhile: Option<InPause>,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
         let (qmp, sandbox, (sender, sealed)) =
             (self.qmp.clone(), Arc::clone(&self.sandbox), oneshot::channel());
         let mut seals = self.seals.lock().unwrap_or_else(PoisonError::into_inner);
         while seals.try_join_next().is_some() {}
         seals.spawn(async move {
-            drop(sender.send(
-                qmp.call(guest, TIMEOUT, async move |session| session.seal(count, sandbox).await).await,
-            ));
+            drop(
+                sender.send(
+                    qmp.call(guest, TIMEOUT, async move |session| {
+                        session.seal(count, meanwhile, sandbox).await
+                    })
+                    .await,
+                ),
+            );
         });
         Box::pin(async {
             sealed.await.unwrap_or_else(|lost| Err(HypervisorError::Failed { reason: lost.to_string() }))
@@ -253,14 +266,19 @@ impl QmpSession {
             .any(|idle| Duration::from_nanos(idle) < BUSY_IDLE_MAX))
     }
 
-    async fn seal(&mut self, count: usize, sandbox: Arc<dyn Sandbox>) -> io::Result<()> {
+    async fn seal(
+        &mut self,
+        count: usize,
+        meanwhile: Option<InPause>,
+        sandbox: Arc<dyn Sandbox>,
+    ) -> io::Result<()> {
         // One mirror ends at one instant by itself.
-        if count == 1 {
+        if count == 1 && meanwhile.is_none() {
             self.complete(count).await?;
         } else if self.is_running().await? {
-            return self.seal_in_pause(count, &*sandbox).await;
+            return self.seal_in_pause(count, meanwhile, &*sandbox).await;
         } else {
-            self.complete_while_paused(count).await?;
+            self.complete_while_paused(count, meanwhile).await?;
         }
         self.remove_mirrors().await
     }
@@ -269,7 +287,12 @@ impl QmpSession {
         Ok(self.status().await? == "running")
     }
 
-    async fn seal_in_pause(&mut self, count: usize, sandbox: &dyn Sandbox) -> io::Result<()> {
+    async fn seal_in_pause(
+        &mut self,
+        count: usize,
+        meanwhile: Option<InPause>,
+        sandbox: &dyn Sandbox,
+    ) -> io::Result<()> {
         let started = Notify::new();
         let mut output = |_: &[u8]| started.notify_one();
         let mut guard =
@@ -282,9 +305,9 @@ impl QmpSession {
             () = started.notified() => {}
         }
         let stopped = self.execute::<IgnoredAny>("stop").await;
-        let completed = async { stopped.and(self.complete_while_paused(count).await) };
+        let completed = async { stopped.and(self.complete_while_paused(count, meanwhile).await) };
         let completed =
-            tokio::time::timeout(TIMEOUT / 4, completed).await.unwrap_or_else(|late| Err(late.into()));
+            tokio::time::timeout(PAUSE_MAX, completed).await.unwrap_or_else(|late| Err(late.into()));
         if let Err(error) = self.resume().await {
             drop(guard.await);
             return Err(error);
@@ -297,8 +320,11 @@ impl QmpSession {
         Ok(())
     }
 
-    async fn complete_while_paused(&mut self, count: usize) -> io::Result<()> {
+    async fn complete_while_paused(&mut self, count: usize, meanwhile: Option<InPause>) -> io::Result<()> {
         self.complete(count).await?;
+        if let Some(work) = meanwhile {
+            work.await?;
+        }
         if self.is_running().await? {
             Err(io::Error::other("the guest has resumed too early"))
         } else {

@@ -152,7 +152,7 @@ async fn seal(end: &'static str, resumes_early: bool) -> (Result<(), HypervisorE
         }
     });
     let mirrors = QmpMirrors::new(machine.qmp.clone(), Arc::new(blixard_fakes::sandbox::ChildProcesses));
-    let result = blixard_core::ports::mirror::Mirrors::seal(&mirrors, machine.guest.clone(), 2).await;
+    let result = blixard_core::ports::mirror::Mirrors::seal(&mirrors, machine.guest.clone(), 2, None).await;
     (result, commands.lock().unwrap()[1..].join(" "))
 }
 

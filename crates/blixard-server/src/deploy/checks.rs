@@ -52,9 +52,9 @@ impl Resolved {
         self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
         let specs = specs(vms);
         self.check_current(|state| {
-            state
-                .before_checks(&specs, &flake.rollout, flake.identity())?
-                .check_routes(&flake.vms, &flake.rollout)
+            let then = state.before_checks(&specs, &flake.rollout, flake.identity())?;
+            vms.iter().try_for_each(|own| then.check_one_host(&own.vm, &own.system, &own.spec))?;
+            then.check_routes(&flake.vms, &flake.rollout)
         })
         .await?;
         self.check_current(|state| Ok(state.check_sign_ins(&specs, &flake.rollout)?)).await?;

@@ -82,10 +82,10 @@ impl Resolved {
         }
         let data = &mut flake.rollout.data;
         let mut repositories: BTreeMap<_, Vec<&VmId>> = BTreeMap::new();
-        for own in vms
-            .iter()
-            .filter(|own| !own.data.starts_empty && found.empty.iter().any(|empty| empty.vm == own.vm))
-        {
+        for own in vms.iter().filter(|own| {
+            !own.data.starts_empty
+                && (found.adopting.contains(&own.vm) || found.empty.iter().any(|empty| empty.vm == own.vm))
+        }) {
             let owner = data.renames.get(&own.vm).unwrap_or(&own.vm);
             let is_new = self.server.state.read(|state| !state.volumes.contains_key(owner));
             if let Some(backup) = own.rollout.protection.backup.as_ref().filter(|_| is_new) {
@@ -123,10 +123,11 @@ impl Resolved {
         });
         let listed = self.read_repository(tenant, name, &series.concat()).await;
         for (&id, series) in vms.iter().zip(&series) {
+            let starts = if found.adopting.contains(id) { "may start" } else { "starts" };
             let all = match &listed {
                 Ok(all) => all.iter().filter(|backup| backup.belongs_to(series)),
                 Err(error) => {
-                    found.warn(id, &format!("it starts empty, and the repository {name} could not be checked for its backups: {}", status::first_line(error)));
+                    found.warn(id, &format!("it {starts} empty, and the repository {name} could not be checked for its backups: {}", status::first_line(error)));
                     continue;
                 }
             };
@@ -135,8 +136,10 @@ impl Resolved {
             };
             let restore = restore_hint(id, Some(self.server.clock.wall().since(newest.taken)));
             if newest.cluster == cluster {
-                found
-                    .warn(id, &format!("it starts empty, but has backups; to get that data back, {restore}"));
+                found.warn(
+                    id,
+                    &format!("it {starts} empty, but has backups; to get that data back, {restore}"),
+                );
             } else {
                 data.foreign_backups.insert(id.clone(), newest.taken);
                 found.notes.retain(|note| note.vm != *id || !note.text.ends_with("starts empty"));

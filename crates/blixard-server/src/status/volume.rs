@@ -17,6 +17,16 @@ pub(super) fn rejection(rejection: &VolumeRejection) -> Status {
             );
             with_hint(Status::failed_precondition(text), &hint)
         }
+        VolumeRejection::Overlaps { .. } => precondition(
+            "use another path or `renamedFrom`, or stop the owner and run `blixard volume delete`, which leaves the files there",
+        ),
+        VolumeRejection::WhichHost { .. } => precondition(
+            "list the directory on one host, set `placement.constraints`, or cordon the others until the VM has started",
+        ),
+        VolumeRejection::NeedsPath { .. } => precondition("deploy the VM first, and then repeat the command"),
+        VolumeRejection::OtherForm { .. } | VolumeRejection::IsShare { .. } => {
+            precondition("copy its files with `blixard snapshot cp` or `blixard backup cp`")
+        }
         VolumeRejection::InUse { .. } => precondition("stop the VM first with `blixard vm stop`"),
         VolumeRejection::OtherImage { .. } => {
             precondition("keep the volume's `image`, or give the new volume a different name")

@@ -64,6 +64,7 @@ async fn attach(keys: &str, fault: &str) -> (String, String, String, bool) {
         origin: ImageOrigin::Local { instance: Epoch(1), made: Creation::Created },
         fs_type: None,
         label: None,
+        is_9p: false,
     };
     let order = RbdOrder {
         vm: "shop/db".parse().unwrap(),

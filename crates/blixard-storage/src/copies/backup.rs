@@ -13,6 +13,7 @@ mod download;
 mod hashes;
 pub(super) mod manifest;
 pub(crate) mod qcow2;
+mod shares;
 #[cfg(test)]
 mod tests;
 
@@ -29,10 +30,13 @@ use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_core::time::UnixMillis;
 use blixard_types::VolumeName;
+use blixard_types::spec::is_directory;
 use serde::{Deserialize, Serialize};
 
+use super::shares::files_in;
 use super::{DiskCopies, file, repository_of};
 use crate::disk::{blocking, failed, make_dir, names, read_json, remove, set_mode, sync, write_json};
+use crate::restic::MountedShare;
 use crate::restic::NewBackup;
 use changes::Attempt;
 use delta::NeedsBase;
@@ -78,6 +82,7 @@ fn lay_out(manifest: &Manifest, dir: &Path) -> io::Result<()> {
             file.sync_all()?;
         }
     }
+    manifest.shares.keys().try_for_each(|name| std::fs::create_dir(files_in(dir, name)))?;
     write_json(&dir.join(MANIFEST), manifest)
 }
 
@@ -105,11 +110,21 @@ impl DiskCopies {
             .unzip();
         let scanned =
             last.as_ref().map(|last| last.scanned).filter(|at| now.0.abs_diff(at.0) < SCAN_INTERVAL_MS);
-        let chains = last.map(|last| last.manifest.volumes).unwrap_or_default();
+        let (mut chains, shares) =
+            last.map(|last| (last.manifest.volumes, last.manifest.shares)).unwrap_or_default();
+        let mut images = job.clone();
+        images.order.volumes.retain(|_, own| !is_directory(&own.image));
+        let has_shares = images.order != job.order;
+        if has_shares {
+            chains.clear();
+            self.capture(job, attached.unwrap_or(&BTreeSet::new())).await?;
+        }
+        let (shares, rereads) = self.count_shares(job, &shares).await?;
         let mut attempt = Attempt {
             copies: self,
-            job,
-            attached,
+            job: &images,
+            attached: attached.filter(|_| !has_shares),
+            consumes_copies: has_shares,
             chains,
             mark,
             must_scan: scanned.is_none(),
@@ -125,7 +140,9 @@ impl DiskCopies {
             let Some((reason, (volume, _))) = needs_base(&error).zip(ended) else { return Err(error) };
             tracing::info!(vm = %job.vm, %volume, %reason, "beginning a new base for a volume");
         };
-        let manifest = Manifest::new(job.order.key.to_string(), volumes);
+        let (mut manifest, parent) =
+            (Manifest::new(job.order.key.to_string(), volumes), parent.filter(|_| !rereads));
+        manifest.shares = shares;
         let record = Record { url, manifest, scanned: scanned.unwrap_or(now), parent, result: None };
         blocking(move || {
             let files = work.join(FILES);
@@ -145,12 +162,23 @@ impl DiskCopies {
         let mut record: Record = read_json(&work.join(RECORD))
             .ok_or_else(|| failed("read", &work.join(RECORD))(io::ErrorKind::InvalidData.into()))?;
         if record.result.is_none() {
+            let mut shares = Vec::new();
+            for (name, own) in &record.manifest.shares {
+                let from = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
+                shares.push(MountedShare {
+                    from,
+                    name: files_in(Path::new(""), name),
+                    files: own.files,
+                    excluded: &own.devices,
+                });
+            }
             let earlier = record.manifest.volumes.values().flat_map(|chain| chain.files.iter().rev().skip(1));
             let backup = NewBackup {
                 host: &job.vm.to_string(),
                 dir: &work.join(FILES),
                 parent: record.parent.as_deref(),
                 reused: earlier.map(|part| part.size_bytes).collect(),
+                shares,
                 job: Some(job),
             };
             let result = self.restic.back_up(repository_of(job)?, &backup, upload).await;

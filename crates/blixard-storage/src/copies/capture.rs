@@ -14,6 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget};
+use blixard_types::spec::is_directory;
 use blixard_types::{VmId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
@@ -69,10 +70,15 @@ impl DiskCopies {
         may_clone: bool,
     ) -> Result<(), CopyError> {
         let work = self.fresh_work_dir(job).await?;
+        let mut shares = self.begin_shares(job, attached).await?;
+        // One share has one instant by itself.
+        if attached.len() <= 1 {
+            self.freeze(std::mem::take(&mut shares), None).await?;
+        }
         let in_ceph = self.capture_rbd(job, &work, attached).await?;
         let (vm, mut volumes, dir, attached) =
             (job.vm.clone(), job.order.volumes.clone(), work.clone(), attached.clone());
-        volumes.retain(|name, _| !job.order.rbd.contains_key(name));
+        volumes.retain(|name, own| !job.order.rbd.contains_key(name) && !is_directory(&own.image));
         let may_clone = may_clone && in_ceph.is_empty();
         let state_dir = self.volumes.state_dir.clone();
         let (live, idle, clones) = blocking(move || {
@@ -94,12 +100,12 @@ impl DiskCopies {
         .await?;
         file::copy_all(idle, Arc::clone(&job.progress)).await?;
         if live.is_empty() {
-            return Ok(());
+            return self.freeze(shares, Some((&job.vm, 0))).await;
         }
         let marker = self.dir_of(&job.vm).join(MARKER);
         tokio::fs::write(&marker, "").await.map_err(failed("create", &marker))?;
         let scope = if clones { MirrorScope::NewWrites } else { MirrorScope::Everything };
-        file::within_space(&work, self.mirror(job, &work, &live, scope)).await?;
+        file::within_space(&work, self.mirror(job, &work, &live, scope, shares)).await?;
         blocking(move || remove(&marker)).await
     }
 
@@ -109,6 +115,7 @@ impl DiskCopies {
         work: &Path,
         disks: &[Disk],
         scope: MirrorScope,
+        shares: super::shares::Pending,
     ) -> Result<(), CopyError> {
         let (mut servers, mut connections) = (Vec::new(), Vec::new());
         for (_, pair) in disks {
@@ -135,7 +142,11 @@ impl DiskCopies {
                 progress = Arc::new(|_, _| ());
             }
             self.catch_up(job, disks.len(), &progress).await?;
-            Ok(self.mirrors.seal(guest, disks.len()).await?)
+            if shares.is_empty() {
+                Ok(self.mirrors.seal(guest, disks.len(), None).await?)
+            } else {
+                self.freeze(shares, Some((&job.vm, disks.len()))).await
+            }
         };
         // Each server exits when the hypervisor disconnects, after it has written everything.
         tokio::try_join!(try_join_all(servers), mirrored).map(drop)

@@ -1,10 +1,11 @@
-//! Serves the image in a snapshot or a backup to the confined program that reads its file system.
+//! Serves the image in a snapshot or a backup to the confined program that reads its file system, and reads shares.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, RepositoryAccess};
@@ -17,6 +18,7 @@ use crate::disk::blocking;
 use crate::ext4::program::serve;
 use crate::program::Program;
 use crate::restic::mount::Connection;
+use crate::tree::{Directory, Tree};
 
 const READER: Program = Program { name: "the reader of the file system", package: "blixard" };
 /// Finding a section's blocks reads a table of each delta.
@@ -82,7 +84,48 @@ fn unreadable(query: &FilesQuery) -> impl Fn(io::Error) -> CopyError + use<> {
     move |cause| CopyError::Files { volume: volume.clone(), reason: cause.to_string() }
 }
 
+/// Gives each reader of a snapshot a mount of its own.
+static READERS: AtomicU64 = AtomicU64::new(0);
+
+fn send<T: Tree>(tree: &T, root: T::Node, query: &FilesQuery, mut sink: FilesSink) -> io::Result<()> {
+    tree.send(root, &query.path, query.extracts, &mut |part| {
+        if sink(part) { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    })
+}
+
 impl DiskCopies {
+    async fn read_share(
+        &self,
+        query: FilesQuery,
+        repository: Option<RepositoryAccess>,
+        sink: FilesSink,
+    ) -> Result<(), CopyError> {
+        let failed = unreadable(&query);
+        match query.source.clone() {
+            FilesSource::Snapshot(vm, key) => {
+                let user = READERS.fetch_add(1, Ordering::Relaxed).to_string();
+                let opened = self.open_share(&self.snapshot_dir(&vm, &key), &query.volume, &user).await?;
+                let root = opened.path.clone();
+                let sent = blocking(move || send(&Directory, root, &query, sink).map_err(failed)).await;
+                self.close(opened).await;
+                sent
+            }
+            FilesSource::Backup(id) => {
+                let repository = repository.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
+                let (connection, other) = Connection::new().map_err(&failed)?;
+                let name = super::shares::files_in("".as_ref(), &query.volume).display().to_string();
+                let sent = blocking(move || {
+                    connection
+                        .greet()
+                        .and_then(|()| send(&connection, connection.node(&id, &name)?, &query, sink))
+                        .map_err(failed)
+                });
+                let (sent, mounted) = tokio::join!(sent, self.restic.mount(&repository, other));
+                sent.or_else(|error| mounted.and(Err(error)))
+            }
+        }
+    }
+
     async fn serve_image(
         &self,
         query: &FilesQuery,
@@ -126,6 +169,9 @@ impl VolumeFiles for DiskCopies {
         sink: FilesSink,
     ) -> BoxFuture<'_, Result<(), CopyError>> {
         Box::pin(async move {
+            if query.is_share {
+                return self.read_share(query, repository, sink).await;
+            }
             let (own, other) = UnixStream::pair().map_err(unreadable(&query))?;
             // Not an argument, which every user of the host could read.
             let path = [("BLIXARD_PATH_FILE", query.path.clone().into())];

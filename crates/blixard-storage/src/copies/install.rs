@@ -12,9 +12,11 @@ use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Images;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{VmId, VolumeName};
 
 use super::file::{self, Pair};
+use super::shares::has_share;
 use super::{DiskCopies, image_in};
 use crate::Work;
 use crate::disk::{failed, make_dir, remove, set_mode, sync};
@@ -53,6 +55,7 @@ pub(super) fn copy_in(
     volume: &VolumeName,
     image: &str,
 ) -> Result<(), CopyError> {
+    let (vm_dir, image) = vm_dir.around(image)?;
     let path = PathBuf::from(vm_dir.path_of(""));
     let target = vm_dir.create_unnamed(source.metadata().map_err(failed("inspect", &path))?.len())?;
     copy(source, &target, &path)?;
@@ -65,7 +68,10 @@ impl Installation {
     fn run(&mut self, volumes: &Images) -> Result<PhaseResult, CopyError> {
         let marker = self.copies.join(BEGUN);
         if !marker.exists() {
-            volumes.keys().try_for_each(|name| file::open(&self.copies, name).map(drop))?;
+            volumes
+                .keys()
+                .filter(|name| !has_share(&self.copies, name))
+                .try_for_each(|name| file::open(&self.copies, name).map(drop))?;
             fs::write(&marker, "").map_err(failed("create", &marker)).and_then(|()| sync(&self.copies))?;
         }
         let images = volumes.iter().map(|(name, image)| VolumeImage {
@@ -75,23 +81,33 @@ impl Installation {
             origin: ImageOrigin::Local { instance: image.instance, made: Creation::Created },
             fs_type: None,
             label: None,
+            is_9p: false,
         });
         let images: Vec<_> = images.collect();
         self.work.clear_conflicts(&images)?;
         for wanted in &images {
-            if image_in(&self.copies, &wanted.name).exists() {
+            if is_directory(&wanted.image) || image_in(&self.copies, &wanted.name).exists() {
                 // An imported disk would replace the restored image at the next start.
                 let import = crate::import::import_name(&wanted.name);
                 if self.work.register.entries().all(|(_, entry)| entry.image != import) {
                     keep_replaced(&self.work.vm_dir, &wanted.name, &import)?;
                 }
-                self.make_room(wanted)?;
-                self.place(wanted)?;
+                if is_directory(&wanted.image) {
+                    self.work.prepare_share(wanted, false)?;
+                } else {
+                    self.make_room(wanted)?;
+                    self.place(wanted)?;
+                }
             }
         }
         let Some((dir, kept)) = &self.kept else { return Ok(PhaseResult::default()) };
         file::finish(dir)?;
-        let missing = kept.volumes.iter().filter(|name| !image_in(dir, name).exists()).cloned().collect();
+        let missing = kept
+            .volumes
+            .iter()
+            .filter(|name| !image_in(dir, name).exists() && !has_share(dir, name))
+            .cloned()
+            .collect();
         Ok(PhaseResult { missing, ..PhaseResult::default() })
     }
 
@@ -152,9 +168,25 @@ impl DiskCopies {
             (self.root(), self.work_dir(job), job.order.volumes.clone(), vm.clone());
         volumes.retain(|name, _| !job.order.rbd.contains_key(name));
         let kept = kept.map(|kept| (self.snapshot_dir(vm, &kept.snapshot), kept.clone()));
+        for (name, own) in &volumes {
+            let dir =
+                kept.as_ref().filter(|(_, kept)| kept.volumes.contains(name)).map(|(dir, _)| dir.as_path());
+            if is_directory(&own.image) {
+                self.install_share(job, vm, (name, own), dir).await?;
+            } else if is_in_place(&own.image) {
+                self.volumes.claim(vm, name, &own.image, dir.is_some()).await?;
+            }
+        }
         let installed = self.volumes.with_vm_lock(vm, move |state_dir| {
             let (vm_dir, register) = (VmDir::make(state_dir, &id)?, Register::read(state_dir, &id)?);
-            let work = Work { vm: id, vm_dir, register, owner: None, formatter: Formatter::default() };
+            let work = Work {
+                shares: crate::places::home(state_dir, &id),
+                vm: id,
+                vm_dir,
+                register,
+                owner: None,
+                formatter: Formatter::default(),
+            };
             let made = kept.as_ref().map_or(Ok(()), |(dir, _)| make_dir(&root, dir));
             Ok(made.and_then(|()| Installation { work, copies, kept }.run(&volumes)))
         });

@@ -81,6 +81,7 @@ impl DiskCopies {
             origin: ImageOrigin::Local { instance: image.instance, made: Creation::Reserved },
             fs_type: None,
             label: None,
+            is_9p: false,
         });
         let (vm, images): (_, Vec<_>) = (job.vm.clone(), images.collect());
         let reserved = self.volumes.with_vm_lock(&job.vm, move |state_dir| {
@@ -93,7 +94,14 @@ impl DiskCopies {
                     ))));
                 }
             }
-            let mut work = Work { vm, vm_dir, register, owner: None, formatter: Formatter::default() };
+            let mut work = Work {
+                shares: crate::places::home(state_dir, &vm),
+                vm,
+                vm_dir,
+                register,
+                owner: None,
+                formatter: Formatter::default(),
+            };
             work.clear_conflicts(&images)?;
             work.prepare(&images).map(|_| Ok(()))
         });

@@ -3,14 +3,18 @@
 
 use std::path::Path;
 
+use blixard_core::host::shares::share_name;
 use blixard_core::model::data::{Image, Rename};
 use blixard_core::ports::copies::{CopyError, Job};
+use blixard_types::spec::is_own_image;
 use blixard_types::{Epoch, VolumeId};
 
 use super::DiskCopies;
 use super::install::{copy_in, is_other_file_system};
+use crate::disk::{failed, sync};
 use crate::image::VmDir;
 use crate::import::{import_name, keep_replaced};
+use crate::places;
 use crate::register::{Entry, Kind, Register};
 
 impl DiskCopies {
@@ -53,7 +57,15 @@ fn move_volume(
         }
     }
     register.add(&to.name, new.clone())?;
-    for (before, after) in [(old.image, new.image), (import_name(&from.name), import_name(&to.name))] {
+    let share = places::home(state_dir, &from.vm).join(share_name(&from.name, instance));
+    if share.exists() {
+        let home = places::make_home(state_dir, &to.vm)?;
+        std::fs::rename(&share, home.join(share_name(&to.name, new.instance)))
+            .map_err(failed("rename", &share))?;
+        sync(&home)?;
+    }
+    let image = is_own_image(&old.image).then_some((old.image, new.image));
+    for (before, after) in image.into_iter().chain([(import_name(&from.name), import_name(&to.name))]) {
         let Some(file) = source.open(&before)?.filter(|_| (&from.vm, &before) != (&to.vm, &after)) else {
             continue;
         };

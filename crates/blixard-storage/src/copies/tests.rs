@@ -66,7 +66,12 @@ impl Mirrors for NoHypervisor {
         Box::pin(async { Err(HypervisorError::NoSocket) })
     }
 
-    fn seal(&self, guest: RunningGuest, _: usize) -> BoxFuture<'_, Result<(), HypervisorError>> {
+    fn seal(
+        &self,
+        guest: RunningGuest,
+        _: usize,
+        _: Option<blixard_core::ports::mirror::InPause>,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
         self.remove(guest)
     }
 
@@ -153,6 +158,7 @@ impl Disk {
             origin: ImageOrigin::Local { instance: Epoch(1), made },
             fs_type: None,
             label: None,
+            is_9p: false,
         };
         self.copies.volumes.prepare(vm(), None, VOLUMES.map(image).into()).await.unwrap();
     }

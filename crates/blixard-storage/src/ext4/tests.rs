@@ -24,7 +24,7 @@ fn make(options: &str, commands: &str) -> (tempfile::TempDir, Ext4<File>) {
 
 fn read(system: &Ext4<File>, path: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    system.contents(&system.inode(system.find(path)?)?)?.read_to_end(&mut bytes).map(|_| bytes)
+    system.contents(&system.inode(system.find(ROOT, path)?)?)?.read_to_end(&mut bytes).map(|_| bytes)
 }
 
 #[test]

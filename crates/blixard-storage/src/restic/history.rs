@@ -1,6 +1,6 @@
 //! Tags backups with their origin, lists them, checks them, and removes them.
 //!
-//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `reused:N` and `pinned`.
+//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `reused:N` or `files:N`, and `pinned`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,11 +40,16 @@ struct Listed {
 }
 
 impl Listed {
-    /// Whether restic has read a placeholder, or has left one out.
+    /// Whether restic has read a placeholder, or has left a file out.
     fn is_incomplete(&self) -> bool {
-        let reused = self.tags.iter().find_map(|tag| tag.strip_prefix("reused:")?.parse::<u64>().ok());
+        let differs = |prefix, found: u64| {
+            self.tags
+                .iter()
+                .any(|tag| tag.strip_prefix(prefix).is_some_and(|count| count.parse() != Ok(found)))
+        };
         self.summary.backup_start.is_some()
-            && reused.is_some_and(|count| count != self.summary.files_unmodified)
+            && (differs("reused:", self.summary.files_unmodified)
+                || differs("files:", self.summary.total_files_processed))
     }
 }
 
@@ -53,11 +58,11 @@ fn cluster_tag(upload: &Upload) -> String {
 }
 
 /// The value of `--tag` for a new backup.
-pub(super) fn tags(upload: &Upload, reused: usize) -> String {
+pub(super) fn tags(upload: &Upload, proof: String) -> String {
     let data = upload.history.identities.iter().map(|(volume, id)| format!("data:{volume}={id}"));
     let pin = upload.history.is_pinned.then(|| PINNED.to_owned());
     let recovery = upload.history.recovery.map(|number| format!("recovery:{number}"));
-    [cluster_tag(upload), format!("reused:{reused}")]
+    [cluster_tag(upload), proof]
         .into_iter()
         .chain(data)
         .chain(pin)

@@ -1,8 +1,10 @@
 //! Reads any range of a backup's files, without downloading the rest.
 //!
 //! Only `restic mount` offers that. It gets its FUSE connection from the program `fusermount`, which here hands over a socket
-//! of the daemon. So nothing is mounted, and nothing needs a privilege. `linux/fuse.h` defines the four requests.
+//! of the daemon. So nothing is mounted, and nothing needs a privilege. `linux/fuse.h` defines the requests.
 
+use std::collections::BTreeMap;
+use std::io::Read;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -21,6 +23,8 @@ use super::Restic;
 use super::session::{Call, FILES, ResticSession};
 use crate::copies::backup::qcow2::ReadAt;
 use crate::disk::{failed, make_dir, set_mode};
+use crate::ext4::{number, small};
+use crate::tree::{Status, Tree};
 
 const HELPERS: [&str; 2] = ["fusermount", "fusermount3"];
 /// The argument of the helper once its two descriptors are its standard input and output.
@@ -29,9 +33,13 @@ const PASS: &str = "pass-connection";
 pub(super) const START: &str = r#"exec 9<&0 </dev/null; PATH=$PWD:$PATH exec "$@""#;
 
 const LOOKUP: u32 = 1;
+const GETATTR: u32 = 3;
+const READLINK: u32 = 5;
 const OPEN: u32 = 14;
 const READ: u32 = 15;
 const INIT: u32 = 26;
+const OPENDIR: u32 = 27;
+const READDIR: u32 = 28;
 /// A response must fit into the socket's buffer.
 const READ_MAX: usize = 64 << 10;
 
@@ -119,11 +127,64 @@ impl Connection {
         self.call(INIT, [0; 8], [7_u32, 31, 0, 0].map(u32::to_ne_bytes).as_flattened()).map(drop)
     }
 
+    fn child(&self, above: [u8; 8], name: &[u8]) -> io::Result<[u8; 8]> {
+        self.handle(LOOKUP, above, &[name, b"\0"].concat())
+    }
+
+    /// A file or a directory at the top of a backup.
+    pub(crate) fn node(&self, backup: &str, name: &str) -> io::Result<[u8; 8]> {
+        [backup, name].iter().try_fold(1_u64.to_ne_bytes(), |above, name| self.child(above, name.as_bytes()))
+    }
+
     pub(crate) fn open(&self, backup: &str, name: &str) -> io::Result<StoredFile<'_>> {
-        let node = [backup, name].iter().try_fold(1_u64.to_ne_bytes(), |above, name| {
-            self.handle(LOOKUP, above, format!("{name}\0").as_bytes())
-        })?;
-        Ok(StoredFile { connection: self, node, handle: self.handle(OPEN, node, &[0; 8])? })
+        self.open_node(OPEN, self.node(backup, name)?)
+    }
+
+    fn open_node(&self, opcode: u32, node: [u8; 8]) -> io::Result<StoredFile<'_>> {
+        Ok(StoredFile { connection: self, node, handle: self.handle(opcode, node, &[0; 8])?, offset: 0 })
+    }
+}
+
+impl Tree for Connection {
+    type Node = [u8; 8];
+
+    fn status(&self, node: &[u8; 8]) -> io::Result<Status> {
+        let found = self.call(GETATTR, *node, &[0; 16])?;
+        let field = |at, length| number(&found, at, length);
+        Ok(Status {
+            mode: field(76, 4),
+            owner: [field(84, 4), field(88, 4)],
+            size: field(24, 8),
+            modified_s: field(48, 8),
+        })
+    }
+
+    fn children(&self, node: &[u8; 8]) -> io::Result<BTreeMap<Vec<u8>, [u8; 8]>> {
+        let (directory, mut children, mut offset) = (self.open_node(OPENDIR, *node)?, BTreeMap::new(), 0);
+        loop {
+            let (entries, mut at) = (directory.request(READDIR, offset, READ_MAX)?, 0);
+            // An entry has its inode, the next offset, the length of its name, its type and its name. The last may be cut off.
+            while let Some(name) =
+                entries.get(at + 24..at + 24 + small(number(entries.get(at..).unwrap_or_default(), 16, 4)))
+            {
+                offset = number(&entries, at + 8, 8);
+                at += 24 + name.len().next_multiple_of(8);
+                if !matches!(name, b"." | b"..") {
+                    children.insert(name.to_vec(), self.child(*node, name)?);
+                }
+            }
+            if at == 0 {
+                return Ok(children);
+            }
+        }
+    }
+
+    fn target(&self, node: &[u8; 8]) -> io::Result<Vec<u8>> {
+        self.call(READLINK, *node, &[])
+    }
+
+    fn reader(&self, node: &[u8; 8]) -> io::Result<impl Read> {
+        Ok(self.open_node(OPEN, *node)?.take(self.status(node)?.size))
     }
 }
 
@@ -131,15 +192,34 @@ pub(crate) struct StoredFile<'a> {
     connection: &'a Connection,
     node: [u8; 8],
     handle: [u8; 8],
+    offset: u64,
+}
+
+impl StoredFile<'_> {
+    fn request(&self, opcode: u32, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let length = u32::try_from(length).map_err(io::Error::other)?;
+        self.connection.call(
+            opcode,
+            self.node,
+            &[&self.handle[..], &offset.to_ne_bytes(), &length.to_ne_bytes(), &[0; 20]].concat(),
+        )
+    }
 }
 
 impl ReadAt for StoredFile<'_> {
     fn fill(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        for (chunk, offset) in bytes.chunks_mut(READ_MAX).zip((offset..).step_by(READ_MAX)) {
-            let length = u32::try_from(chunk.len()).map_err(io::Error::other)?;
-            let request = [&self.handle[..], &offset.to_ne_bytes(), &length.to_ne_bytes(), &[0; 20]].concat();
-            io::Read::read_exact(&mut self.connection.call(READ, self.node, &request)?.as_slice(), chunk)?;
-        }
-        Ok(())
+        let mut chunks = bytes.chunks_mut(READ_MAX).zip((offset..).step_by(READ_MAX));
+        chunks.try_for_each(|(chunk, offset)| {
+            self.request(READ, offset, chunk.len())?.as_slice().read_exact(chunk)
+        })
+    }
+}
+
+/// Fails beyond the end.
+impl Read for StoredFile<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.fill(bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
+        Ok(bytes.len())
     }
 }

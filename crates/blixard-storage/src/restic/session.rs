@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
+use blixard_core::ports::sandbox::Privilege;
 use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, SandboxedProgram};
 use blixard_launcher::SecretFile;
 use blixard_types::Sha256Hash;
@@ -41,6 +42,8 @@ const QUERY_RETRY_DELAY_MAX: f64 = 2.0;
 pub(super) struct Call<'a> {
     pub(super) arguments: Vec<&'a str>,
     pub(super) files: Option<Mount>,
+    pub(super) shares: Vec<Mount>,
+    pub(super) privilege: Privilege,
     /// The socket that `restic mount` serves.
     pub(super) connection: Option<Input>,
     /// Receives the progress.
@@ -159,7 +162,7 @@ impl<'a> ResticSession<'a> {
             (&self.access.repository, self.access.repository.backend());
         let mut mounts =
             vec![Mount { from: self.dir.join("cache"), to: CACHE.into(), mode: MountMode::Write }];
-        mounts.extend(call.files.clone());
+        mounts.extend(call.files.iter().chain(&call.shares).cloned());
         // Without a lock, the host name does not matter.
         let sets_host_name = call.connection.is_none() && !self.restic.wrapper.is_empty();
         let mut argv = if call.connection.is_some() {
@@ -188,6 +191,7 @@ impl<'a> ResticSession<'a> {
             input: call.connection.clone(),
             merges_output: !call.is_query,
             sets_host_name,
+            privilege: call.privilege,
             ..Access::default()
         };
         let mut command = self.restic.programs.command("restic", argv, access);

@@ -2,6 +2,7 @@
 //!
 //! See systemd.exec(5), systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
+use blixard_core::ports::sandbox::Privilege;
 use blixard_core::ports::sandbox::{Access, MountMode, Network, SandboxedProgram, Service};
 use zbus::zvariant::{Fd, Value};
 
@@ -80,6 +81,9 @@ fn confinement(
     memory: MemoryController,
 ) -> Vec<Setting> {
     let mut all = limits(program);
+    if program.access.privilege == Privilege::Root {
+        return all;
+    }
     all.extend(program.access.is_background.then(idle_priority).into_iter().flatten());
     all.extend(memory.data_limit(program.limits.memory_max).map(|limit| ("LimitDATA", limit.into())));
     all.extend(identity(program, options));
@@ -174,6 +178,8 @@ fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting
     let mut settings = vec![("SupplementaryGroups", groups.into())];
     match &options.user {
         Some(user) => settings.push(("User", user.clone().into())),
+        // A dynamic user could create no setgid directory.
+        None if program.access.privilege == Privilege::OwnsFiles => {}
         // Also limit processes per user with `LimitNPROC`, because `TasksMax` has no effect if the pids controller is
         // in cgroup v1. This works because a dynamic user belongs to one unit only.
         None => {
@@ -197,17 +203,29 @@ fn network(network: Network) -> Vec<Setting> {
 
 fn sandbox(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
     const CAP_SYS_ADMIN: u64 = 1 << 21;
+    const CAP_DAC_READ_SEARCH: u64 = 1 << 2;
+    /// `CAP_CHOWN`, `CAP_DAC_OVERRIDE`, `CAP_FOWNER`, `CAP_FSETID` and `CAP_SETFCAP`.
+    const OWNER_CAPABILITIES: u64 = 0b1_1011 | 1 << 31;
     const CLONE_NEWUTS: u64 = 0x0400_0000;
-    let allowed = access.sets_host_name.then_some(Allowed {
-        capabilities: CAP_SYS_ADMIN,
-        namespaces: CLONE_NEWUTS,
-        system_calls: &["sethostname"],
-    });
+    let mut allowed = if access.sets_host_name {
+        Allowed { capabilities: CAP_SYS_ADMIN, namespaces: CLONE_NEWUTS, system_calls: &["sethostname"] }
+    } else {
+        Allowed::default()
+    };
+    allowed.capabilities |= match access.privilege {
+        Privilege::None | Privilege::Root => 0,
+        Privilege::ReadsFiles => CAP_DAC_READ_SEARCH,
+        Privilege::OwnsFiles => OWNER_CAPABILITIES,
+    };
+    let is_owner = access.privilege == Privilege::OwnsFiles;
     // Hide the system bus, because it offers services to unprivileged users too.
     let mut hidden = vec!["-/run/dbus".to_owned()];
+    // These capabilities would open the sockets of other services.
+    let sockets = ["-/run/systemd/private", "-/nix/var/nix/daemon-socket", "-/run/docker.sock"];
+    hidden.extend(sockets.into_iter().filter(|_| is_owner).map(str::to_owned));
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));
     let mut all = vec![("InaccessiblePaths", hidden.into()), ("PrivateDevices", true.into())];
-    all.extend(baseline(&[]));
-    all.extend(unprivileged(allowed.unwrap_or_default()));
+    all.extend(baseline(if is_owner { &["RestrictSUIDSGID"] } else { &[] }));
+    all.extend(unprivileged(allowed));
     all
 }

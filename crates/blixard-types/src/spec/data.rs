@@ -1,5 +1,5 @@
 //! The keys that tell the cluster which data belongs to a VM: `renamedFrom`, `mountPoint`, `disposable` and `startEmpty`.
-//! `backup.verify` and the [`HttpRoutes`] are stored with them, because the released types cannot gain a field.
+//! `autostart`, `backup.verify` and the [`HttpRoutes`] are stored with them, because the released types cannot gain a field.
 //!
 //! Like the [rollout settings](super::Rollout), a flake writes them inside a VM's spec, but hosts never receive them.
 
@@ -42,6 +42,9 @@ pub struct DataSettings {
     /// How the ingress handles the requests for the ports.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub http: HttpRoutes,
+    /// Whether a new VM waits for `blixard vm start`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub starts_stopped: bool,
 }
 
 /// The settings as they are written. The comments on the fields go into the JSON schema.
@@ -51,6 +54,8 @@ struct Written {
     /// The VM's former name, in the same tenant. The VM takes over its volumes, snapshots, backups and SSH host key. The
     /// key can be removed once the deployment has succeeded.
     renamed_from: Option<String>,
+    /// With `false`, the VM's first deployment leaves it stopped until `blixard vm start`.
+    autostart: Option<bool>,
     volumes: Vec<WrittenVolume>,
     shares: Vec<WrittenShare>,
     backup: Option<WrittenBackup>,
@@ -68,8 +73,15 @@ struct WrittenVolume {
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 struct WrittenShare {
+    /// Whether the directory belongs to this VM alone, and is part of its snapshots, backups and `update.rollbackData`. It then
+    /// counts as a volume that is named after the tag. A share with a relative `source` always does.
+    state: bool,
+    /// The former name of the volume of a share that holds state.
+    renamed_from: Option<String>,
+    /// Where the guest mounts the share.
+    mount_point: Option<String>,
     /// Whether the VM can do without the files that it has written there. Otherwise a writable share keeps the VM on its
     /// host.
     disposable: bool,
@@ -84,8 +96,12 @@ struct WrittenBackup {
     verify: Option<Schedule>,
 }
 
+const KEYS: [&str; 2] = ["renamedFrom", "autostart"];
 /// Each key, with the key of the object or list that has it, and that type's name in the schema.
-const NESTED_KEYS: [(&str, &str, &str); 5] = [
+const NESTED_KEYS: [(&str, &str, &str); 8] = [
+    ("state", "shares", "Share"),
+    ("renamedFrom", "shares", "Share"),
+    ("mountPoint", "shares", "Share"),
     ("renamedFrom", "volumes", "Volume"),
     ("mountPoint", "volumes", "Volume"),
     ("disposable", "shares", "Share"),
@@ -112,13 +128,23 @@ impl DataSettings {
     /// # Errors
     /// Returns the first problem and its key.
     pub fn parse(json: &Value, spec: &Spec) -> Result<Self, SpecError> {
-        let written: Written = super::parse::read(json)?;
+        let written: Written = super::parse::read(&super::place::with_share_volumes(json))?;
+        for (at, (share, own)) in spec.shares.iter().zip(&written.shares).enumerate() {
+            if own.disposable && spec.volume_of(share).is_some() {
+                rule_broken(
+                    format!("shares[{at}].disposable"),
+                    &true,
+                    "a share with `state` or a relative `source` is kept",
+                )?;
+            }
+        }
         let disposable = spec.shares.iter().zip(&written.shares).filter(|(_, own)| own.disposable);
         let WrittenBackup { start_empty, verify } = written.backup.unwrap_or_default();
         verify.iter().try_for_each(|schedule| schedule.check("backup.verify"))?;
         let mut settings = Self {
             renamed_from: written.renamed_from.map(|name| former_name(&name, spec)).transpose()?,
             starts_empty: start_empty,
+            starts_stopped: written.autostart == Some(false),
             http: http::parse(json, spec)?,
             verify,
             disposable: disposable.map(|(share, _)| share.source.clone()).collect(),
@@ -146,6 +172,9 @@ impl DataSettings {
 
     /// The inverse of [`DataSettings::parse`]: adds the keys to the JSON of `spec`.
     pub fn write(&self, json: &mut Value, spec: &Spec) {
+        if let Some(keys) = json.as_object_mut().filter(|_| self.starts_stopped) {
+            keys.insert("autostart".to_owned(), json!(false));
+        }
         let mut set = |object: &str, key: &str, value: Value| {
             if let Some(object) = json.pointer_mut(object).and_then(Value::as_object_mut)
                 && !matches!(value, Value::Null | Value::Bool(false))
@@ -188,9 +217,9 @@ fn former_name(name: &str, spec: &Spec) -> Result<VmId, SpecError> {
 
 /// A copy of a written spec that lacks these settings.
 pub(super) fn without_keys(json: &Value) -> Value {
-    let mut json = json.clone();
+    let mut json = super::place::with_share_volumes(json);
     let Some(keys) = json.as_object_mut() else { return json };
-    keys.remove("renamedFrom");
+    keys.retain(|key, _| !KEYS.contains(&key.as_str()));
     for (key, parent, _) in NESTED_KEYS {
         let items = match keys.get_mut(parent) {
             Some(Value::Array(items)) => items.as_mut_slice(),
@@ -209,7 +238,7 @@ pub(super) fn extend_schema(root: &mut Value) {
     let written = schemars::schema_for!(Written).to_value();
     let nested =
         NESTED_KEYS.map(|(key, _, name)| (key, format!("/$defs/Written{name}"), format!("/$defs/{name}")));
-    for (key, from, to) in nested.into_iter().chain([("renamedFrom", String::new(), String::new())]) {
+    for (key, from, to) in nested.into_iter().chain(KEYS.map(|key| (key, String::new(), String::new()))) {
         let object = root.pointer_mut(&format!("{to}/properties")).and_then(Value::as_object_mut);
         if let Some((object, schema)) = object.zip(written.pointer(&format!("{from}/properties/{key}"))) {
             object.insert(key.to_owned(), schema.clone());

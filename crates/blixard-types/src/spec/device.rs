@@ -95,7 +95,8 @@ pub struct Volume {
     /// The volume's name, unique within the VM.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// The image file, relative to the VM's state directory.
+    /// The image file, relative to the VM's state directory. A local volume may have an absolute path below one of the
+    /// host's `image_directories`, and is then used in place.
     pub image: String,
     /// The volume's size in MiB.
     #[serde(deserialize_with = "units::mebibytes")]

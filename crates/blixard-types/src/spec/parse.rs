@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -89,8 +90,8 @@ impl Spec {
         self.check_lans()?;
         self.check_account()?;
         self.check_interfaces()?;
-        self.check_volumes()?;
         super::share::check(&self.shares)?;
+        self.check_volumes()?;
         super::device::check(&self.devices)?;
         self.check_credentials()?;
         self.check_secrets()?;
@@ -211,7 +212,7 @@ impl Spec {
             if !seen.insert(&volume.name) {
                 return duplicate(format!("volumes[{at}].name"), &volume.name);
             }
-            let above = |other: &Volume| below(&other.image, &volume.image);
+            let above = |other: &Volume| paths_overlap(&other.image, &volume.image);
             if let Some(other) = self.volumes.iter().take(at).find(|other| above(other)) {
                 return duplicate(format!("volumes[{at}].image"), &other.image);
             }
@@ -283,7 +284,7 @@ pub(super) fn is_file_name(text: &str) -> bool {
     (1..=255).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with('.')
 }
 
-/// Checks the path of a volume's disk image. A shared volume's image may be anywhere on the host. Other images must be
+/// Checks the path of a volume's disk image. A local or shared one may be anywhere on the host. Other images must be
 /// in the VM's state directory.
 fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
     let inside = |image: &str| {
@@ -299,8 +300,9 @@ fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
                     || part.chars().any(char::is_control)
             })
     };
-    let anywhere = volume.kind == VolumeKind::Shared;
+    let anywhere = matches!(volume.kind, VolumeKind::Shared | VolumeKind::Local);
     let image = volume.image.strip_prefix('/').filter(|_| anywhere).unwrap_or(&volume.image);
+    let image = image.strip_suffix('/').filter(|_| volume.kind == VolumeKind::Local).unwrap_or(image);
     if inside(image) && volume.image.len() <= 1024 {
         return Ok(());
     }
@@ -313,11 +315,9 @@ fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
 }
 
 /// Whether two paths are equal, or one contains the other.
-fn below(one: &str, other: &str) -> bool {
-    let within = |dir: &str, path: &str| {
-        path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    within(one, other) || within(other, one)
+#[must_use]
+pub fn paths_overlap(one: &str, other: &str) -> bool {
+    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }
 
 pub(super) fn check_schema(json: &Value) -> Result<(), SpecError> {

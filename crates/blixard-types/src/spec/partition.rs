@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{InterfaceKind, NetworkMode, OnPartition, Spec, SpecError, SpecProblem, VmKind, VolumeKind};
+use super::{InterfaceKind, OnPartition, Spec, SpecError, SpecProblem, VmKind, VolumeKind};
 
 impl Spec {
     pub(super) fn has_volume(&self, kind: VolumeKind) -> bool {

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::parse::{range, rule_broken};
-use super::{Hypervisor, Schedule, Spec, SpecError, VmKind, VolumeKind};
+use super::{Schedule, Spec, SpecError, VmKind, VolumeKind};
 use crate::RepositoryName;
 
 const KEEP_MAX: u64 = 10_000;
@@ -82,14 +82,14 @@ impl Protection {
     }
 
     pub(super) fn validate(&self, spec: &Spec, has_replicas: bool) -> Result<(), SpecError> {
-        const NEEDS_VOLUME: &str = "this needs a volume of the kind `local`";
+        const NEEDS_VOLUME: &str = "this needs a volume of the kind `local`, or a share with `state`";
         let has_volume = spec.volumes_of(VolumeKind::Local).next().is_some();
         if let Some(Backup { to, schedule, keep }) = &self.backup {
             if !has_volume && !spec.has_volume(VolumeKind::Rbd) {
                 return rule_broken(
                     "backup.to".to_owned(),
                     to,
-                    "this needs a volume of the kind `local` or `rbd`",
+                    "this needs a volume of the kind `local` or `rbd`, or a share with `state`",
                 );
             }
             for (name, count) in keep.rules() {
@@ -97,7 +97,7 @@ impl Protection {
             }
             if let Some(schedule) = schedule {
                 schedule.check("backup.schedule")?;
-                if spec.kind == VmKind::Service && spec.hypervisor != Hypervisor::Qemu {
+                if spec.kind == VmKind::Service && !spec.copies_while_running() {
                     let rule = "only a QEMU guest can be backed up while it runs; use QEMU, or set \
                                 `backup.schedule` to null";
                     return rule_broken("backup.schedule".to_owned(), &schedule.cron, rule);

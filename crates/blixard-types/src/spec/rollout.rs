@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::parse::extend_schema;
-use super::{Claim, NetworkMode, Protection, Routes, Spec, VmKind, VolumeKind};
+use super::{Claim, Protection, Routes, Spec, VmKind, VolumeKind};
 use crate::VmId;
 
 /// The largest number of replicas in a group.

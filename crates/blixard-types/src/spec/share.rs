@@ -22,7 +22,7 @@ pub struct Share {
     /// The tag that the guest uses to mount the shared directory.
     pub tag: String,
     /// The directory on the host. Every host shares `/nix/store`. Any other directory must be in the host's
-    /// `shared_directories` setting.
+    /// `shared_directories` setting. With a relative path, Blixard creates a directory for this VM.
     pub source: String,
     /// The protocol with which the directory is shared with the guest: virtiofs or 9p.
     pub protocol: ShareProtocol,
@@ -76,8 +76,8 @@ pub(super) fn check(shares: &[Share]) -> Result<(), SpecError> {
         if !tags.insert(tag) {
             return duplicate(format!("shares[{at}].tag"), tag);
         }
-        if !is_plain_directory(source) {
-            let rule = "expected an absolute path without `.`, `..` or a trailing slash";
+        if !is_plain_directory(source) && !is_plain_directory(&format!("/{source}")) {
+            let rule = "expected a path without `.`, `..` or a trailing slash";
             return rule_broken(format!("shares[{at}].source"), source, rule);
         }
         if *protocol == ShareProtocol::NineP {

@@ -127,7 +127,7 @@ fn invalid_value_is_reported_with_key_and_rule() {
     interfaces = [{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"},{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"}]
         interfaces[1].id: "vm-a" is used twice
     volumes = [{"image":"../data.img","name":"data","sizeMib":1}]
-        volumes[0].image: "../data.img" is not allowed: expected a path inside the VM's state directory
+        volumes[0].image: "../data.img" is not allowed: expected an absolute path, or one inside the VM's state directory
     volumes = [{"image":"data.img","name":"data","sizeMib":0}]
         volumes[0].sizeMib: 0 is out of range, expected 1 to 1073741824
     placement = {"constraints":[{"label":"zone","operator":"in"}]}
@@ -175,7 +175,7 @@ fn task_cannot_have_health_checks() {
 fn invalid_volumes_are_rejected() {
     let mut table = String::new();
     for (pointer, value) in [
-        ("volumes", json!([{ "name": "data", "image": "/dev/sda", "sizeMib": 1 }])),
+        ("volumes", json!([{ "name": "data", "image": "/dev/sda", "sizeMib": 1, "kind": "ephemeral" }])),
         ("volumes", json!([{ "name": "data", "image": "/dev/../etc", "sizeMib": 1, "kind": "shared" }])),
         (
             "volumes",
@@ -194,7 +194,7 @@ fn invalid_volumes_are_rejected() {
         table += &format!("{pointer} = {value}\n    {}\n", refused(&with(pointer, value.clone())));
     }
     insta::assert_snapshot!(table, @r#"
-    volumes = [{"image":"/dev/sda","name":"data","sizeMib":1}]
+    volumes = [{"image":"/dev/sda","kind":"ephemeral","name":"data","sizeMib":1}]
         volumes[0].image: "/dev/sda" is not allowed: expected a path inside the VM's state directory
     volumes = [{"image":"/dev/../etc","kind":"shared","name":"data","sizeMib":1}]
         volumes[0].image: "/dev/../etc" is not allowed: expected an absolute path, or one inside the VM's state directory
@@ -251,7 +251,7 @@ fn share_needs_unique_tag_socket_and_normal_path() {
         json!([share("a b", "/srv", "a.sock")]),
         json!([share("a", "/srv/../etc", "a.sock")]),
         json!([share("a", "/srv/", "a.sock")]),
-        json!([share("a", "srv", "a.sock")]),
+        json!([share("a", "../srv", "a.sock")]),
         json!([share("a", "/srv", "../other/a.sock")]),
         json!([{ "tag": "a", "source": "/srv", "protocol": "virtiofs" }]),
         json!([share("a", "/srv", "a.sock"), share("a", "/srv", "b.sock")]),
@@ -261,9 +261,9 @@ fn share_needs_unique_tag_socket_and_normal_path() {
     }
     insta::assert_snapshot!(table, @r#"
     shares[0].tag: "a b" is not allowed: a tag has 1 to 36 letters, digits, `-`, `_` or `.`, and must not start with `.`
-    shares[0].source: "/srv/../etc" is not allowed: expected an absolute path without `.`, `..` or a trailing slash
-    shares[0].source: "/srv/" is not allowed: expected an absolute path without `.`, `..` or a trailing slash
-    shares[0].source: "srv" is not allowed: expected an absolute path without `.`, `..` or a trailing slash
+    shares[0].source: "/srv/../etc" is not allowed: expected a path without `.`, `..` or a trailing slash
+    shares[0].source: "/srv/" is not allowed: expected a path without `.`, `..` or a trailing slash
+    shares[0].source: "../srv" is not allowed: expected a path without `.`, `..` or a trailing slash
     shares[0].socket: "../other/a.sock" is not allowed: virtiofs needs the name of a socket in the VM's directory, such as `store.sock`
     shares[0].socket: "" is not allowed: virtiofs needs the name of a socket in the VM's directory, such as `store.sock`
     shares[1].tag: "a" is used twice

@@ -18,7 +18,7 @@ use blixard_linux::tap::IpNetworks;
 use blixard_network::{LinuxNetwork, NetworkSettings};
 use blixard_nix::NixCli;
 use blixard_proto::Hello;
-use blixard_storage::{DiskVolumes, Restic};
+use blixard_storage::Restic;
 use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
 use blixard_transport::mesh::Mesh;
 use blixard_types::lease_watchdog::EPOCHS_DIR;
@@ -54,7 +54,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
     let AgentDeps { node, servers, mesh, systemd, nix, clock, uploads, restic, proxy, .. } = deps;
     let dial = Arc::new(move |node| mesh.dial_bulk(node));
     let links = MoveLinks::new(dial, crate::net::cluster::caller, uploads, closures.pace());
-    let volumes = DiskVolumes::new(&config.host.state_dir);
+    let volumes = super::copies::volumes(config, &systemd);
     let ceph = super::copies::ceph(config, &systemd);
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);

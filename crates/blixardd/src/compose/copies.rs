@@ -5,6 +5,7 @@ use std::sync::Arc;
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_storage::ListedPaths;
 use blixard_storage::{Ceph, DiskCopies, DiskVolumes, Programs, Restic};
 use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
 use blixard_types::chain;
@@ -28,6 +29,16 @@ pub(super) fn restic(config: &Config, systemd: &Systemd) -> Restic {
     let blixardd = std::env::current_exe().unwrap_or_default().display().to_string();
     Restic::new(programs(sandbox), &config.host.state_dir, SECRETS_DIR.into())
         .with_own_host_name(vec![blixardd, "with-host-name".to_owned()])
+}
+
+pub(super) fn volumes(config: &Config, systemd: &Systemd) -> DiskVolumes {
+    let host = &config.host;
+    let shares = host.shared_directories.iter().filter(|(_, own)| own.writable).map(|(path, _)| path.clone());
+    let listed = ListedPaths {
+        images: host.image_directories.clone(),
+        written: shares.chain(host.shared_paths().into_values()).collect(),
+    };
+    DiskVolumes::new(&host.state_dir).with_places(programs(Arc::new(sandbox(config, systemd, None))), listed)
 }
 
 pub(super) fn ceph(config: &Config, systemd: &Systemd) -> Option<Arc<Ceph>> {

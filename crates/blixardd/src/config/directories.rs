@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use blixard_core::deploy::validate::HIDDEN;
 use blixard_core::model::DirectoryUse;
 use blixard_types::spec::is_plain_directory;
 use serde::Deserialize;
@@ -57,11 +58,16 @@ pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: 
     found.map(|(path, _)| path.clone()).collect()
 }
 
-/// The directories that may be shared with guests, in the form reported to the cluster.
-pub(crate) fn uses(directories: &BTreeMap<String, SharedDirectory>) -> BTreeMap<String, DirectoryUse> {
+/// The directories that may be shared with guests or hold images, in the form reported to the cluster.
+pub(crate) fn uses(host: &Host) -> BTreeMap<String, DirectoryUse> {
     let allowed =
         |shared: &SharedDirectory| if shared.writable { DirectoryUse::Write } else { DirectoryUse::Read };
-    directories.iter().map(|(path, shared)| (path.clone(), allowed(shared))).collect()
+    let images = host.image_directories.iter().map(|path| (format!("{path}/"), DirectoryUse::Write));
+    host.shared_directories
+        .iter()
+        .map(|(path, shared)| (path.clone(), allowed(shared)))
+        .chain(images)
+        .collect()
 }
 
 /// Validates the shared directories and volumes, and `virtiofsd_command`.
@@ -85,6 +91,14 @@ pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
     };
     if let Some(reason) = host.shared_directories.keys().find_map(wrong) {
         return invalid("host.shared_directories", reason);
+    }
+    let hidden = |path: &String| {
+        let above = HIDDEN.iter().chain(&["/dev"]).find(|above| Path::new(path).starts_with(above))?;
+        Some(format!("{path} is in {above}, where hypervisors cannot open an image"))
+    };
+    if let Some(reason) = host.image_directories.iter().find_map(|path| wrong(path).or_else(|| hidden(path)))
+    {
+        return invalid("host.image_directories", reason);
     }
     volume_problem(host).map_or(Ok(()), |reason| invalid("host.shared_volumes", reason))
 }

@@ -43,6 +43,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.host.shared_volumes = [("media".parse().unwrap(), media)].into();
     expected.host.shared_directories = [("/srv/media".to_owned(), SharedDirectory::default())].into();
     expected.network.lans = [("iot".to_owned(), "vlan30".to_owned())].into();
+    expected.host.image_directories = ["/var/lib/microvms".to_owned()].into();
     expected.host.devices = ["0000:01:00.0".to_owned()].into();
     expected.host.virtiofsd_command = Some("/usr/libexec/virtiofsd".into());
     expected.host.lease_command = Some("/usr/local/bin/blixard-lease".into());
@@ -76,7 +77,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 80);
+    assert_eq!(keys, 81);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse};
 use blixard_types::VmId;
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_view::one_line;
 use clap::Args;
 use serde::Serialize;
@@ -109,7 +110,14 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
         volume: volume.volume.clone(),
         node: volume.node.clone(),
         image: if volume.rbd_image.is_empty() { volume.image.clone() } else { volume.rbd_image.clone() },
-        path: state_dirs.get(&volume.node).map(|dir| format!("{dir}/{}", volume.image)),
+        path: if is_in_place(&volume.image) {
+            Some(volume.image.clone())
+        } else {
+            state_dirs
+                .get(&volume.node)
+                .filter(|_| !is_directory(&volume.image))
+                .map(|dir| format!("{dir}/{}", volume.image))
+        },
     };
     Deleted {
         vm: vm.to_string(),
@@ -131,9 +139,18 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
         session.reporter.line(format_args!("kept on {node}: any files in {}", one_line(&dir)));
     }
     for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
+        if is_in_place(image) {
+            let release = format!("release it with `blixard volume delete {volume} --confirm`");
+            session
+                .reporter
+                .line(format_args!("kept volume {volume} on {node}: {}; {release}", one_line(image)));
+            continue;
+        }
         let unknown = || {
             if node == CEPH {
                 format!("the image {image}")
+            } else if is_directory(image) {
+                format!("in shares/{vm} of the state directory")
             } else {
                 format!("vms/{vm}/{image} of the state directory")
             }
@@ -210,7 +227,7 @@ struct VolumeFile {
     node: String,
     /// Path of the volume's disk image, relative to the VM's state directory.
     image: String,
-    /// Absolute path of the volume's disk image; null if the node did not report its state directory.
+    /// Absolute path of the volume's disk image; null for a relative share, or if the node did not report its state directory.
     path: Option<String>,
 }
 

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use blixard_proto::v1::import_volume_request::{End, Header, Part};
 use blixard_proto::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
+use blixard_types::spec::{Spec, VolumeKind, is_directory, is_in_place};
 use blixard_types::{NameError, VolumeId};
 use blixard_view::one_line;
 use clap::Args;
@@ -34,7 +35,7 @@ pub(crate) struct ImportVolumeArgs {
     /// also works.
     #[arg(value_name = "VM:VOLUME", value_parser = volume_or_image)]
     pub(crate) volume: VolumeId,
-    /// A raw disk image or a block device.
+    /// A raw disk image or a block device, or a directory for a relative share.
     #[arg(value_name = "FILE", value_parser = no_stream())]
     pub(crate) file: PathBuf,
     /// Replace the volume's current disk, which is kept in the VM's directory as `VOLUME.replaced-N`.
@@ -42,7 +43,7 @@ pub(crate) struct ImportVolumeArgs {
     pub(crate) replace: bool,
 }
 
-/// Derives a volume's name from a file name in the same way as `nameOf` in blixard-nix/src/evaluate.nix.
+/// Derives a volume's name from a file name in the same way as `nameOf` in modules/guest/from-microvm.nix.
 fn volume_or_image(text: &str) -> Result<VolumeId, NameError> {
     let Some((vm, image)) = text.split_once(':') else { return text.parse() };
     let file = image.rsplit('/').next().unwrap_or(image);
@@ -52,6 +53,14 @@ fn volume_or_image(text: &str) -> Result<VolumeId, NameError> {
 pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result {
     let disk = Disk::open(&args.file)?;
     let cluster = read_cluster(session, args).await?;
+    let spec = cluster.vm.as_ref().and_then(|vm| serde_json::from_str::<Spec>(&vm.spec).ok());
+    if let Some(own) = spec
+        .iter()
+        .flat_map(|spec| &spec.volumes)
+        .find(|own| own.name == args.volume.name.as_str() && own.kind == VolumeKind::Local)
+    {
+        check_form(args, &own.image)?;
+    }
     let target = target::find(&cluster, &args.volume, args.replace)?;
     if let Target::Api(api) = session.target {
         session.channel =
@@ -62,7 +71,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
     let header =
         Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
     let (path, data_bytes) = upload(session, header, disk).await?;
-    if let Some(size_mib) = target.size_mib.filter(|size_mib| size_bytes.div_ceil(1 << 20) > *size_mib) {
+    if let Some(size_mib) =
+        target.size_mib.filter(|size_mib| !args.file.is_dir() && size_bytes.div_ceil(1 << 20) > *size_mib)
+    {
         session.reporter.warning(format_args!(
             "the disk is larger than the volume's {size_mib} MiB; raise the size in the flake, so that the \
              host reserves enough space"
@@ -76,6 +87,16 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
         None => format!("{vm} is not deployed yet; it uses the disk once `blixard deploy` starts it"),
     });
     Ok(())
+}
+
+fn check_form(ImportVolumeArgs { volume, file, .. }: &ImportVolumeArgs, image: &str) -> Result {
+    let (problem, hint) = match (is_directory(image), file.is_dir()) {
+        _ if is_in_place(image) => (format!("uses {image} in place"), "stop the VM, and put the data there"),
+        (true, false) => ("is a share".to_owned(), "name a directory"),
+        (false, true) => ("is a disk".to_owned(), "name the disk image itself"),
+        _ => return Ok(()),
+    };
+    Err(Failure::refused(format!("volume {volume} {problem}")).hint(hint))
 }
 
 fn unreachable_host(node: &str) -> Failure {

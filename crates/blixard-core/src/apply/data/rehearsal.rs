@@ -1,6 +1,7 @@
 //! The temporary VM of a rehearsal or a verification. It is an ordinary VM, so it is placed, checked and counted against
 //! the quota like any other.
 
+use blixard_types::spec::{VolumeKind, is_in_place};
 use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
 
 use super::ApplyContext;
@@ -87,6 +88,14 @@ impl ClusterState {
         let Some((clone, node)) = clone.zip(operation.node) else {
             return self.end_operation(id, OperationResult::Cancelled(REMOVED.to_owned()), context);
         };
+        let spec = self.vms.get(&clone).and_then(|vm| self.target_spec(vm));
+        for (name, own) in spec.into_iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local)) {
+            if let Some(copy) = operation.volumes.get_mut(&name).filter(|copy| is_in_place(&copy.image)) {
+                copy.image.clone_from(&own.image);
+            }
+        }
+        // The temporary VM must never get the real VM's paths.
+        operation.volumes.retain(|_, copy| !is_in_place(&copy.image));
         self.record_volumes(&clone, node, &mut operation);
         self.data.operations.insert(id.clone(), operation);
         self.enter_phase(id, OperationPhase::Installing, context);

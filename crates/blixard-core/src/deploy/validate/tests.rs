@@ -330,3 +330,51 @@ fn configurations_with_the_same_vm_name_are_refused() {
     let expected = "nixosConfigurations.a_b: VM default/a-b is already defined by nixosConfigurations.a-b";
     assert_eq!(errors[0].to_string(), expected);
 }
+
+#[test]
+fn every_obstacle_of_a_converted_guest_is_listed_once() {
+    let volume = |image: &str| json!({ "name": "a", "image": image, "sizeMib": 1 });
+    let keys = json!({
+        "microvmNix": { "refusals": ["microvm.devices[0].bus: USB"] },
+        "devices": ["vendorid=1"],
+        "volumes": [volume("../a"), volume("/tank/a"), volume("../b")],
+        "hypervisor": "crosvm",
+    });
+    let found = problems(vec![converted("web", &keys)]);
+    let options: Vec<_> = found
+        .lines()
+        .map(|line| line.split(": microvm.").nth(1).unwrap().split(':').next().unwrap())
+        .collect();
+    assert_eq!(options, ["devices[0].bus", "volumes[0].image", "volumes[2].image", "hypervisor"]);
+}
+
+#[test]
+fn shares_and_lans_survive_the_evaluation_cache() {
+    let keys = json!({
+        "autostart": false,
+        "identity": {},
+        "network": { "ipv6": true, "lans": { "iot": {} } },
+        "shares": [{ "tag": "My_db", "source": "/srv", "protocol": "9p", "state": true, "mountPoint": "/db" }],
+    });
+    let own = admit(vec![evaluated("web", spec(&keys))]).unwrap().remove(0);
+    assert!(own.spec.has_ipv6() && own.spec.is_on_lan() && own.data.starts_stopped);
+    assert_eq!(json!(own.data.mount_points), json!({ "my-db": "/db" }));
+    let mut cached = own.rollout.to_json_with_spec(&own.spec).unwrap();
+    own.data.write(&mut cached, &own.spec);
+    assert_eq!(admit(vec![evaluated("web", cached)]).unwrap(), [own]);
+}
+
+#[test]
+fn lan_must_not_bypass_a_sign_in_or_reach_a_command_line() {
+    let guarded =
+        json!({ "port": 80, "domains": ["a.example"], "auth": { "vm": "sso", "port": "http", "path": "/" } });
+    for (key, value, words) in [
+        ("ports", json!({ "http": guarded }), "bypass the sign-in"),
+        ("labels", json!({ "blixard/lan.a b": "auto" }), "a LAN's name"),
+        ("labels", json!({ "blixard/lan.a": "a; b" }), "unicast"),
+    ] {
+        let found =
+            refused("web", &json!({ "identity": {}, "network": { "lans": { "iot": {} } }, key: value }));
+        assert!(found.contains(words), "{found}");
+    }
+}

@@ -6,6 +6,7 @@ use std::fmt;
 use blixard_types::spec::{
     Egress, InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
 };
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{Domain, Spec, Subnet, TenantName, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +44,9 @@ pub struct Allow {
     /// The names that `network.lans` may have.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub lans: BTreeSet<String>,
+    /// The directories below which images may be used in place.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub image_directories: BTreeSet<String>,
 }
 
 /// Something outside its tenant that a VM's spec uses.
@@ -67,6 +71,7 @@ pub enum HostResource {
     Egress(Egress),
     Network(Subnet),
     NamedLan(String),
+    Image(String),
 }
 
 impl HostResource {
@@ -74,7 +79,10 @@ impl HostResource {
     pub fn of(vm: &VmId, spec: &Spec) -> BTreeSet<Self> {
         let mut used: BTreeSet<Self> =
             spec.ports.values().filter_map(|port| port.publish).map(Self::Port).collect();
-        for share in &spec.shares {
+        used.extend(
+            spec.places().filter(|path| !is_directory(path)).map(|path| Self::Image(path.to_owned())),
+        );
+        for share in spec.shares.iter().filter(|share| is_in_place(&share.source)) {
             used.insert(Self::Directory(share.source.clone()));
             let is_writable = !share.read_only && !share.is_store();
             used.extend(is_writable.then(|| Self::WritableDirectory(share.source.clone())));
@@ -114,6 +122,7 @@ impl HostResource {
             Self::Directory(_) | Self::WritableDirectory(_) => "directories",
             Self::Device(_) => "devices",
             Self::Bridge(_) => "bridges",
+            Self::Image(_) => "imageDirectories",
             Self::Lan => "lan",
             Self::NamedLan(_) => "lans",
             Self::Account(_) => "accounts",
@@ -136,6 +145,7 @@ impl fmt::Display for HostResource {
             Self::Device(address) => write!(out, "the PCI device {address}"),
             Self::Bridge(name) => write!(out, "the bridge {name}"),
             Self::NamedLan(name) => write!(out, "the LAN {name}"),
+            Self::Image(path) => write!(out, "the image {path}"),
             Self::Lan => out.write_str("the host's LAN"),
             Self::Account(name) => write!(out, "the host account {name}"),
             Self::SharedVolume(name) => write!(out, "the shared volume {name}"),
@@ -158,6 +168,9 @@ impl Allow {
             }
             HostResource::Device(address) => self.devices.contains(address),
             HostResource::Bridge(name) => self.bridges.contains(name),
+            HostResource::Image(path) => {
+                self.image_directories.iter().any(|above| std::path::Path::new(path).starts_with(above))
+            }
             HostResource::Lan => self.lan,
             HostResource::NamedLan(name) => self.lans.contains(name),
             HostResource::Account(name) => self.accounts.contains(name),
@@ -181,6 +194,7 @@ impl Allow {
         };
         let directory = "an absolute path without `.`, `..` or a trailing slash";
         check("directories", &self.directories, is_plain_directory, directory)?;
+        check("imageDirectories", &self.image_directories, is_plain_directory, directory)?;
         check("devices", &self.devices, is_pci_address, "a PCI address such as 0000:01:00.0")?;
         check("lans", &self.lans, blixard_types::spec::is_lan_name, "the name of a LAN")?;
         check("bridges", &self.bridges, |name| is_name(name, 15), "an interface name")?;

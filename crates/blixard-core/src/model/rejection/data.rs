@@ -132,4 +132,6 @@ pub enum Unmovable {
     Nowhere,
     #[error("one of its volumes has never been used, or is being deleted")]
     Volume,
+    #[error("it has a share that holds state, or an image at an absolute path")]
+    Place,
 }

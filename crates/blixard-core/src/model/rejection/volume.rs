@@ -42,4 +42,16 @@ pub enum VolumeRejection {
     /// A lost host may still write to the shared volume, so it could have two writers.
     #[error("the lost node {host} may still write to the shared volume {name}")]
     MayBeWritten { host: NodeId, name: VolumeName },
+    #[error(
+        "the path {path} of VM {vm} overlaps one of VM {other}, and one of the two is a volume or holds state"
+    )]
+    Overlaps { vm: VmId, path: String, other: VmId },
+    #[error("VM {vm} could start on {hosts}, but only one of them can have its data at {path}")]
+    WhichHost { vm: VmId, path: String, hosts: String },
+    #[error("volume {id} is kept at a path of its host, which only a deployed VM can name")]
+    NeedsPath { id: VolumeId },
+    #[error("volume {id} is a share in either the copy or the VM, and a disk image in the other")]
+    OtherForm { id: VolumeId },
+    #[error("volume {id} is a share, which cannot be exported or copied to another host")]
+    IsShare { id: VolumeId },
 }

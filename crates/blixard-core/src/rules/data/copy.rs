@@ -51,6 +51,9 @@ impl ClusterState {
         if export.volumes.is_empty() {
             return Err(Refused::NoCommonVolume { vm: id.clone(), volumes }.into());
         }
+        if export.node != Some(*node) {
+            super::check_only_images(&export)?;
+        }
         export.node.iter().chain([node]).try_for_each(|host| self.check_host_has_identities(*host))?;
         let restore = Operation {
             id: export.id.next(),

@@ -1,6 +1,7 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
-use blixard_types::spec::{Hypervisor, MovePolicy, NetworkMode, VolumeKind};
+use blixard_types::spec::is_own_image;
+use blixard_types::spec::{Hypervisor, MovePolicy, VolumeKind};
 use blixard_types::{NodeId, Spec, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
@@ -60,6 +61,7 @@ impl ClusterState {
         let obstacles = [
             (spec.is_some_and(|spec| spec.placement.move_policy == MovePolicy::Never), Unmovable::Never),
             (spec.is_some_and(|spec| spec.isolated) || self.owner_of(id) != id, Unmovable::Temporary),
+            (self.volumes_of(id).any(|(_, own)| !is_own_image(&own.image)), Unmovable::Place),
             (is_placed && vm.is_some_and(|vm| self.is_task(vm)), Unmovable::Task),
             (self.data.trials.contains_key(id) || self.rollouts.surges.contains_key(id), Unmovable::Updating),
             (

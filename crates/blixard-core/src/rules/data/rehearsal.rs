@@ -1,6 +1,7 @@
 //! Plans a rehearsal: a temporary VM that runs a generation on a copy of real data, and reaches nothing.
 
 use blixard_types::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
+use blixard_types::spec::{ShareProtocol, is_directory, is_in_place};
 use blixard_types::{NodeId, Spec, VmId};
 
 use crate::model::command::{Download, VmDefinition};
@@ -139,6 +140,15 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
         ),
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "a shared volume"),
         (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "an RBD volume"),
+        (spec.places().any(|path| !is_directory(path)), "an image at an absolute path"),
+        (
+            spec.shares.iter().any(|own| {
+                own.protocol == ShareProtocol::NineP
+                    && is_in_place(&own.source)
+                    && spec.volume_of(own).is_some()
+            }),
+            "state on a 9p share",
+        ),
         (!spec.devices.is_empty(), "a PCI device"),
         (spec.vsock_cid.is_some(), "a `vsockCid`"),
     ];
@@ -160,8 +170,14 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
     for port in spec.ports.values_mut() {
         port.publish = None;
     }
-    for share in &mut spec.shares {
-        share.read_only = true;
+    for share in spec.shares.iter_mut().filter(|own| is_in_place(&own.source)) {
+        // The copy of a share that holds state becomes a relative share.
+        if let Some(volume) = spec.volumes.iter_mut().find(|own| own.image == format!("{}/", share.source)) {
+            share.source = format!("copy-of-{}", volume.name);
+            volume.image = format!("{}/", share.source);
+        } else {
+            share.read_only = true;
+        }
     }
     if let Some(identity) = &mut spec.identity {
         *identity = Identity {

@@ -1,6 +1,7 @@
 //! Plans the restore of a snapshot or a backup.
 
 use blixard_types::spec::{Volume as SpecVolume, VolumeKind};
+use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId, VolumeName};
 
 use crate::model::command::Download;
@@ -130,8 +131,10 @@ impl ClusterState {
             label: None,
         });
         let spec = Spec { volumes: volumes.collect(), ..Spec::minimal(1, 128) };
-        let is_valid =
-            StoredBackup::is_id(&download.backup.id) && !spec.volumes.is_empty() && spec.validate().is_ok();
+        let is_valid = StoredBackup::is_id(&download.backup.id)
+            && !spec.volumes.is_empty()
+            && spec.validate().is_ok()
+            && Feature::of_spec(&spec).all(|feature| self.has(feature));
         if is_valid { Ok(()) } else { Err(Refused::InvalidBackup) }
     }
 
@@ -182,6 +185,19 @@ impl ClusterState {
             return Err(Refused::OtherVolumes { vm: id.clone(), volumes }.into());
         }
         let mut images = stored.clone();
+        // A copy must not choose a path of the host, nor bring back one that the VM has released.
+        for (name, _) in stored.iter().filter(|(_, own)| is_in_place(&own.image)) {
+            match spec {
+                Some(spec) if !declares(spec, name) => drop(images.remove(name)),
+                None if self.volumes_of(id).all(|(known, own)| known != name || own.node != node) => {
+                    return Err(VolumeRejection::NeedsPath {
+                        id: VolumeId { vm: id.clone(), name: name.clone() },
+                    }
+                    .into());
+                }
+                _ => {}
+            }
+        }
         for (name, restored) in &mut images {
             let named = |name: &blixard_types::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
             let wanted = spec.into_iter().flat_map(|spec| &spec.volumes);
@@ -200,6 +216,9 @@ impl ClusterState {
                 }
                 let size_mib = restored.size_mib.max(record.size_mib);
                 *restored = Image { image: record.image.clone(), size_mib, instance: record.instance };
+            }
+            if stored.get(name).is_some_and(|own| is_directory(&own.image) != is_directory(&restored.image)) {
+                return Err(VolumeRejection::OtherForm { id: named(name) }.into());
             }
             let recorded = self.volumes_of(id).map(|(other, record)| (other.clone(), &record.image));
             let mut others =

@@ -114,7 +114,9 @@ impl VolumeFileService for DataApi {
             Ok(found) => found,
             Err(mounts) => return above(&request, &mounts, end).map(Response::new),
         };
-        let query = encode_json("query", &FilesQuery { source, volume, path, extracts: request.extract })?;
+        let is_share = volumes.get(&volume).is_some_and(|own| blixard_types::spec::is_directory(&own.image));
+        let query =
+            encode_json("query", &FilesQuery { source, volume, is_share, path, extracts: request.extract })?;
         let failed = move |error: Status| {
             if status::is_remote(&error) {
                 error

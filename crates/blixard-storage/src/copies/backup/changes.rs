@@ -39,6 +39,8 @@ pub(super) struct Attempt<'a> {
     pub(super) chains: BTreeMap<VolumeName, Chain>,
     pub(super) mark: Option<String>,
     pub(super) must_scan: bool,
+    /// Whether the copies in the work directory are freed while they are read.
+    pub(super) consumes_copies: bool,
     /// The volume that an error concerns.
     pub(super) current: Option<VolumeName>,
 }
@@ -170,7 +172,7 @@ impl Attempt<'_> {
             names(&work)?
                 .iter()
                 .map(|name| work.join(name))
-                .filter(|path| !images.contains(path))
+                .filter(|path| !images.contains(path) && !crate::copies::shares::is_share_copy(path))
                 .try_for_each(|path| remove(&path))?;
             make_dir(&root, &work.join(FILES))
         })
@@ -185,7 +187,8 @@ impl Attempt<'_> {
             checksum: volume.chain.checksum,
             room_bytes,
         });
-        let (mut image, mut copy) = (volume.image.clone(), image_in(&work, &name));
+        let (mut image, mut copy) =
+            (volume.image.clone().filter(|_| !self.consumes_copies), image_in(&work, &name));
         if let (Some(source), None) = (&image, &parent) {
             copy.set_extension("clone");
             if self.clone_for_base(source, &copy).await? {

@@ -9,12 +9,15 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
+use blixard_core::ports::sandbox::Privilege;
 use blixard_types::VolumeName;
+use blixard_types::spec::is_directory;
 use rustix::fs::{Mode, OFlags};
 
 use super::hashes::{Scan, checksum};
 use super::manifest::{Chain, MANIFEST, Manifest, Part};
 use super::qcow2::{Layer, Run, SECTION, SECTION_BYTES};
+use crate::copies::shares::files_in;
 use crate::copies::sparse::DataRanges;
 use crate::copies::{DiskCopies, file, image_in, repository_of};
 use crate::disk::{
@@ -49,7 +52,7 @@ impl DiskCopies {
     pub(crate) async fn download(&self, job: &Job, id: &str) -> Result<(), CopyError> {
         let (repository, work) = (repository_of(job)?, self.work_dir(job));
         let dir = work.join(DOWNLOAD);
-        let manifest = if let Some(known) = read_json(&work.join(MANIFEST)) {
+        let manifest: Manifest = if let Some(known) = read_json(&work.join(MANIFEST)) {
             known
         } else {
             let manifest = self.manifest_of(repository, id).await?;
@@ -64,23 +67,40 @@ impl DiskCopies {
                     dir.join(&part.name).symlink_metadata().map_or(0, |found| found.blocks() * 512),
                 )
             };
+            // What an earlier attempt has downloaded of a share is unknown.
+            let shares = manifest.shares.iter().filter(|(name, _)| !files_in(&dir, name).exists());
+            let of_shares = shares.map(|(_, own)| own.bytes).fold(0, u64::saturating_add);
             // The size of a raw base includes its holes.
             file::check_space(
                 &work,
-                manifest.parts().filter(|part| !part.is_raw()).map(missing).fold(0, u64::saturating_add),
+                manifest
+                    .parts()
+                    .filter(|part| !part.is_raw())
+                    .map(missing)
+                    .fold(of_shares, u64::saturating_add),
             )?;
-            file::within_space(&work, self.restic.restore(repository, id, &dir, job)).await?;
+            let privilege = if manifest.shares.is_empty() { Privilege::None } else { Privilege::OwnsFiles };
+            file::within_space(&work, self.restic.restore(repository, id, (&dir, privilege), job)).await?;
             let (manifest, dir, marker) = (manifest.clone(), dir.clone(), work.join(DOWNLOADED));
             blocking(move || {
                 manifest
                     .parts()
                     .try_for_each(|part| open(&dir, part)?.sync_all().map_err(failed("sync", &dir)))?;
+                if !manifest.shares.is_empty() {
+                    File::open(&dir)
+                        .and_then(|own| Ok(rustix::fs::syncfs(own)?))
+                        .map_err(failed("sync", &dir))?;
+                }
                 set_mode(&dir, 0o755).and_then(|()| sync(&dir))?;
                 write_json(&marker, &()).map_err(failed("write", &marker))
             })
             .await?;
         }
         for (name, image) in job.order.volumes.clone() {
+            if is_directory(&image.image) {
+                self.take_share(job, &manifest, &name).await?;
+                continue;
+            }
             let chain = manifest
                 .volumes
                 .get(job.order.stored_name(&name))

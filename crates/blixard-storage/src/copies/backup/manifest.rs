@@ -29,6 +29,21 @@ pub(crate) struct Manifest {
     /// The operation whose copies are the ends of the chains.
     pub(crate) operation: String,
     pub(crate) volumes: BTreeMap<VolumeName, Chain>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) shares: BTreeMap<VolumeName, StoredShare>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredShare {
+    /// Its source, with a trailing slash.
+    pub(crate) image: String,
+    /// The number of its regular files, and the space that they use.
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+    /// These are left out, because no restore may create one.
+    pub(crate) devices: Vec<String>,
+    /// The seconds in which its snapshot began and ended.
+    pub(crate) window: Vec<i64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +74,7 @@ pub(crate) fn part_name(volume: &VolumeName, index: usize) -> String {
 
 impl Manifest {
     pub(crate) const fn new(operation: String, volumes: BTreeMap<VolumeName, Chain>) -> Self {
-        Self { version: VERSION, operation, volumes }
+        Self { version: VERSION, operation, volumes, shares: BTreeMap::new() }
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
@@ -94,7 +109,10 @@ impl Manifest {
             size_mib: chain.size_bytes.div_ceil(1 << 20),
             instance: Epoch(0),
         };
-        self.volumes.iter().map(|(name, chain)| (name.clone(), image(chain))).collect()
+        let shares = self.shares.iter().map(|(name, own)| {
+            (name.clone(), Image { image: own.image.clone(), size_mib: 1, instance: Epoch(0) })
+        });
+        self.volumes.iter().map(|(name, chain)| (name.clone(), image(chain))).chain(shares).collect()
     }
 }
 

@@ -232,7 +232,7 @@ impl SendingHost {
     /// Completes the copy of a guest that does not execute.
     async fn seal(&self) -> Result<(), CopyError> {
         if let count @ 1.. = part_of(&self.job)?.attached.len() {
-            self.copies.mirrors.seal(self.guest(), count).await?;
+            self.copies.mirrors.seal(self.guest(), count, None).await?;
             let marker = self.copies.dir_of(&self.job.vm).join(capture::MARKER);
             blocking(move || remove(&marker)).await?;
         }

@@ -137,6 +137,7 @@ impl Rollout {
         let routes = routes.filter(|(_, route)| *route != Route::default()).collect();
         keys.insert("update".to_owned(), json!({ "rollback": rollback }));
         let spec = Spec::from_json(&Value::Object(keys))?;
+        spec.check_directories()?;
         let after = parse_after(&spec.tenant, &after)?;
         let protection = Protection { backup, rollback_data };
         let rollout = Self {
@@ -231,6 +232,9 @@ fn check_replicable(replicas: u32, spec: &Spec) -> Result<(), SpecError> {
             "the replicas would share a `mac` in `network.lans`; remove it"
         }
         Some(_) => "the replicas would share the MAC addresses in `interfaces`; use `network.mode` instead",
+        None if spec.places().next().is_some() => {
+            "the replicas would keep their state at the same path; use a relative one"
+        }
         None if spec.volumes.iter().any(|volume| volume.kind == VolumeKind::Shared) => {
             "the replicas would write to the same shared volume; use a local volume, of which each gets its own"
         }

@@ -68,6 +68,7 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
         origin: ImageOrigin::Local { instance: Epoch(1), made: Creation::Created },
         fs_type: None,
         label: None,
+        is_9p: false,
     };
     DiskVolumes::new(data_dir).prepare(vm("db"), None, vec![image]).await
 }

@@ -48,7 +48,7 @@ const SIGNATURES: [(usize, &[u8], Format); 13] = [
 enum Problem {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the source is neither a regular file nor a block device")]
+    #[error("the source is not a regular file, a block device or a directory")]
     NotADisk,
     #[error("the disk's format is {}, not raw", match .0 { Format::Image(name) | Format::Packed(name) => name })]
     NotRaw(Format),
@@ -120,13 +120,13 @@ impl Disk {
     fn open_checked(path: &Path) -> Result<Self, Problem> {
         // Check the file type before opening the file, because opening a FIFO blocks.
         let kind = path.metadata()?.file_type();
-        if !kind.is_file() && !kind.is_block_device() {
+        if !kind.is_file() && !kind.is_block_device() && !kind.is_dir() {
             return Err(Problem::NotADisk);
         }
-        let mut file = File::open(path)?;
+        let mut file = if kind.is_dir() { archive(path)? } else { File::open(path)? };
         let opened = file.metadata()?;
         let size = file.seek(SeekFrom::End(0))?;
-        if let Some(format) = format_of(&read(&file, 0, size.min(SECTOR))?) {
+        if let Some(format) = format_of(&read(&file, 0, size.min(SECTOR))?).filter(|_| !kind.is_dir()) {
             return Err(Problem::NotRaw(format));
         }
         if size == 0 || !size.is_multiple_of(SECTOR) {
@@ -187,6 +187,26 @@ impl Disk {
         self.buffer = read(&self.file, self.position, CHUNK.min(self.size - self.position))?.into();
         Ok(!self.buffer.is_empty())
     }
+}
+
+/// Packs a directory for a relative share into a temporary file.
+#[expect(clippy::disallowed_methods, reason = "tar reads the caller's own files, with their ACLs")]
+fn archive(dir: &Path) -> io::Result<File> {
+    if dir.read_dir()?.next().is_none() {
+        return Err(io::Error::other("the directory is empty"));
+    }
+    // /tmp may be in memory.
+    let file = tempfile::tempfile_in(std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()))?;
+    let options = ["--create", "--file=-", "--numeric-owner", "--acls", "--xattrs", "--sparse", "."];
+    let output = std::process::Command::new("tar")
+        .args(options)
+        .current_dir(dir)
+        .stdout(file.try_clone()?)
+        .output()?;
+    let reason = blixard_types::text::one_line(
+        String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("tar has failed"),
+    );
+    if output.status.success() { Ok(file) } else { Err(io::Error::other(reason)) }
 }
 
 fn read(file: &File, offset: u64, length: u64) -> Result<Vec<u8>, Problem> {
@@ -263,7 +283,11 @@ mod tests {
         assert_eq!(problem(0, &[]), "the disk has 0 bytes, but a raw disk consists of 512-byte sectors");
         assert_eq!(problem(513, &[]), "the disk has 513 bytes, but a raw disk consists of 512-byte sectors");
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(problem_of(directory.path()), "the source is neither a regular file nor a block device");
+        assert_eq!(problem_of(directory.path()), "the directory is empty");
+        assert_eq!(
+            problem_of(Path::new("/dev/null")),
+            "the source is not a regular file, a block device or a directory"
+        );
     }
 
     #[test]

@@ -39,6 +39,16 @@ const RARE_SEEDS: [u64; 10] = [
     1576, // `volume forget` during a restore
 ];
 
+/// From this seed on, each application keeps its first volume in a share: one a relative share, and the other one in place.
+const SHARE_SEEDS: u64 = 1 << 32;
+const PLACE: &str = "/tank/app";
+
+fn facts() -> crate::model::NodeFacts {
+    let mut facts = crate::fixture::facts(4096);
+    facts.policy.sharing.directories.insert(PLACE.to_owned(), crate::model::DirectoryUse::Write);
+    facts
+}
+
 type Contents = BTreeMap<VolumeName, Content>;
 
 struct World {
@@ -61,7 +71,14 @@ impl World {
         cluster.add_repository();
         // Half of the sequences move their VMs while stopped.
         let label = if seed.is_multiple_of(2) { "plain" } else { "blixard/no-qmp" };
-        let flake = [App::new(["db", "pg"], true, label), App::new(["web", "site"], false, label)];
+        let mut flake = [App::new(["db", "pg"], true, label), App::new(["web", "site"], false, label)];
+        if seed >= SHARE_SEEDS {
+            for node in 1..=3 {
+                cluster.ok(crate::fixture::session(node, 1, facts()));
+            }
+            [flake[0].share, flake[1].share] =
+                if seed.is_multiple_of(2) { [PLACE, "var"] } else { ["var", PLACE] }.map(Some);
+        }
         let hosts = (1..=3).map(|node| (node, Host::default())).collect();
         Self {
             cluster,
@@ -171,7 +188,8 @@ fn faults(
 #[test]
 fn no_sequence_of_commands_loses_data_or_serves_the_wrong_data() {
     let steps = std::env::var("BLIXARD_MODEL_STEPS").map_or(2000, |steps| steps.parse().unwrap());
-    let found = faults(SUPPORTED_VERSIONS.newest, (0..steps / STEPS_PER_SEED).chain(RARE_SEEDS));
+    let seeds = (0..steps / STEPS_PER_SEED).flat_map(|seed| [seed, SHARE_SEEDS + seed]);
+    let found = faults(SUPPORTED_VERSIONS.newest, seeds.chain(RARE_SEEDS));
     assert!(found.is_empty(), "{found:#?}");
 }
 

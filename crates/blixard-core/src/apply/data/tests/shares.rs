@@ -86,3 +86,53 @@ fn upgrade_pins_without_a_restart_until_the_pin_is_released() {
     cluster.ok(Command::Data(DataCommand::ReleaseShares { vm: vm("db"), to: None }));
     cluster.ok(place("db", 2, 2));
 }
+
+fn state_share() -> Value {
+    json!({ "shares": [{ "tag": "a", "source": "/srv", "protocol": "9p", "state": true }] })
+}
+
+/// The share has been in use before it is marked.
+fn with_state() -> Cluster {
+    let mut cluster = sharing(Some(&[]), false, json!({}));
+    cluster.push(&[("db", "two", state_share())]);
+    cluster.ok(report(1, "db", 1, VmReport::Stopped));
+    cluster.refuses(place("db", 2, 2), "shared directories of n1");
+    cluster.prove("db", true);
+    cluster
+}
+
+#[test]
+fn state_share_stays_on_its_host_and_has_one_writer() {
+    let mut cluster = with_state();
+    let request = MoveRequest { to: NodeId(2), live: None, is_drain: false };
+    cluster.refuses(begin(OperationRequest::MoveWithoutShares(request)), "holds state");
+    let plain = json!({ "shares": [{ "tag": "a", "source": "/srv", "protocol": "9p" }] });
+    let image = json!({ "volumes": [{ "name": "b", "image": "/srv/b.img", "sizeMib": 8 }] });
+    for (name, keys) in [("web", state_share()), ("web", plain.clone()), ("web", image)] {
+        let (command, _) = cluster.plan_flake(&[(name, "three", keys)], false).unwrap();
+        cluster.refuses(Command::Deploy(command), "overlaps one of VM default/db");
+    }
+    // The commit that has marked the share can be reverted.
+    cluster.push(&[("db", "one", plain)]);
+    assert_eq!(cluster.state.target_share_pin(&vm("db")), Some(NodeId(1)));
+    assert!(cluster.state.created_images(&vm("db"), |_| true).is_err());
+}
+
+#[test]
+fn copy_cannot_choose_a_path_of_the_host() {
+    let cluster = with_state();
+    let restored = |name, first: &str| {
+        let image = |image: &str| crate::model::data::Image {
+            image: image.to_owned(),
+            size_mib: 1,
+            instance: blixard_types::Epoch(0),
+        };
+        let stored =
+            [("a".parse().unwrap(), image(first)), ("b".parse().unwrap(), image("/etc/shadow"))].into();
+        let images = cluster.state.restored_images(&vm(name), NodeId(1), &stored);
+        images.map_or_else(|error| error.to_string(), |all| all.into_values().map(|own| own.image).collect())
+    };
+    assert_eq!(restored("db", "/etc/"), "/srv/");
+    assert!(restored("db", "a.img").contains("a disk image in the other"));
+    assert!(restored("other", "/srv/").contains("only a deployed VM"));
+}

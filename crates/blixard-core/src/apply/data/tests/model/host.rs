@@ -25,6 +25,8 @@ pub(super) struct Host {
     work: BTreeMap<String, Contents>,
     /// The files that an import has replaced, or that a restore could not put into a snapshot.
     replaced: Vec<Content>,
+    /// The placement that has last used the share in place.
+    place_user: Option<(VmId, Epoch)>,
     pub(super) guests: BTreeMap<VmId, (Epoch, GenerationNumber)>,
 }
 
@@ -129,6 +131,21 @@ impl World {
         {
             self.oracle.require(self.oracle.has_recovered, "the image of a volume is missing");
             return vec![failed(number, "the image is missing")];
+        }
+        if let Some(path) = run.spec.places().next() {
+            let other = host.place_user.replace((id.clone(), epoch)).filter(|(other, _)| other != id);
+            let is_shared =
+                other.is_some_and(|(other, epoch)| host.guests.get(&other).is_some_and(|own| own.0 == epoch));
+            self.oracle.require(!is_shared, "two guests write to one share");
+            // A deployment says that the path is used with whatever data it has, unless some volume has the data already.
+            let owners =
+                state.volumes.values().flat_map(BTreeMap::values).filter(|own| own.image == path).count();
+            let names = run
+                .spec
+                .volumes
+                .iter()
+                .filter(|own| own.image == path && (owners == 1 || self.oracle.has_recovered));
+            self.oracle.announced.extend(names.map(|own| named(id, &own.volume_name().unwrap())));
         }
         let protected =
             state.data.trials.get(id).and_then(|trial| state.data.snapshot(id, trial.snapshot()?));

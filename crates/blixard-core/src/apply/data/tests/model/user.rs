@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, NodeId, VmId, VolumeName};
+use blixard_types::VolumeId;
+use blixard_types::{Epoch, NodeId, VmId};
 use serde_json::json;
 
 use super::World;
@@ -29,6 +30,8 @@ pub(super) struct App {
     has_log: bool,
     rolls_back: bool,
     label: &'static str,
+    /// The source of the share that takes the place of its first volume.
+    pub(super) share: Option<&'static str>,
 }
 
 impl App {
@@ -43,15 +46,19 @@ impl App {
             has_log: false,
             rolls_back,
             label,
+            share: None,
         }
     }
 
     fn written(&self) -> (&'static str, String, serde_json::Value) {
         let volume = |name, old| json!({ "name": name, "image": format!("{name}.img"), "sizeMib": 8, "renamedFrom": old });
         let mut volumes = vec![volume(self.volumes[0], self.renames[1].then_some(self.volumes[1]))];
+        let share = self.share.map(|source| { let own = volumes.remove(0);
+json!({ "tag": own["name"], "renamedFrom": own["renamedFrom"], "source": source, "protocol": "9p", "state": true }) });
         volumes.extend(self.has_log.then(|| volume("log", None)));
         let keys = json!({
-            "volumes": volumes, "renamedFrom": self.renames[0].then_some(self.names[1]), "placement": { "onPartition": "stop" },
+            "volumes": volumes,
+            "shares": share.as_slice(), "renamedFrom": self.renames[0].then_some(self.names[1]), "placement": { "onPartition": "stop" },
             "update": { "rollbackData": self.rolls_back }, "backup": { "to": "offsite", "keep": { "last": 1 } },
             "labels": { self.label: "true" },
         });
@@ -153,7 +160,10 @@ impl World {
             let series = self.cluster.state.backup_series(id);
             let (found, contents) = self
                 .pick(self.repository.iter().filter(|(own, _)| own.belongs_to(&series)).cloned().collect())?;
-            let volumes = contents.into_keys().map(|name| (name.clone(), image(&name, Epoch(0)))).collect();
+            let volumes = contents
+                .into_keys()
+                .map(|name| (name.clone(), image(&self.flake, &named(id, &name), Epoch(0))))
+                .collect();
             let backup = StoredBackup {
                 repository: "offsite".parse().unwrap(),
                 id: found.id,
@@ -191,7 +201,7 @@ impl World {
         let state = &self.cluster.state;
         let (name, record) = state
             .volumes_of(id)
-            .next()
+            .find(|(_, own)| !own.image.starts_with('/'))
             .filter(|_| !state.is_placed(id) && !state.data.operations.contains_key(id))?;
         let (volume, node) = (named(id, name), record.node.0);
         self.hosts.get_mut(&node)?.imports.insert(volume.clone(), self.oracle.new_content());
@@ -319,11 +329,11 @@ impl World {
             let inventory = present
                 .map(|key @ (volume, instance)| FoundVolume {
                     volume: volume.clone(),
-                    image: image(&volume.name, *instance),
+                    image: image(&self.flake, volume, *instance),
                     identity: host.identities.get(key).copied(),
                 })
                 .collect();
-            self.submit(fixture::session(node, 1, fixture::facts(4096)));
+            self.submit(fixture::session(node, 1, super::facts()));
             if self.is_current() {
                 self.report_data(node, DataReport::Inventory(inventory));
             }
@@ -332,6 +342,10 @@ impl World {
     }
 }
 
-fn image(name: &VolumeName, instance: Epoch) -> Image {
-    Image { image: format!("{name}.img"), size_mib: 8, instance }
+fn image(flake: &[App], VolumeId { vm, name }: &VolumeId, instance: Epoch) -> Image {
+    let app = flake.iter().find(|app| app.names.contains(&vm.name().as_str()) && name.as_str() != "log");
+    match app.and_then(|app| app.share) {
+        Some(source) => Image { image: format!("{source}/"), size_mib: 1, instance },
+        None => Image { image: format!("{name}.img"), size_mib: 8, instance },
+    }
 }

@@ -1,0 +1,83 @@
+//! A path of a host that holds a volume belongs to one VM. Like other claims, it is unique across the cluster.
+//!
+//! Only a host can resolve links, so it repeats the check.
+
+use std::collections::BTreeMap;
+
+use blixard_types::VmId;
+use blixard_types::spec::{Spec, VolumeKind, is_in_place, paths_overlap};
+
+use super::host::{self, HostRequirement};
+use crate::model::rejection::{Rejection, VolumeRejection};
+use crate::model::{ClusterState, Deletion, Eligibility};
+
+/// Each absolute path to which a VM writes, and whether it is a local volume.
+fn written(spec: &Spec) -> impl Iterator<Item = (&str, bool)> {
+    let shares =
+        spec.writable_shares().filter(|own| spec.volume_of(own).is_none()).map(|own| own.source.as_str());
+    let shared = spec.volumes_of(VolumeKind::Shared).map(|(_, own)| own.image.as_str());
+    let others = shares.chain(shared).filter(|path| is_in_place(path));
+    spec.places().map(|path| (path, true)).chain(others.map(|path| (path, false)))
+}
+
+impl ClusterState {
+    pub(crate) fn check_places(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+        if defined.values().all(|spec| written(spec).next().is_none()) {
+            return Ok(());
+        }
+        let present =
+            self.vms.iter().filter(|(id, vm)| !defined.contains_key(id) && vm.deletion == Deletion::Keep);
+        let specs = present.filter_map(|(id, vm)| Some((id, self.target_spec(vm)?))).chain(defined.clone());
+        let records = self
+            .volumes
+            .iter()
+            .flat_map(|(id, all)| all.values().map(move |own| (id, (own.image.as_str(), true))));
+        let mut all: Vec<_> = specs.flat_map(|(id, spec)| written(spec).map(move |own| (id, own))).collect();
+        all.extend(records.filter(|(_, (path, _))| is_in_place(path)));
+        for (&vm, spec) in defined {
+            for (path, is_volume) in written(spec) {
+                let conflict = all.iter().find(|&&(other, (theirs, is_theirs_volume))| {
+                    let is_own = || {
+                        other == vm
+                            || other == self.data_owner(vm)
+                            || self.rename_of(vm).is_some_and(|(old, _)| old == other)
+                    };
+                    (is_volume || is_theirs_volume)
+                        && paths_overlap(path, theirs)
+                        && !(path.trim_end_matches('/') == theirs.trim_end_matches('/') && is_own())
+                });
+                if let Some(&(other, _)) = conflict {
+                    return Err(VolumeRejection::Overlaps {
+                        vm: vm.clone(),
+                        path: path.to_owned(),
+                        other: other.clone(),
+                    }
+                    .into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a VM's first start could take the empty directory of one host for the data on another.
+    pub fn check_one_host(&self, id: &VmId, system: &str, spec: &Spec) -> Result<(), Rejection> {
+        let owner = self.data_owner(id);
+        let is_free =
+            |_: &&str| self.volumes_on(owner, spec).or_else(|| self.share_pin(owner, spec)).is_none();
+        let Some(path) = spec.places().next().filter(is_free) else { return Ok(()) };
+        let needs = HostRequirement::of(system, spec);
+        let hosts = self
+            .nodes
+            .values()
+            .filter(|node| node.eligibility == Eligibility::Open && host::meets(node, &needs).is_ok());
+        match hosts.map(|node| node.name.as_str()).take(3).collect::<Vec<_>>().as_slice() {
+            [] | [_] => Ok(()),
+            hosts => Err(VolumeRejection::WhichHost {
+                vm: id.clone(),
+                path: path.to_owned(),
+                hosts: hosts.join(" or "),
+            }
+            .into()),
+        }
+    }
+}

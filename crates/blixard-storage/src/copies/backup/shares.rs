@@ -1,0 +1,103 @@
+//! The shares in a backup, which restic stores file by file as `<volume>.files`.
+//!
+//! It must read every owner's files, and compare inodes and change times. Neither suits a placeholder, so each image in such a
+//! backup is a new base.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use blixard_core::ports::copies::{CopyError, Job};
+use blixard_types::VolumeName;
+
+use super::download::DOWNLOAD;
+use super::manifest::{Manifest, StoredShare};
+use crate::DiskCopies;
+use crate::copies::shares::{Frozen, files_in, record_in, shares_of};
+use crate::disk::{Pulse, cancellable, failed, read_json};
+
+#[derive(Default)]
+struct Census {
+    files: u64,
+    bytes: u64,
+    devices: Vec<PathBuf>,
+    /// Whether a file was last changed while the previous snapshot was taken. That may have its time, but not its data.
+    is_in_doubt: bool,
+}
+
+/// Walks a directory that nothing changes, and follows no link.
+fn census(root: &Path, window: &[i64], pulse: &Pulse) -> io::Result<Census> {
+    let (mut found, mut pending) = (Census::default(), vec![PathBuf::new()]);
+    while let Some(dir) = pending.pop() {
+        pulse(found.bytes, 0)?;
+        for entry in fs::read_dir(root.join(&dir))? {
+            let entry = entry?;
+            let (own, path) = (entry.metadata()?, dir.join(entry.file_name()));
+            if own.is_dir() {
+                pending.push(path);
+            } else if own.is_file() {
+                found.files += 1;
+                found.bytes += own.len().min(own.blocks() * 512) / own.nlink().max(1);
+                found.is_in_doubt |=
+                    matches!(window, [first, last] if (first - 1..=*last).contains(&own.ctime()));
+            } else if own.rdev() != 0 {
+                found.devices.push(path);
+            }
+        }
+    }
+    Ok(found)
+}
+
+impl DiskCopies {
+    /// Describes the captured shares. Also returns whether restic must read all files again.
+    pub(super) async fn count_shares(
+        &self,
+        job: &Job,
+        last: &BTreeMap<VolumeName, StoredShare>,
+    ) -> Result<(BTreeMap<VolumeName, StoredShare>, bool), CopyError> {
+        let (work, mut shares, mut rereads) = (self.work_dir(job), BTreeMap::new(), false);
+        for (name, own) in shares_of(job) {
+            let root = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
+            let before = last.get(name).map(|own| own.window.clone()).unwrap_or_default();
+            let Census { files, bytes, devices, is_in_doubt } = cancellable(&job.progress, move |pulse| {
+                census(&root, &before, pulse).map_err(failed("read", &root))
+            })
+            .await?;
+            let window =
+                read_json::<Frozen>(&record_in(&work, name)).map(|own| own.window).unwrap_or_default();
+            let devices = devices.iter().map(|path| path.display().to_string()).collect();
+            shares.insert(
+                name.clone(),
+                StoredShare { image: own.image.clone(), files, bytes, devices, window },
+            );
+            rereads |= is_in_doubt;
+        }
+        Ok((shares, rereads))
+    }
+
+    /// Moves a downloaded share to the work directory, and checks that it is complete.
+    pub(super) async fn take_share(
+        &self,
+        job: &Job,
+        manifest: &Manifest,
+        name: &VolumeName,
+    ) -> Result<(), CopyError> {
+        let (work, stored) = (self.work_dir(job), job.order.stored_name(name));
+        let (from, to) = (files_in(&work.join(DOWNLOAD), stored), files_in(&work, name));
+        let (expected, reason) = (
+            manifest.shares.get(stored).map(|own| own.files),
+            format!("files of the share {name} are missing"),
+        );
+        cancellable(&job.progress, move |pulse| {
+            // The repository may have a link in its place.
+            if from.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+                fs::rename(&from, &to).map_err(failed("rename", &from))?;
+            }
+            let is_whole =
+                to.exists() && Some(census(&to, &[], pulse).map_err(failed("read", &to))?.files) == expected;
+            if is_whole { Ok(()) } else { Err(CopyError::Damaged { reason }) }
+        })
+        .await
+    }
+}
