@@ -23,6 +23,7 @@ let
       (lib.fileset.difference crates ../crates/blixardd/testdata)
       ../docs/reference/blixardd.toml
       ../docs/reference/spec-v1.schema.json
+      ../modules/guest/from-microvm.nix
       ../modules/monitoring/alerts.yml
       ../modules/monitoring/grafana-dashboard.json
       ../patches

@@ -6,6 +6,7 @@ pub mod closure_diff;
 pub mod dry_run;
 pub mod features;
 pub mod history;
+pub mod host_settings;
 pub mod microvm_nix;
 pub mod notes;
 mod obstacles;

@@ -55,6 +55,9 @@ pub(crate) struct DeployArgs {
     /// Stop and delete VMs that were removed from this flake. Their volumes are kept.
     #[arg(long)]
     pub(crate) prune: bool,
+    /// Also deploy the guests with `autostart = false` of a named microvm.nix host. They stay stopped.
+    #[arg(long)]
+    pub(crate) include_stopped: bool,
     /// Evaluate and show the plan, without building or changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -109,7 +112,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     let deadline = Deadline::after(args.timeout);
     let stopwatch = Stopwatch::start();
     let nix = &session.nix.with_deadline(deadline.at);
-    let Selected { flake, attributes, configurations } = Selected::merge(&args.flakes)?;
+    let Selected { flake, attributes, configurations } =
+        Selected::merge(&args.flakes)?.with_stopped(args.include_stopped)?;
     if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
         return Err(Failure::refused(
             "--prune requires the whole flake, but only some of its VMs were selected",

@@ -19,7 +19,7 @@ pub(crate) enum Selection {
     All,
     /// An attribute of `microvms`, or a guest that `blixard.microvmNix` lists.
     One(String),
-    /// `nixosConfigurations.NAME`, a guest of microvm.nix.
+    /// `nixosConfigurations.NAME` or `nixosConfigurations.HOST.NAME`, a guest of microvm.nix.
     Configuration(String),
 }
 
@@ -56,6 +56,12 @@ fn selection(fragment: &str) -> Result<Selection, ReferenceError> {
         None if matches!(fragment, "" | "microvms") => return Ok(Selection::All),
         None => (fragment, Selection::One),
         Some(("microvms", name)) => (name, Selection::One),
+        Some(("nixosConfigurations", path)) if path.split('.').count() == 2 => {
+            path.split('.')
+                .try_for_each(|name| VmName::of_configuration(name).map(drop))
+                .map_err(ReferenceError::Name)?;
+            return Ok(Selection::Configuration(path.to_owned()));
+        }
         Some(("nixosConfigurations", name)) => (name, Selection::Configuration),
         Some(_) => return Err(ReferenceError::Fragment(fragment.to_owned())),
     };

@@ -138,6 +138,10 @@ async fn commands_have_examples_in_help() {
           --prune
               Stop and delete VMs that were removed from this flake. Their volumes are kept
 
+          --include-stopped
+              Also deploy the guests with `autostart = false` of a named microvm.nix host. They stay
+              stopped
+
           --dry-run
               Evaluate and show the plan, without building or changing anything
 

@@ -4,6 +4,7 @@ use blixard_core::ports::nix::FlakeOutput;
 use blixard_types::nix_string;
 
 const EVALUATE: &str = include_str!("../evaluate.nix");
+const CONVERT: &str = include_str!("../../../../modules/guest/from-microvm.nix");
 
 /// A VM to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +51,7 @@ fn list(wanted: &[Wanted]) -> String {
 
 /// Returns the source of a Nix function that evaluates a batch.
 pub(super) fn describing(batch: &[Wanted]) -> String {
-    format!("({EVALUATE}) {{ describe = true; ask = {}; }}", list(batch))
+    format!("({EVALUATE}) {{ microvmNix = {CONVERT}; describe = true; ask = {}; }}", list(batch))
 }
 
 /// Returns the source of a Nix function that lists the names of VMs.
@@ -60,7 +61,7 @@ pub(super) fn naming(listing: Listing<'_>) -> String {
         Listing::AllWithConfigurations => "null; withConfigurations = true".to_owned(),
         Listing::Named(wanted) => list(wanted),
     };
-    format!("({EVALUATE}) {{ describe = false; ask = {ask}; }}")
+    format!("({EVALUATE}) {{ microvmNix = {CONVERT}; describe = false; ask = {ask}; }}")
 }
 
 /// Formats an attribute path such as `microvms.<name>`, quoting the name if needed.

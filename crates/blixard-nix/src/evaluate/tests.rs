@@ -129,7 +129,7 @@ fn names_are_quoted_as_nix_strings() {
     let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned(), guest: None };
     let apply = describing(&[wanted("a b"), plain]);
     let asked = r#"[ { output = null; name = "a b"; } { output = "nixosConfigurations"; name = "\" ]"; } ]"#;
-    assert!(apply.ends_with(&format!(") {{ describe = true; ask = {asked}; }}")), "{apply}");
+    assert!(apply.ends_with(&format!("; describe = true; ask = {asked}; }}")), "{apply}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::features::omit_live_migration;
+use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
@@ -53,6 +54,7 @@ impl Resolved {
         let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
         let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
             self.observer.progress(DeployProgress::Cached).await;
+            self.suggest_settings(|| found.vms.iter().map(|vm| serde_json::json!(vm.spec)).collect()).await;
             (found, None)
         } else {
             let has_warned = Arc::default();
@@ -107,6 +109,13 @@ impl Resolved {
         })
     }
 
+    async fn suggest_settings(&self, specs: impl FnOnce() -> Vec<serde_json::Value>) {
+        let specs = if self.order.is_preview { specs() } else { return };
+        if let Some(text) = self.server.state.read(|state| host_settings::missing(state, &specs)) {
+            self.observer.progress(DeployProgress::Message(text)).await;
+        }
+    }
+
     async fn run_evaluator(
         &self,
         batches: Option<Batches>,
@@ -149,6 +158,7 @@ impl Resolved {
         if vms.is_empty() {
             return Err(DeployError::NoVms);
         }
+        self.suggest_settings(|| vms.iter().map(|vm| vm.spec.clone()).collect()).await;
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
         Ok(Validated { vms, missing: missing.into_iter().collect(), configurations, name, on_failure })

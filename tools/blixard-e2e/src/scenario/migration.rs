@@ -40,7 +40,24 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     replacing_a_volume_keeps_its_disk(host)?;
     disk_copied_by_hand_is_adopted(host)?;
     killed_guest_is_reported(host)?;
+    stopped_guest_is_deployed_on_request(host)?;
     configuration_name_is_mapped(host)
+}
+
+fn stopped_guest_is_deployed_on_request(host: &Host) -> anyhow::Result<()> {
+    for selection in ["server.manual", "server --include-stopped"] {
+        let deploy = format!("blixard deploy {}", configuration(selection));
+        for (script, status) in
+            [(deploy.clone(), "stopped"), (format!("blixard vm start manual; {deploy}"), "healthy")]
+        {
+            host.shell(&script)?;
+            let shown = Guest { host, name: "manual" }.shown()?;
+            ensure!(field(&shown, "status") == status, "{shown}");
+        }
+        host.shell("blixard vm delete --yes manual")?;
+    }
+    let expected = Expected { code: 7, mentions: &["no such guest"], hint: "" };
+    refused(host, &["deploy", &configuration("server.absent")], &expected)
 }
 
 fn configuration(name: &str) -> String {

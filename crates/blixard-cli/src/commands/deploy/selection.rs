@@ -36,6 +36,18 @@ impl Selected {
         }
         Ok(selected)
     }
+
+    pub(super) fn with_stopped(mut self, includes: bool) -> Result<Self> {
+        if includes && self.configurations.is_empty() {
+            let hint =
+                "name it, as in `.#nixosConfigurations.HOST`, or list \"HOST.*\" in `blixard.microvmNix`";
+            return Err(Failure::usage("--include-stopped needs a host of microvm.nix").hint(hint));
+        }
+        for host in self.configurations.iter_mut().filter(|name| includes && !name.contains('.')) {
+            host.push_str(".*");
+        }
+        Ok(self)
+    }
 }
 
 fn usage(message: String) -> Failure {

@@ -1,0 +1,271 @@
+# Describes a guest of microvm.nix in the terms of a spec. The daemon embeds this file, so it must import nothing.
+let
+  letters = text: builtins.genList (at: builtins.substring at 1 text) (builtins.stringLength text);
+  # `VmName::of_configuration` in blixard-types/src/name.rs.
+  vmName = builtins.replaceStrings (letters "ABCDEFGHIJKLMNOPQRSTUVWXYZ_") (
+    letters "abcdefghijklmnopqrstuvwxyz-"
+  );
+
+  isAbsolute = path: builtins.substring 0 1 path == "/";
+  isBelow =
+    directory: path: builtins.substring 0 (builtins.stringLength directory + 1) path == "${directory}/";
+  # Removes `.` and repeated or trailing slashes. `..` stays, and is rejected later.
+  normalize =
+    given:
+    let
+      path = builtins.unsafeDiscardStringContext (toString given);
+      isPart = part: builtins.isString part && part != "" && part != ".";
+      parts = builtins.filter isPart (builtins.split "/" path);
+    in
+    if parts == [ ] then
+      path
+    else
+      (if isAbsolute path then "/" else "") + builtins.concatStringsSep "/" parts;
+
+  # Converts the `microvm` options of a guest to a spec. Lists keep their order, so that an error in the spec can be
+  # traced back to its option. Spec validation removes the key `microvmNix` (blixard-core/src/microvm_nix.rs): it marks
+  # the spec as converted, and lists the rejected options that a spec cannot express.
+  convert =
+    name: microvm:
+    let
+      runner = microvm.declaredRunner;
+
+      interface =
+        {
+          type,
+          id,
+          mac,
+          macvtap ? { },
+          # network.nix gives the hypervisor a tap in place of a macvtap.
+          declaredType ? type,
+          ...
+        }:
+        {
+          kind = declaredType;
+          inherit id mac;
+          multiQueue = type == "tap" && (runner.tapMultiQueue or false);
+        }
+        // (if declaredType == "macvtap" then { macvtap = { inherit (macvtap) link mode; }; } else { });
+
+      # The last part of a path, as a name of the schema: lower-case letters, digits and `-`.
+      nameOf =
+        path:
+        builtins.replaceStrings [ "." " " ] [ "-" "-" ] (
+          vmName (baseNameOf (builtins.unsafeDiscardStringContext (toString path)))
+        );
+      volume =
+        {
+          image,
+          autoCreate ? true,
+          fsType ? "ext4",
+          label ? null,
+          mountPoint ? null,
+          ...
+        }@volume:
+        {
+          name = nameOf image;
+          image = normalize image;
+        }
+        // (
+          if autoCreate then
+            {
+              inherit label fsType;
+              sizeMib = volume.size;
+              mountPoint = if mountPoint == null then null else normalize mountPoint;
+            }
+          else
+            # microvm.nix does not create this image, so the operator of the hosts provides it.
+            {
+              sizeMib = 1;
+              kind = "shared";
+            }
+        );
+
+      share =
+        {
+          tag,
+          source,
+          proto,
+          readOnly ? false,
+          socket ? null,
+          mountPoint ? null,
+          ...
+        }:
+        {
+          inherit tag;
+          source = normalize source;
+          protocol = proto;
+        }
+        // (if isAbsolute (toString source) then { } else { mountPoint = toString mountPoint; })
+        // (if readOnly then { inherit readOnly; } else { })
+        // (
+          if proto == "virtiofs" then { socket = if socket == null then null else normalize socket; } else { }
+        );
+
+      refuse = condition: message: if condition then [ message ] else [ ];
+      refuseEach =
+        option: check:
+        builtins.concatLists (
+          builtins.genList (
+            at:
+            map (message: "microvm.${option}[${toString at}].${message}") (
+              check (builtins.elemAt microvm.${option} at)
+            )
+          ) (builtins.length microvm.${option})
+        );
+
+      interfaceRefusals =
+        { type, id, ... }:
+        refuse (type == "bridge")
+          "type: ${id} has the type \"bridge\", for which QEMU needs root; use \"tap\", and name the bridge in `host.bridge` of blixardd.toml";
+
+      volumeRefusals =
+        {
+          autoCreate ? true,
+          mkfsExtraArgs ? [ ],
+          imageType ? "raw",
+          ...
+        }:
+        let
+          shared = "set `autoCreate = false` and name an existing image in `host.shared_volumes` of blixardd.toml";
+        in
+        refuse (autoCreate && mkfsExtraArgs != [ ])
+          "mkfsExtraArgs: not supported, because mkfs runs as root on the host; remove it (`blixard volume import` adopts a disk that you formatted yourself)"
+        ++
+          refuse (autoCreate && imageType != "raw")
+            "imageType: Blixard creates raw images only, not ${imageType}; use \"raw\" (`qemu-img convert -O raw` converts a disk), or ${shared}";
+
+      shareRefusals =
+        {
+          proto,
+          extraArgs ? [ ],
+          ...
+        }:
+        refuse (
+          proto == "virtiofs" && extraArgs != [ ]
+        ) "extraArgs: not supported, because the host's virtiofsd runs as root; remove it";
+
+      deviceRefusals =
+        { bus, path, ... }:
+        refuse (bus != "pci")
+          "bus: ${path} is a USB device, which Blixard cannot pass through; pass its USB controller, which is a PCI device";
+
+      # The hypervisor can write only to its temporary directories, the VM's own directories and its 9p shares.
+      socket = if (microvm.socket or null) == null then "" else normalize microvm.socket;
+      socketDirectories = [
+        "/tmp"
+        "/var/tmp"
+        "/dev/shm"
+      ]
+      ++ map (one: normalize one.source) (
+        builtins.filter (one: one.proto == "9p" && !(one.readOnly or false)) microvm.shares
+      );
+      socketIsUsable =
+        !(isAbsolute socket)
+        || builtins.any (directory: isBelow directory socket) socketDirectories
+        || builtins.replaceStrings [ "vms/default/${vmName name}/" ] [ "" ] socket != socket;
+
+      # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Here the runner is the user's.
+      firecracker = microvm.firecracker.extraConfig or { };
+      isFirecracker = microvm.hypervisor == "firecracker";
+      isFirecrackerOnX86 = isFirecracker && runner.system == "x86_64-linux";
+      hasOddVcpus = microvm.vcpu > 1 && builtins.bitAnd microvm.vcpu 1 == 1;
+      losesWrites = builtins.any (
+        drive: drive.is_read_only or false != true && drive.cache_type or null != "Writeback"
+      ) (firecracker.drives or (map (one: { is_read_only = one.readOnly or false; }) microvm.volumes));
+      ignoresShutdown =
+        !(firecracker ? boot-source.boot_args) && !(builtins.elem "i8042.nopnp=0" microvm.kernelParams);
+      warn = condition: text: if condition then builtins.trace "warning: ${name}: ${text}" else value: value;
+      withWarnings =
+        value:
+        warn (isFirecracker && losesWrites)
+          "Firecracker ignores this guest's `fsync`, so a crash of the host can corrupt its volumes; import blixard.nixosModules.guest, or see docs/manual/hypervisors.md"
+          (
+            warn (isFirecrackerOnX86 && ignoresShutdown)
+              "this Firecracker guest may ignore a shutdown request, and is then killed; add \"i8042.nopnp=0\" to `boot.kernelParams`"
+              value
+          );
+
+      itemRefusals =
+        refuseEach "interfaces" interfaceRefusals
+        ++ refuseEach "volumes" volumeRefusals
+        ++ refuseEach "shares" shareRefusals
+        ++ refuseEach "devices" deviceRefusals;
+      refusals =
+        itemRefusals
+        ++
+          refuse
+            (
+              builtins.any (one: one.proto == "virtiofs") microvm.shares
+              && (microvm.virtiofsd.extraArgs or [ ]) != [ ]
+            )
+            "microvm.virtiofsd.extraArgs: not supported, because the host's virtiofsd runs as root; remove it"
+        ++
+          refuse (!socketIsUsable)
+            "microvm.socket: the hypervisor cannot write to \"${socket}\"; remove the option, or use a relative name such as \"control.sock\""
+        ++
+          refuse (isFirecrackerOnX86 && hasOddVcpus && firecracker.machine-config.smt or true)
+            "microvm.vcpu: Firecracker cannot start with SMT and ${toString microvm.vcpu} vCPUs; use an even number, or set `microvm.firecracker.extraConfig.machine-config.smt = false`";
+
+      # The same formula as modules/guest/hypervisor-memory.nix.
+      hotplug = microvm.hotplugMem or 0;
+      bootMemory =
+        if microvm.hypervisor == "cloud-hypervisor" && hotplug > microvm.mem then hotplug else microvm.mem;
+
+      kvm =
+        if microvm.hypervisor != "qemu" || (microvm.cpu or null) == null then
+          "required"
+        else if
+          ((microvm.qemu.machineOpts or null) != null && (microvm.qemu.machineOpts.accel or "") == "tcg")
+        then
+          "unused"
+        else
+          "preferred";
+
+      derived = {
+        schema = 1;
+        resources = rec {
+          vcpus = microvm.vcpu;
+          memoryMib = bootMemory + hotplug;
+          # Same formula as the guest module: page tables grow with memory, and emulation caches translated code.
+          overheadMib =
+            let
+              grown = 128 + memoryMib / 128;
+            in
+            (if grown > 256 then grown else 256) + (if kvm == "unused" then 1024 else 0);
+        };
+        inherit (microvm) hypervisor;
+        inherit kvm;
+        notify = runner.supportsNotifySocket or false;
+        canShutdown = runner.canShutdown or false;
+        # The account that microvm.nix's host module uses and its scripts expect. A runner that switches to its own user
+        # must start as root.
+        account =
+          if (microvm.user or null) != null then
+            {
+              user = "root";
+              group = "root";
+            }
+          else
+            {
+              user = "microvm";
+              group = "kvm";
+            };
+        interfaces = map interface microvm.interfaces;
+        volumes = map volume microvm.volumes;
+        shares = map share microvm.shares;
+        vsockCid = microvm.vsock.cid or null;
+        devices = map (device: device.path) microvm.devices;
+        credentials = builtins.mapAttrs (_: toString) (microvm.credentialFiles or { });
+      }
+      # `LABEL_NO_QMP` in blixard-core/src/rules/data/moves.rs.
+      // (if microvm.hypervisor == "qemu" && microvm.socket or "" == null then { labels."blixard/no-qmp" = "true"; } else { });
+    in
+    {
+      inherit derived itemRefusals;
+      spec = withWarnings derived // { microvmNix = { inherit refusals; }; };
+    };
+in
+{
+  inherit vmName convert;
+}
