@@ -21,6 +21,7 @@ let
         unsignedInt = integer;
         positiveInt = integer;
         anything.type = "anything";
+        raw.type = "anything";
         enum = {
           type = "string";
           enum = type.functor.payload.values;

@@ -66,7 +66,27 @@ lib.runTests {
   testEqualMicrovmValueIsAccepted = is [ ] (
     lib.filter (one: !one.assertion) (guest [ { microvm.mem = 512; } ]).config.assertions
   );
-  testWeakMicrovmValueYields = is 512 (guest [ { microvm.mem = lib.mkDefault 256; } ]).config.microvm.mem;
+  testWeakMicrovmValueYields = is 512 (guest [ { microvm.mem = lib.mkDefault 256; blixard.vm.memory = 512; } ]).config.microvm.mem;
+  testMicrovmOptionsAreAdopted =
+    let
+      own.blixard.vm.stateShares = [ "db" ];
+      own.microvm = {
+        mem = lib.mkDefault 256;
+        vcpu = 2;
+        hypervisor = "cloud-hypervisor";
+        volumes = [ { image = "/tank/var.img"; mountPoint = "/var"; size = 8; } ];
+        shares = [ { tag = "db"; source = "/tank/db/"; mountPoint = "/db"; proto = "virtiofs"; } ];
+      };
+      inherit ((guest [ own ]).config.blixard.vm) spec;
+    in
+    is [ 256 2 "cloud-hypervisor" "microvm" [ "var-img" ] [ true ] ] [
+      spec.resources.memoryMib
+      spec.resources.vcpus
+      spec.hypervisor
+      spec.account.user
+      (names spec)
+      (lib.catAttrs "state" spec.shares)
+    ];
 
   testStatelessGuestHasAStateVersion = is [ true true true true ] (
     map setsStateVersion [

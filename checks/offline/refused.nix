@@ -324,31 +324,12 @@ in
         }
       ];
     }
-  ]) "microvm.devices: only the PCI devices in blixard.vm.devices";
-  tap-beside-the-spec = of (guest [
-    {
-      microvm.interfaces = [
-        {
-          type = "tap";
-          inherit (tap) id mac;
-        }
-      ];
-    }
-  ]) "microvm.interfaces: no host would provide vm-web";
-  volume-beside-the-spec = of (guest [
-    {
-      microvm.volumes = [
-        {
-          image = "data.img";
-          mountPoint = "/data";
-          size = 1;
-        }
-      ];
-    }
-  ]) "microvm.volumes: no host would provide data.img";
-  share-beside-the-spec = ofGuestModule {
-    microvm.shares = [ (removeAttrs share [ "protocol" ]) ];
-  } "microvm.shares: no host would provide media";
+  ]) "is a USB device";
+  unknown-state-share = ofGuest { stateShares = [ "db" ]; } "blixard.vm.stateShares: no share has the tag db";
+  lan-without-cluster-network = ofGuest {
+    network.mode = "lan";
+    network.lans.iot = { };
+  } "`lans` and `ipv6` need the cluster network";
   secret-for-another-hypervisor =
     ofGuest
       {
@@ -388,8 +369,8 @@ in
   } "blixard.vm.network.mode: \"cluster\" needs the identity disk";
   network-with-interfaces = ofGuest {
     interfaces = [ tap ];
-    network.mode = "lan";
-  } "blixard.vm.network.mode: \"lan\" cannot be combined with other interfaces";
+    network.mode = "none";
+  } "blixard.vm.network.mode: \"none\" cannot be combined with other interfaces";
   ports-without-network = ofGuest {
     interfaces = [ ];
     ports.http.port = 80;
@@ -419,13 +400,14 @@ in
   ]) "blixard.profiles.builder.authorizedKeys";
   worker-without-work = of (guest [ blixard.vmProfiles.worker ]) "blixard.profiles.worker.script";
 
-  # Options of microvm.nix that the spec determines.
-  own-memory = ofGuestModule { microvm.mem = 1024; } "set blixard.vm.memory instead";
-  forced-memory = ofGuestModule { microvm.mem = lib.mkForce 1024; } "set blixard.vm.memory instead";
-  own-vcpus = ofGuestModule { microvm.vcpu = 2; } "set blixard.vm.vcpus instead";
-  own-cid = ofGuestModule { microvm.vsock.cid = 7; } "set blixard.vm.vsockCid instead";
+  # Options of microvm.nix that contradict those of `blixard.vm`.
+  own-memory = ofGuestModule { microvm.mem = 1024; blixard.vm.memory = 256; } "set blixard.vm.memory instead";
+  forced-memory = ofGuestModule { microvm.mem = lib.mkForce 1024; blixard.vm.memory = 256; } "set blixard.vm.memory instead";
+  own-vcpus = ofGuestModule { microvm.vcpu = 2; blixard.vm.vcpus = 1; } "set blixard.vm.vcpus instead";
+  own-cid = ofGuestModule { microvm.vsock.cid = 7; blixard.vm.vsockCid = 8; } "set blixard.vm.vsockCid instead";
   own-hypervisor = ofGuestModule {
     microvm.hypervisor = "cloud-hypervisor";
+    blixard.vm.hypervisor = "qemu";
     blixard.vm.secrets = [ "key" ];
   } "set blixard.vm.hypervisor instead";
   own-credential-file = ofGuestModule {

@@ -10,18 +10,6 @@ let
     && !lib.hasSuffix ".cred" path;
   count = list: lib.length (lib.unique list) == lib.length list;
 
-  # Hosts provide only the resources in the spec, and the spec comes only from `blixard.vm`.
-  declared =
-    option: key: needsHost:
-    let
-      wanted = lib.catAttrs key (lib.filter needsHost config.microvm.${option});
-      unknown = lib.subtractLists (if option == "volumes" then images else lib.catAttrs key cfg.${option}) wanted;
-    in
-    {
-      assertion = unknown == [ ];
-      message = "microvm.${option}: no host would provide ${toString unknown}; move that to blixard.vm.${option}.";
-    };
-
   images = map (import ./image.nix) cfg.volumes;
   hasKind = kind: lib.any (volume: volume.kind == kind) cfg.volumes;
 
@@ -57,7 +45,7 @@ in
     (check (hasKind "rbd" -> cfg.hypervisor == "qemu" && !hasKind "local" && cfg.placement.onPartition != "keep")
       "blixard.vm.volumes: a VM with an RBD volume needs QEMU, and must be able to fail over; give it no local volume, and do not set placement.onPartition."
     )
-    (check (cfg.identity.enable -> lib.any ({ image, ... }: image == ".identity.tar") config.microvm.volumes)
+    (check (cfg.identity.enable && !cfg.identity.comesLast -> lib.any ({ image, ... }: image == ".identity.tar") config.microvm.volumes)
       "microvm.volumes: an override drops the identity disk; remove the override, or set blixard.vm.identity.enable = false."
     )
     (keeps "shares" "tag" (lib.catAttrs "tag" cfg.shares))
@@ -65,11 +53,6 @@ in
     (check (overriddenCredentials == [ ])
       "microvm.credentialFiles: an override replaces ${toString overriddenCredentials} of blixard.vm.credentials or blixard.vm.secrets; remove the override, and change those options instead."
     )
-    (declared "interfaces" "id" (
-      { type, id, ... }: type != "user" && !(cfg.network.mode != null && id == "guest0")
-    ))
-    (declared "volumes" "image" ({ image, ... }: !(cfg.identity.enable && image == ".identity.tar")))
-    (declared "shares" "tag" (share: share.proto != "9p" || share.source != builtins.storeDir))
     (check (cfg.schedule != null -> cfg.kind == "task")
       "blixard.vm.schedule: only a task can have a schedule; set `blixard.vm.task = true`."
     )
@@ -118,9 +101,6 @@ in
         ]
       )
       "blixard.vm.devices: ${cfg.hypervisor} does not support PCI passthrough; set blixard.vm.hypervisor = \"qemu\"."
-    )
-    (check (lib.all ({ path, ... }: lib.elem path cfg.devices) config.microvm.devices)
-      "microvm.devices: only the PCI devices in blixard.vm.devices are passed through; for a USB device, pass through its controller."
     )
     (check (cfg.credentials == { } || cfg.identity.enable || cfg.hypervisor == "qemu")
       "blixard.vm.credentials: ${cfg.hypervisor} cannot pass secrets to its guest; set blixard.vm.hypervisor = \"qemu\", or blixard.vm.identity.enable = true under cloud-hypervisor or firecracker."

@@ -79,6 +79,9 @@ let
       (part 20 12)
     ];
 
+  # A guest that has run under microvm.nix keeps its machine ID.
+  hasHistory = cfg.adopted.interfaces ++ cfg.adopted.volumes ++ cfg.adopted.shares != [ ];
+
   # Selects the spec's keys from a set of options.
   only = names: set: lib.getAttrs names set;
 
@@ -107,7 +110,9 @@ let
     inherit (cfg.network) mode allowFrom;
     multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
   }
-  // lib.optionalAttrs (cfg.network.egress != "all") { inherit (cfg.network) egress allowTo; };
+  // lib.optionalAttrs (cfg.network.egress != "all") { inherit (cfg.network) egress allowTo; }
+  // lib.optionalAttrs (cfg.network.lans != { }) { inherit (cfg.network) lans; }
+  // lib.optionalAttrs cfg.network.ipv6 { inherit (cfg.network) ipv6; };
 
   memoryMib = import ./hypervisor-memory.nix {
     inherit (config) microvm;
@@ -137,7 +142,8 @@ let
     canShutdown = plain.canShutdown or false;
     interfaces = map (
       interface: interface // { multiQueue = interface.kind == "tap" && (plain.tapMultiQueue or false); }
-    ) cfg.interfaces;
+    ) cfg.interfaces ++ cfg.adopted.interfaces;
+    devices = cfg.devices ++ cfg.adopted.devices;
     volumes = map (only [
       "name"
       "image"
@@ -173,7 +179,6 @@ let
     "restart"
     "account"
     "vsockCid"
-    "devices"
     "credentials"
     "labels"
   ] cfg;
@@ -182,12 +187,20 @@ let
   isSet = declared: name: value: value != declared.${name}.default;
   withoutUnset = keys: lib.filterAttrs (key: value: lib.elem key keys -> value != null && value != false);
   withKey = key: lib.zipListsWith (item: own: item // withoutUnset [ key ] (only [ key ] own));
+  shareKeys = [ "disposable" "state" "renamedFrom" ];
+  withState =
+    share:
+    share
+    // lib.optionalAttrs (share ? state || lib.elem share.tag cfg.stateShares || !lib.hasPrefix "/" share.source) {
+      state = true;
+      mountPoint = toString (lib.findFirst (own: own.tag == share.tag) { mountPoint = null; } config.microvm.shares).mountPoint;
+    };
   rollout =
     withoutNull {
-      inherit (cfg) replicas renamedFrom;
+      inherit (cfg) replicas renamedFrom autostart;
       backup = lib.mapNullable (withoutUnset [ "startEmpty" "verify" ]) cfg.backup;
-      volumes = withKey "renamedFrom" spec.volumes cfg.volumes;
-      shares = withKey "disposable" spec.shares cfg.shares;
+      volumes = withKey "renamedFrom" spec.volumes cfg.volumes ++ cfg.adopted.volumes;
+      shares = map withState (lib.foldr (key: all: withKey key all cfg.shares) spec.shares shareKeys ++ cfg.adopted.shares);
     }
     // lib.optionalAttrs lacksQmp { labels = cfg.labels // { "blixard/no-qmp" = "true"; }; }
     // lib.optionalAttrs hasPortableCpu { labels = cfg.labels // { "blixard/cpu" = cpuModel; }; }
@@ -247,12 +260,14 @@ in
 {
   imports = [
     ./options.nix
+    ./adopted.nix
     ./agent.nix
     ./assertions.nix
     ./host-key.nix
     ./host-store.nix
     ./hypervisor.nix
     ./identity.nix
+    ./lans.nix
     ./memory.nix
     ./migration.nix
     ./network.nix
@@ -320,10 +335,6 @@ in
     };
 
     microvm = {
-      hypervisor = mkDerived cfg.hypervisor;
-      vcpu = mkDerived cfg.resources.vcpus;
-      mem = mkDerived cfg.resources.memoryMib;
-      vsock.cid = mkDerived cfg.vsockCid;
       interfaces = map (
         {
           kind,
@@ -387,6 +398,6 @@ in
       }) cfg.devices;
     }
     # microvm.nix has this option since March 2026, and a flake may have locked an older one.
-    // lib.optionalAttrs (options.microvm ? machineId) { machineId = lib.mkDefault machineId; };
+    // lib.optionalAttrs (options.microvm ? machineId) { machineId = lib.mkIf (!hasHistory) (lib.mkDefault machineId); };
   };
 }

@@ -22,8 +22,15 @@ let
     inherit options lib;
   };
   # The default of `hostKey` depends on the disk, so that it never renames an interface.
-  asksForHostKey = options.blixard.vm.hostKey.highestPrio < (lib.mkOptionDefault null).priority && cfg.hostKey;
+  isSet = option: option.highestPrio < (lib.mkOptionDefault null).priority;
+  asksForHostKey = isSet options.blixard.vm.hostKey && cfg.hostKey;
+  asksForNetwork = isSet options.blixard.vm.network.mode && lib.elem cfg.network.mode [ "cluster" "lan" ];
   isNeeded = asksForHostKey || cfg.arguments != null || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
+
+  usesSlotName = lib.any (name: builtins.match ".*en(p0)?s[0-9].*" (toString name) != null) (
+    lib.attrNames config.networking.interfaces or { }
+    ++ lib.mapAttrsToList (_: own: own.matchConfig.Name or "") config.systemd.network.networks
+  );
 
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
   image = ".identity.tar";
@@ -53,12 +60,26 @@ in
 {
   options.blixard.vm.identity.enable = lib.mkOption {
     type = lib.types.bool;
-    default = isSupported && hasSystemdInitrd && (isNeeded || !renamesInterface);
-    defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker, if `boot.initrd.systemd.enable` is true, unless the disk would move a network interface to another PCI slot and no credential needs it";
+    default = isSupported && hasSystemdInitrd && (isNeeded || asksForNetwork || !renamesInterface);
+    defaultText = lib.literalMD "true for qemu, cloud-hypervisor and firecracker, if `boot.initrd.systemd.enable` is true, unless the disk would move a network interface to another PCI slot and neither a credential nor `network.mode` needs it";
     description = "Whether the guest gets an identity disk, which carries its host name, its machine ID, `credentials`, `secrets` and its SSH host key. Without the disk, only QEMU can pass credentials.";
   };
 
+  options.blixard.vm.identity.comesLast = lib.mkOption {
+    type = lib.types.bool;
+    internal = true;
+    # Other guests may already rely on the names that their interfaces have with the disk.
+    default =
+      isQemu
+      && renamesInterface
+      && (cfg.adopted.interfaces != [ ] || !isNeeded && !isSet options.blixard.vm.identity.enable);
+    description = "Whether the disk follows the network interfaces on the PCI bus, so that they keep their names.";
+  };
+
   config = lib.mkIf cfg.identity.enable {
+    warnings =
+      lib.optional (!isQemu && cfg.adopted.interfaces != [ ] && usesSlotName)
+        "blixard.vm.identity.enable: under ${cfg.hypervisor}, the identity disk moves each network interface to the next PCI slot, which changes a name such as ens3; match the interface by its MAC address.";
     assertions = [
       {
         assertion = isSupported;
@@ -91,7 +112,7 @@ in
 
     microvm = {
       # Last, so that the other disks keep their letters.
-      volumes = lib.mkAfter [
+      volumes = lib.mkIf (!cfg.identity.comesLast) (lib.mkAfter [
         {
           inherit image;
           readOnly = true;
@@ -99,7 +120,13 @@ in
           mountPoint = null;
           size = 1;
         }
-      ];
+      ]);
+      qemu.extraArgs = lib.mkIf cfg.identity.comesLast (lib.mkAfter [
+        "-drive"
+        "id=identity,format=raw,file=${image},if=none,read-only=on"
+        "-device"
+        "virtio-blk-pci,drive=identity"
+      ]);
       preStart = ''
         if [ -n "''${BLIXARD_IDENTITY-}" ]; then identity=/run/blixard-vm/identity.tar; else identity=${emptyDisk}; fi
         ${lib.getExe' pkgs.coreutils "ln"} -sfT "$identity" ${image}

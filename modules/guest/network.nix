@@ -20,7 +20,9 @@ let
   # The tap is in a network namespace of its own, so every VM has the same name and MAC address.
   name = "guest0";
   mac = "02:62:6c:78:00:01";
-  device = "sys-subsystem-net-devices-${name}.device";
+  devices = map (tap: "sys-subsystem-net-devices-${lib.replaceStrings [ "-" ] [ "\\x2d" ] tap}.device") (
+    lib.attrNames cfg.network.taps
+  );
 
   # The definitions do not include the tap, which `apply` adds. default.nix always contributes one definition.
   interfaces = options.microvm.interfaces;
@@ -32,19 +34,21 @@ let
   tap = lib.modules.mergeDefinitions interfaces.loc interfaces.type [
     {
       file = toString ./network.nix;
-      value = [
-        (
-          {
-            type = "tap";
-            id = name;
-            inherit mac;
-          }
-          # A flake may have locked a microvm.nix without this option.
-          // lib.optionalAttrs cfg.network.vhost { tap.vhost = true; }
-        )
-      ];
+      value = lib.mapAttrsToList (
+        id: mac:
+        {
+          type = "tap";
+          inherit id mac;
+        }
+        # A flake may have locked a microvm.nix without this option.
+        // lib.optionalAttrs cfg.network.vhost { tap.vhost = true; }
+      ) cfg.network.taps;
     }
   ];
+  # In the VM's namespace, the host joins a tap to a macvlan.
+  asTap = own: own // lib.optionalAttrs (own.type == "macvtap") { type = "tap"; declaredType = own.type; };
+  withTaps = own: map asTap own ++ map (one: one // { isBlixards = true; }) tap.mergedValue;
+  hasOtherLinks = cfg.network.lans != { } || lib.concatLists interfaces.definitions != [ ];
 
   checkedPorts = lib.remove null (lib.catAttrs "port" cfg.health.checks);
   portsOf =
@@ -61,7 +65,20 @@ let
       [ -e blixard.address ] || exit 0
       ${ip} link set ${name} mtu "$(<blixard.mtu)" up
       ${ip} address replace "$(<blixard.address)/32" dev ${name}
-      ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink
+      ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink${lib.optionalString hasOtherLinks " metric 4096"}
+    ''
+    # The default route of another link wins. Replies must still leave where their requests have arrived. Network managers
+    # leave a rule of the kernel alone.
+    + lib.optionalString hasOtherLinks ''
+      [ ! -e blixard.range ] || ${ip} route replace "$(<blixard.range)" via "$(<blixard.gateway)" dev ${name} onlink
+      ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink table 213
+      ${ip} rule delete priority 213 2>/dev/null || true
+      ${ip} rule add priority 213 from "$(<blixard.address)" table 213 protocol kernel
+    ''
+    + lib.optionalString cfg.network.ipv6 ''
+      ${ip} address replace "$(<blixard.address6)" dev ${name} nodad
+      ${ip} neighbour replace fe80::1 lladdr 02:62:6c:78:00:02 dev ${name} router
+      ${ip} -6 route replace default via fe80::1 dev ${name} metric 4096
     ''
     # systemd-resolved imports the same credentials, but ignores them if its configuration has a `DNS=` or `Domains=`
     # line, even an empty one.
@@ -88,11 +105,11 @@ in
         type = lib.types.nullOr generated.mode.type;
         default = if !definesInterfaces && cfg.identity.enable then "cluster" else null;
         defaultText = lib.literalMD "cluster, or null if the guest has no identity disk or defines `blixard.vm.interfaces` or `microvm.interfaces`, even as an empty list";
-        description = "The VM's network. `cluster` gives it an address and a DNS name that follow it between hosts. `lan` puts it on the host's LAN with a stable MAC address. `none` gives it no network. If null, it has only its `interfaces`.";
+        description = "The VM's network. `cluster` gives it an address and a DNS name that follow it between hosts. `lan` puts it on the host's LAN with a stable MAC address. `none` gives it no network. If null, it has only its `interfaces`; otherwise it has those too.";
       };
     };
     # A definition cannot depend on the other definitions of its option, but `apply` can.
-    microvm.interfaces = lib.mkOption { apply = own: own ++ lib.optionals hasTap tap.mergedValue; };
+    microvm.interfaces = lib.mkOption { apply = own: if hasTap then withTaps own else own; };
   };
 
   config = lib.mkMerge [
@@ -101,8 +118,8 @@ in
         (check (hasTap -> cfg.identity.enable)
           "blixard.vm.network.mode: \"${toString mode}\" needs the identity disk, which carries the guest's address; set blixard.vm.identity.enable = true."
         )
-        (check (mode != null -> lib.concatLists interfaces.definitions == [ ])
-          "blixard.vm.network.mode: \"${toString mode}\" cannot be combined with other interfaces; remove the mode, or blixard.vm.interfaces and microvm.interfaces."
+        (check (mode == "none" -> !hasOtherLinks)
+          "blixard.vm.network.mode: \"none\" cannot be combined with other interfaces; remove the mode, or the interfaces."
         )
         (check (cfg.ports != { } -> isCluster)
           "blixard.vm.ports: ports need the cluster network; set blixard.vm.network.mode = \"cluster\", or remove the ports."
@@ -127,6 +144,7 @@ in
     }
 
     (lib.mkIf hasTap {
+      blixard.vm.network.taps.${name} = mac;
       # udev applies this file with every network stack.
       systemd.network.links."10-blixard" = {
         matchConfig.PermanentMACAddress = mac;
@@ -135,11 +153,8 @@ in
       systemd.services.blixard-network = {
         description = "Configure the Blixard network interface";
         wantedBy = [ "multi-user.target" ];
-        wants = [
-          device
-          "network-pre.target"
-        ];
-        after = [ device ] ++ lib.optional usesResolvconf "resolvconf.service";
+        wants = devices ++ [ "network-pre.target" ];
+        after = devices ++ lib.optional usesResolvconf "resolvconf.service";
         unitConfig = {
           # systemd-resolved starts before sysinit.target.
           DefaultDependencies = false;
@@ -165,7 +180,7 @@ in
             set -o errexit -o pipefail
             [ -d "''${CREDENTIALS_DIRECTORY-}" ] || exit 0
             cd "$CREDENTIALS_DIRECTORY"
-            ${configure.${mode}}
+            ${cfg.network.lanSetup + configure.${mode}}
           '';
         };
       };
@@ -182,9 +197,9 @@ in
         matchConfig.Name = name;
         linkConfig.Unmanaged = true;
       };
-      systemd.network.wait-online.enable = lib.mkDefault false;
+      systemd.network.wait-online.enable = lib.mkIf (!hasOtherLinks) (lib.mkDefault false);
       networking.dhcpcd.denyInterfaces = [ name ];
-      networking.dhcpcd.wait = lib.mkDefault "background";
+      networking.dhcpcd.wait = lib.mkIf (!hasOtherLinks) (lib.mkDefault "background");
       networking.networkmanager.unmanaged = [ "interface-name:${name}" ];
     })
   ];

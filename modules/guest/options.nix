@@ -1,5 +1,5 @@
 # The options `blixard.vm`: the keys of a spec, and the additional settings of a NixOS guest.
-{ lib, ... }:
+{ config, lib, ... }:
 let
   inherit (lib) mkOption types;
   schema = import ./schema.nix { inherit lib; };
@@ -30,6 +30,14 @@ let
       name
     else
       lib.substring 0 11 (builtins.hashString "sha256" name);
+  # See adopted.nix.
+  following =
+    name: option:
+    option
+    // {
+      default = lib.getAttrFromPath (lib.splitString "." name) config.microvm;
+      defaultText = lib.literalExpression "config.microvm.${name}";
+    };
   mountPoint = mkOption {
     type = types.path;
     description = "Mount point in the guest.";
@@ -54,6 +62,8 @@ in
       resources = schema.options.resources // {
         memoryMib = inMebibytes "blixard.vm.resources.memoryMib" schema.options.resources.memoryMib;
       };
+      hypervisor = following "hypervisor" schema.options.hypervisor;
+      vsockCid = following "vsock.cid" schema.options.vsockCid;
       interfaces = item "interfaces" { };
       volumes = mkOption {
         inherit (schema.root.properties.volumes) description;
@@ -84,13 +94,13 @@ in
 
       memory = mkOption {
         type = units.size types.ints.positive;
-        default = 512;
+        inherit (following "mem" { }) default defaultText;
         apply = units.toMebibytes "blixard.vm.memory";
         description = "Memory of the guest in MiB. Short for `resources.memoryMib`.";
       };
       vcpus = mkOption {
         type = types.ints.positive;
-        default = 1;
+        inherit (following "vcpu" { }) default defaultText;
         description = "Number of vCPUs. Short for `resources.vcpus`.";
       };
       task = mkOption {

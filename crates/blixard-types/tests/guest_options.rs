@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 32] = [
+    const OF_THE_MODULE: [&str; 38] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -65,7 +65,13 @@ mod guest_options {
         "volumes[].direct",
         "mountPoints",
         "mountPoints.*",
-        "shares[].mountPoint",
+        "stateShares",
+        "stateShares[]",
+        "adopted",
+        "identity.comesLast",
+        "network.taps",
+        "network.taps.*",
+        "network.lanSetup",
     ];
 
     fn snapshots() -> PathBuf {
@@ -209,7 +215,8 @@ mod guest_options {
         assert_eq!(mode.insert("nullable".to_owned(), json!(true)), None);
         // The module gives its runners this ability. A runner that does not declare it lacks it.
         schema.get_mut("liveMigration").unwrap()["default"] = json!(true);
-        // A NixOS guest mounts each volume.
+        // A NixOS guest mounts each volume and share.
+        schema.insert("shares[].mountPoint".to_owned(), json!({ "type": "string" })).unwrap();
         schema.insert("volumes[].mountPoint".to_owned(), json!({ "type": "string" })).unwrap();
         let mut wrong = Vec::new();
         for (path, shape) in &schema {
