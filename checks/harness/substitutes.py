@@ -25,6 +25,7 @@ PROGRAMS = {
     "age-[0-9]*": ["age"],
     "attr-*": ["attr"],
     "bind-*": ["bind9-host"],
+    "btrfs-progs-*": ["btrfs-progs"],
     "bubblewrap-*": ["bubblewrap"],
     "busybox-*": ["busybox-static"],
     "bzip2-*": ["bzip2"],
@@ -58,6 +59,7 @@ PROGRAMS = {
     "procps-*": ["procps"],
 
     "restic-*": ["restic"],
+    "rsync-*": ["rsync"],
     "socat-*": ["socat"],
     "sudo-*": ["sudo"],
     "time-*": ["time"],
@@ -70,6 +72,7 @@ PROGRAMS = {
 # Programs that only check, shrink or index what a build has made.
 STUBS = {
     "desktop-file-utils-*": ["update-desktop-database"],
+    "*-flake8-*": ["flake8"],
     "gixy-*": ["gixy"],
     "mdadm-*": ["mdadm"],
     "nuke-refs": ["nuke-refs"],
@@ -269,6 +272,15 @@ def nixos_rebuild(output: Output) -> Files:
     return files | {"bin/nixos-rebuild": Text(main, executable=True)}
 
 
+def supervisor() -> Files:
+    return {"bin/supervisord": script('exec /usr/libexec/python3 -B -m supervisor.supervisord "$@"')}
+
+
+def python(output: Output) -> Files:
+    [version] = re.findall(r"-(3\.\d+)", output.derivation.name)
+    return {f"bin/python{suffix}": Link("/usr/libexec/python3") for suffix in ("3", version)}
+
+
 def remarshal() -> Files:
     return own("json2x.py") | {"bin/json2yaml": script('exec "${0%/*}/json2x" yaml "$@"')}
 
@@ -284,6 +296,8 @@ RECIPES: dict[str, Recipe] = {
     "gitea-[0-9]*": lambda output: mounted("gitea")(output) if output.name == "out" else {},
     "ntfy-sh-[0-9]*": mounted("ntfy"),
     "replace-secret": replace_secret,
+    "*-supervisor-*": fixed(supervisor),
+    "python3-3*[0-9]": python,
     "*remarshal-*": fixed(remarshal),
     "systemd-*[0-9]": systemd,
     "linux-[0-9]*": kernel,
@@ -303,7 +317,7 @@ RECIPES: dict[str, Recipe] = {
     "switch-to-configuration-*": fixed(switch_to_configuration),
     "nixos-rebuild-ng-*": nixos_rebuild,
     "json2x-*": fixed(lambda: own("json2x.py")),
-    "qemu-utils-*": fixed(lambda: programs("qemu-utils")),
+    "qemu-utils-*": fixed(lambda: programs("qemu-utils") | {"libexec/qemu-bridge-helper": script("exit 1")}),
     "qemu-*": fixed(lambda: own("qemu-system-x86_64.sh") | {"libexec/qemu": Path("/usr/bin/qemu-system-x86_64")}),
     "bash-[0-9]*": fixed(lambda: binaries(bash="/usr/bin/bash") | {"bin/sh": Link("bash")}),
     "bash-interactive-*": fixed(lambda: binaries(bash="/usr/bin/bash") | {"bin/sh": Link("bash")}),

@@ -9,6 +9,7 @@ let
 in
 {
   firstHour = import ./first-hour.nix inputs;
+  adopt = import ./adopt inputs;
   apps = import ./apps inputs;
   switch = import ./switch inputs;
   tutorial = import ./tutorial.nix inputs;

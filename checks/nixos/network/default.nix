@@ -8,6 +8,7 @@
 let
   web = {
     imports = [ blixard.vmProfiles.web ];
+    blixard.vm.network = { ipv6 = true; lans.iot = { }; };
     blixard.vm.ports.http = {
       port = 80;
       publish = 8080;
@@ -27,11 +28,13 @@ in
       blixard.nixosModules.blixard
     ];
     services.blixard.bridge.enable = lib.mkForce false;
+    services.blixard.settings.network.lans.iot = "lan0";
     virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web; };
     environment.etc."infra/flake.nix".source = "${infra.flake ''
       {
         web = {
           imports = [ blixard.vmProfiles.web ];
+          blixard.vm.network = { ipv6 = true; lans.iot = { }; };
           blixard.vm.ports.http = { port = 80; publish = 8080; };
           blixard.vm.health.checks = [ { kind = "tcp"; port = 80; } ];
         };

@@ -1,6 +1,9 @@
 machine.wait_for_unit("blixardd.service")
 machine.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/")
 machine.succeed("nix flake lock /root/infra")
+machine.succeed("ip netns add lan && ip link add lan0 up type veth peer name wire netns lan")
+machine.succeed("ip -n lan link set wire up && ip -n lan address add 10.82.0.1/24 dev wire")
+machine.succeed("ip -n lan address add 2001:db8::1/64 dev wire && ip address add 2001:db8::2/64 dev lan0")
 
 with subtest("a guest without an address passes a check of its port"):
     machine.succeed("blixard deploy /root/infra", timeout=1200)
@@ -10,3 +13,11 @@ with subtest("the published port answers on the host"):
 
 with subtest("the guest resolves its own name"):
     machine.wait_until_succeeds("blixard vm exec web -- ping -c 1 web.default.internal", timeout=60)
+
+with subtest("the guest also answers on its LAN"):
+    machine.succeed("blixard vm exec web -- ip address add 10.82.0.2/24 dev lan-iot")
+    machine.wait_until_succeeds("ip netns exec lan curl --fail -m 5 10.82.0.2 | grep -i 'it works'", timeout=60)
+
+with subtest("over IPv6, the guest reaches another machine but not its host"):
+    machine.wait_until_succeeds("blixard vm exec web -- ping -c 1 2001:db8::1", timeout=60)
+    machine.fail("blixard vm exec web -- ping -c 1 2001:db8::2")

@@ -45,15 +45,25 @@ impl Image {
         Ok(Self { dir, inits: Vec::new() })
     }
 
-    /// This image with Ceph's servers and clients. It is built at its first use, and is removed with this image.
+    /// This image with Ceph's servers and clients.
     pub(crate) fn with_ceph(&self) -> anyhow::Result<Self> {
-        let dir = self.dir.with_extension("ceph");
-        let mut log = File::options().append(true).create(true).open(dir.with_extension("ceph.log"))?;
+        self.variant("ceph", recipe::mmdebstrap_ceph())
+    }
+
+    pub(crate) fn with_zfs(&self) -> anyhow::Result<Self> {
+        self.variant("zfs", recipe::mmdebstrap_zfs())
+    }
+
+    /// A variant is built at its first use, and is removed with this image.
+    fn variant(&self, name: &str, argv: Vec<String>) -> anyhow::Result<Self> {
+        let dir = self.dir.with_extension(name);
+        let mut log =
+            File::options().append(true).create(true).open(dir.with_extension(format!("{name}.log")))?;
         rustix::fs::flock(&log, FlockOperation::LockExclusive).context("cannot lock the image")?;
         if !dir.exists() {
-            let unfinished = dir.with_extension("ceph.unfinished");
+            let unfinished = dir.with_extension(format!("{name}.unfinished"));
             process::run(&["rm", "-rf", "--one-file-system", &unfinished.display().to_string()])?;
-            bootstrap(recipe::mmdebstrap_ceph(), &unfinished, &mut log)?;
+            bootstrap(argv, &unfinished, &mut log)?;
             recipe::finish(&unfinished)?;
             fs::rename(&unfinished, &dir).context("cannot rename the finished image")?;
         }

@@ -13,7 +13,7 @@ const SUITE: &str = "trixie";
 /// Selects another Debian release. `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
-const PACKAGES: [&str; 40] = [
+const PACKAGES: [&str; 44] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -37,6 +37,11 @@ const PACKAGES: [&str; 40] = [
     // Snapshots and backups.
     "qemu-utils",
     "restic",
+    // Shares that hold state.
+    "rsync",
+    "btrfs-progs",
+    "acl",
+    "sqlite3",
     // The ingress, and a certificate authority for its tests.
     "haproxy",
     "lego",
@@ -175,6 +180,20 @@ pub(super) fn mmdebstrap() -> Vec<String> {
 pub(super) fn mmdebstrap_ceph() -> Vec<String> {
     let mut argv = mmdebstrap();
     argv.insert(2, "--include=ceph-mon,ceph-osd,ceph-common,qemu-block-extra".to_owned());
+    argv
+}
+
+/// Installs OpenZFS's module. The programs are only unpacked, because their installation would try to load it here.
+const INSTALL_ZFS: &str = r#"chroot "$1" sh -euc '
+apt-get install --yes --no-install-recommends linux-headers-cloud-amd64 zfs-dkms libzfs6linux libzpool6linux
+cd /tmp; apt-get download zfsutils-linux; dpkg --fsys-tarfile zfsutils-linux*.deb | tar -xC / ./usr/sbin
+ls /lib/modules/*/updates/dkms/zfs.ko*
+rm -rf /tmp/*.deb /usr/src /usr/libexec/gcc /var/lib/dkms'"#;
+
+/// Like [`mmdebstrap`], with OpenZFS for an emulated host.
+pub(super) fn mmdebstrap_zfs() -> Vec<String> {
+    let mut argv = mmdebstrap();
+    argv.splice(2..2, ["--components=main,contrib".to_owned(), format!("--customize-hook={INSTALL_ZFS}")]);
     argv
 }
 

@@ -296,7 +296,9 @@ impl Test<'_> {
             self.browser.await_true("!window.injected")?;
             self.capture(name)?;
         }
-        Ok(())
+        self.server.shell("blixard gitops pause infra")?;
+        self.visit("gitops", "Resume")?;
+        self.capture("gitops-paused")
     }
 
     fn teams_have_pages(&self) -> anyhow::Result<()> {

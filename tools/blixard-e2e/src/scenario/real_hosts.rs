@@ -1,11 +1,14 @@
-//! What containers on one bridge lack: a kernel with KVM, a power supply, distance, and `nixos-rebuild`.
+//! What containers on one bridge lack: a kernel with KVM, a power supply, distance, LANs, ZFS and `nixos-rebuild`.
 
+mod adopt;
 mod distant_host;
 mod hypervisors;
 mod kvm;
+mod lans;
 mod nixos_switch;
 mod power_cut;
 mod real_kernel;
+mod share_data;
 
 use std::time::Duration;
 
@@ -26,6 +29,10 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     hypervisors::SCENARIO,
     power_cut::SCENARIO,
     nixos_switch::SCENARIO,
+    adopt::SCENARIO,
+    lans::SCENARIO,
+    share_data::SCENARIO,
+    share_data::ON_ZFS,
 ];
 
 const FLAKE: &str = "/root/fixtures/kvm";

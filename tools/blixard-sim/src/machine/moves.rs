@@ -86,6 +86,7 @@ impl Copies for Mover {
             origin: ImageOrigin::Local { instance: image.instance, made: Creation::Reserved },
             fs_type: None,
             label: None,
+            is_9p: false,
         });
         Box::pin(async move {
             self.machine.volumes().prepare(job.vm, None, images.collect()).await?;

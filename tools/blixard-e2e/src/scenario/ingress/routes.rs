@@ -44,6 +44,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     release.install(old, &(config(old, Kind::Host) + ENABLED))?;
     [first, old].into_iter().try_for_each(ingress::install_guest)?;
     install_programs(&workspace, first)?;
+    crate::steps::install_library(first)?;
     first.await_success("[ $(blixard node list | grep -cw ready) = 3 ]")?;
     let step = |name: &str| {
         first.run_ok(&["bash", "/root/steps.sh", name, second.address(), old.address()]).map(drop)

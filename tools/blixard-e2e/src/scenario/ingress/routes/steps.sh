@@ -1,21 +1,9 @@
 #!/usr/bin/env bash
 # Runs one step of the scenario `ingress_routes` on its first host. Usage: steps.sh STEP SECOND_HOST OLD_HOST
-set -eu
-cd /root
+# shellcheck source=/dev/null
+. /root/lib.sh
 second=$2 old=$3 zone=example.localhost
 
-# has TEXT COMMAND...: the command prints the text, whether it succeeds or not.
-has() {
-    local output
-    output=$("${@:2}" 2>&1) || true
-    [[ $output == *"$1"* ]] || { printf 'expected "%s" from %s:\n%s\n' "$1" "${*:2}" "$output" | cut -c -400 >&2 && false; }
-}
-lacks() { ! has "$@" 2>/dev/null || { echo "found \"$1\" in: ${*:2}" >&2 && false; }; }
-soon() {
-    local end=$((SECONDS + 60))
-    while [ $SECONDS -lt $end ] && ! "$@" 2>/dev/null; do sleep 0.3; done
-    "$@"
-}
 get() { curl -sS --max-time 30 --include --path-as-is --globoff "$@"; }
 via() { get --connect-to "::$1" "${@:2}"; }
 inside() { ip netns exec "blixard-default.$1" "${@:2}"; }

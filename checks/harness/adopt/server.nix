@@ -1,0 +1,123 @@
+# A host of microvm.nix with one guest. Its stages follow docs/manual/plain-microvm-nix.md: 0 is the start, 1 installs Blixard,
+# 2 prepares the host, and 3 imports the guest module.
+{ nixpkgs, blixard, ... }:
+stage:
+let
+  inherit (nixpkgs) lib;
+  share = tag: source: mountPoint: {
+    inherit tag source mountPoint;
+    proto = "virtiofs";
+  };
+  wiki =
+    { pkgs, ... }:
+    {
+      imports = lib.optionals (stage >= 3) [
+        blixard.nixosModules.guest
+        ../../patient.nix
+        {
+          blixard.vm = {
+            stateShares = [ "pages" ];
+            backup.to = "local";
+            network.mode = "cluster";
+            ports.http = {
+              port = 80;
+              domains = [ "wiki.example.test" ];
+            };
+          };
+        }
+      ];
+      microvm = {
+        mem = 640;
+        # The host has no KVM.
+        cpu = "qemu64,+rdrand";
+        qemu.machine = "q35";
+        qemu.machineOpts = {
+          accel = "tcg";
+          i8042 = "off";
+        };
+        # A container cannot raise its limit of open files.
+        virtiofsd.package = pkgs.writeShellScriptBin "virtiofsd" ''exec ${lib.getExe pkgs.virtiofsd} "''${@/#1048576/0}"'';
+        shares = [
+          # In an emulated guest, programs that run from virtiofs crash.
+          (share "store" "/nix/store" "/nix/.ro-store" // { proto = "9p"; })
+          (share "pages" "/tank/wiki" "/srv/pages")
+        ];
+        volumes = lib.singleton {
+          image = "/tank/images/wiki.img";
+          mountPoint = "/srv/disk";
+          size = 64;
+        };
+        interfaces = lib.singleton {
+          type = "tap";
+          id = "vm-wiki";
+          mac = "02:00:00:00:00:01";
+        };
+      };
+      # Opening a file over 9p is slow in an emulated guest. udev would reopen its rules for each of hundreds of devices.
+      fileSystems."/nix/.ro-store".options = [ "cache=loose" ];
+      systemd.services.systemd-udev-trigger.serviceConfig.ExecStart = [
+        ""
+        "udevadm trigger --action=add -s block -s net -s virtio -s virtio-ports"
+      ];
+      systemd.services."serial-getty@".enable = false;
+      systemd.oomd.enable = false;
+      services.timesyncd.enable = false;
+      services.logrotate.enable = false;
+      console.enable = false;
+      nix.enable = false;
+      boot.initrd.kernelModules = [ "virtio_net" ];
+      systemd.network.networks.lan = {
+        matchConfig.MACAddress = "02:00:00:00:00:01";
+        address = [ "10.83.0.2/24" ];
+      };
+      networking.useDHCP = false;
+      networking.firewall.enable = false;
+      # Each boot adds a line with what must not change.
+      systemd.services.wiki = {
+        wantedBy = [ "multi-user.target" ];
+        script = ''
+          until ls -d /sys/class/net/en*; do sleep 10; done
+          echo /sys/class/net/en* "$(</etc/machine-id)" | tee -a /srv/pages/boots >>/srv/disk/boots
+          sync
+          exec ${pkgs.busybox}/bin/busybox httpd -f -h /srv
+        '';
+      };
+      system.stateVersion = lib.trivial.release;
+    };
+  unit = if stage >= 2 then "blixard-vm@wiki.target" else "microvm@wiki.service";
+in
+lib.nixosSystem {
+  system = "x86_64-linux";
+  modules = [
+    ../switch/machine.nix
+    blixard.inputs.microvm.nixosModules.host
+    (
+      { pkgs, ... }:
+      {
+        microvm.host.enable = stage < 2;
+        microvm.vms.wiki.config = wiki;
+        hardware.ksm.enable = false;
+        environment.systemPackages = [ pkgs.btrfs-progs ];
+        # The steps create the file system first.
+        systemd.targets.microvms.wantedBy = lib.mkForce [ ];
+        systemd.services.wiki-route = {
+          wantedBy = [ unit ];
+          after = [ unit ];
+          partOf = [ unit ];
+          path = [ pkgs.iproute2 ];
+          serviceConfig.RemainAfterExit = true;
+          script = "until ip address replace 10.83.0.1/24 dev vm-wiki; do sleep 1; done";
+        };
+      }
+    )
+  ]
+  ++ lib.optionals (stage >= 1) [
+    blixard.nixosModules.blixard
+    ../../../templates/default/blixard.nix
+    { services.blixard.ingress.enable = true; }
+  ]
+  ++ lib.optional (stage >= 2) {
+    services.blixard.settings.host.image_directories = [ "/tank/images" ];
+    services.blixard.settings.host.shared_directories."/tank/wiki".writable = true;
+  };
+}
