@@ -38,5 +38,6 @@ in
   "docs/manual/secrets.md".guest.options.sops.age.sshKeyPaths = lib.mkOption {
     type = lib.types.listOf lib.types.path;
   };
+  "docs/manual/shares.md".guest = plain;
   "docs/manual/storage.md".guest.system.stateVersion = lib.mkDefault "26.05";
 }
