@@ -39,8 +39,7 @@ in
       blixard.nixosModules.blixard
     ];
     virtualisation.additionalPaths = infra.sources ++ [ web.config.microvm.declaredRunner ];
-    services.blixard.settings.host.image_directories = [ "/var/lib/images" ];
-    systemd.tmpfiles.settings.images."/var/lib/images".d = { };
+    services.blixard.settings.host.image_directories = [ "/nix/persist" ];
     environment.systemPackages = [ pkgs.e2fsprogs ];
     environment.etc."infra/flake.nix".source = "${flake}/flake.nix";
   };

@@ -6,7 +6,7 @@
     interfaces = [ { type = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
     volumes = [
       { image = "./data.img"; mountPoint = "/srv"; size = 64; }
-      { image = "/var/lib/images/media.img"; mountPoint = "/media"; size = 64; }
+      { image = "/nix/persist/media.img"; mountPoint = "/media"; size = 64; }
     ];
     shares = [
       { tag = "ro-store"; source = "/nix/store"; mountPoint = "/nix/.ro-store"; }

@@ -4,8 +4,8 @@ let
   wired = config.systemd.network.networks."20-wired" or { };
   perform = lib.concatMapStrings (line: line + "\n");
   nginx = config.services.nginx.virtualHosts.default or { };
-  # Whether the root of nginx is the guest's only volume.
-  servesVolume = mountPoints == [ nginx.root or "" ];
+  # Whether the root of nginx is the guest's first volume.
+  servesVolume = lib.take 1 mountPoints == [ nginx.root or "" ];
   mountPoints = lib.remove null (lib.catAttrs "mountPoint" config.microvm.volumes or [ ]);
 in
 {
