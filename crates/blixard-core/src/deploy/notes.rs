@@ -213,7 +213,8 @@ impl Notes {
         }
         for new in &empty {
             if !self.displaced.values().any(|named| named == new) {
-                self.say(&new.vm, &format!("volume {} starts empty", new.name));
+                // Only its host knows of an import.
+                self.say(&new.vm, &format!("volume {} starts empty, unless it was imported", new.name));
             }
         }
     }

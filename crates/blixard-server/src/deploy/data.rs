@@ -142,7 +142,7 @@ impl Resolved {
                 );
             } else {
                 data.foreign_backups.insert(id.clone(), newest.taken);
-                found.notes.retain(|note| note.vm != *id || !note.text.ends_with("starts empty"));
+                found.notes.retain(|note| note.vm != *id || !note.text.contains("starts empty, unless"));
                 found.warn(id, &format!("it waits, because only another cluster has backups of it; {restore}, or `blixard volume choose {id} --empty`"));
             }
         }
