@@ -55,7 +55,7 @@ in
       };
     };
     # A definition cannot depend on the other definitions of its option, but `apply` can.
-    microvm.cloud-hypervisor.extraArgs = lib.mkOption { apply = withVsock; };
+    microvm.cloud-hypervisor.extraArgs = lib.mkOption { apply = own: withVsock own ++ cfg.drives.arguments; };
   };
 
   config = {

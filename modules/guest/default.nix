@@ -104,7 +104,7 @@ let
   # agent.nix appends this device with `apply`. It does not make the host wait for a readiness notification.
   hasOnlyAgentVsock =
     config.microvm.cloud-hypervisor.extraArgs
-    != lib.concatLists options.microvm.cloud-hypervisor.extraArgs.definitions;
+    != lib.concatLists options.microvm.cloud-hypervisor.extraArgs.definitions ++ cfg.drives.arguments;
 
   network = {
     inherit (cfg.network) mode allowFrom;
@@ -263,6 +263,7 @@ in
     ./adopted.nix
     ./agent.nix
     ./assertions.nix
+    ./drives.nix
     ./host-key.nix
     ./host-store.nix
     ./hypervisor.nix

@@ -39,7 +39,7 @@ let
     own:
     own
     // {
-      drives = map withFlush (own.drives or drives);
+      drives = map withFlush (own.drives or drives) ++ lib.mapAttrsToList (id: path: drive id path true) cfg.drives.files;
       boot-source = {
         boot_args = bootArguments;
       }

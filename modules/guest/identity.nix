@@ -70,7 +70,7 @@ in
     internal = true;
     # Other guests may already rely on the names that their interfaces have with the disk.
     default =
-      isQemu
+      cfg.drives.isSupported
       && renamesInterface
       && (cfg.adopted.interfaces != [ ] || !isNeeded && !isSet options.blixard.vm.identity.enable);
     description = "Whether the disk follows the network interfaces on the PCI bus, so that they keep their names.";
@@ -78,8 +78,8 @@ in
 
   config = lib.mkIf cfg.identity.enable {
     warnings =
-      lib.optional (!isQemu && cfg.adopted.interfaces != [ ] && usesSlotName)
-        "blixard.vm.identity.enable: under ${cfg.hypervisor}, the identity disk moves each network interface to the next PCI slot, which changes a name such as ens3; match the interface by its MAC address.";
+      lib.optional (!cfg.drives.isSupported && cfg.adopted.interfaces != [ ] && usesSlotName)
+        "blixard.vm.identity.enable: under ${cfg.hypervisor}, the identity disk moves each network interface to the next PCI slot, which changes a name such as ens3; match the interface by its MAC address, or use qemu or cloud-hypervisor 52.";
     assertions = [
       {
         assertion = isSupported;
@@ -110,6 +110,7 @@ in
       };
     };
 
+    blixard.vm.drives.files = lib.mkIf cfg.identity.comesLast { identity = image; };
     microvm = {
       # Last, so that the other disks keep their letters.
       volumes = lib.mkIf (!cfg.identity.comesLast) (lib.mkAfter [
@@ -120,12 +121,6 @@ in
           mountPoint = null;
           size = 1;
         }
-      ]);
-      qemu.extraArgs = lib.mkIf cfg.identity.comesLast (lib.mkAfter [
-        "-drive"
-        "id=identity,format=raw,file=${image},if=none,read-only=on"
-        "-device"
-        "virtio-blk-pci,drive=identity"
       ]);
       preStart = ''
         if [ -n "''${BLIXARD_IDENTITY-}" ]; then identity=/run/blixard-vm/identity.tar; else identity=${emptyDisk}; fi

@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 38] = [
+    const OF_THE_MODULE: [&str; 43] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -69,6 +69,11 @@ mod guest_options {
         "stateShares[]",
         "adopted",
         "identity.comesLast",
+        "drives",
+        "drives.files",
+        "drives.isSupported",
+        "drives.haveRoom",
+        "drives.arguments",
         "network.taps",
         "network.taps.*",
         "network.lanSetup",
