@@ -26,7 +26,7 @@ check() {
     install -Dm644 "$files/flake.nix" -t infra
     nix flake lock ./infra
     blixard deploy --dry-run $server >plan 2>&1
-    is "$(grep -o 'services.blixard.settings.*' server.nix)" grep -o 'services.blixard.settings.*' plan
+    is "$(grep -o 'services.blixard.settings.*' server.nix)" sed -n 's/^ *services.blixard/services.blixard/p' plan
 }
 
 move() {

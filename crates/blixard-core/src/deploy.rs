@@ -14,6 +14,7 @@ pub mod older_commit;
 pub mod partition;
 pub mod plan_id;
 pub mod progress;
+pub mod refusals;
 pub mod renames;
 pub mod replicas;
 pub mod reuse;

@@ -94,8 +94,14 @@ fn policy(config: &Config) -> HostPolicy {
         config.host.memory_reserve_mib.is_some() || config.host.memory_overcommit_percent != 100;
     let memory =
         is_configured.then(|| (NodeFacts::LABEL_MEMORY.to_owned(), installed_memory_mib().to_string()));
+    let bridge = config.host.bridge.clone().map(|name| (NodeFacts::LABEL_BRIDGE.to_owned(), name));
+    let accounts: Vec<_> =
+        config.host.accounts.iter().map(|own| format!("{}:{}", own.user, own.group)).collect();
+    let accounts = (accounts != [NodeFacts::DEFAULT_ACCOUNT])
+        .then(|| (NodeFacts::LABEL_ACCOUNTS.to_owned(), accounts.join(",")));
+    let settings = [lan, memory, bridge, accounts].into_iter().flatten();
     HostPolicy {
-        labels: config.node.labels.clone().into_iter().chain(lan).chain(lans).chain(memory).collect(),
+        labels: config.node.labels.clone().into_iter().chain(lans).chain(settings).collect(),
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),
         hypervisors: config.host.hypervisors.clone(),

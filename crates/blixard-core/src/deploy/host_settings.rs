@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_types::spec::{is_pci_address, is_plain_directory};
+use blixard_types::spec::{LABEL_LANS, is_pci_address, is_plain_directory};
 use serde_json::Value;
 
-use crate::model::{ClusterState, DirectoryUse};
+use crate::model::{ClusterState, DirectoryUse, NodeFacts};
 
 fn quoted(text: &str) -> String {
     format!("{text:?}").replace('$', "\\$")
@@ -22,11 +22,46 @@ fn text<'a>(item: &'a Value, key: &str) -> &'a str {
     item.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
+/// The setting replaces the list, so it repeats the accounts that hosts have.
+fn accounts<'a>(hosts: impl Iterator<Item = &'a NodeFacts>, specs: &'a [Value]) -> Option<String> {
+    let lists = hosts.map(|host| {
+        host.policy.labels.get(NodeFacts::LABEL_ACCOUNTS).map_or(NodeFacts::DEFAULT_ACCOUNT, String::as_str)
+    });
+    let known: BTreeSet<_> =
+        lists.flat_map(|list| list.split(',')).filter_map(|own| own.split_once(':')).collect();
+    let named = specs.iter().filter_map(|spec| spec.get("account").filter(|own| own.is_object()));
+    let wanted: BTreeSet<_> = named.map(|own| (text(own, "user"), text(own, "group"))).collect();
+    let all = wanted
+        .union(&known)
+        .map(|(user, group)| format!("{{ user = {}; group = {}; }}", quoted(user), quoted(group)));
+    (!wanted.is_subset(&known)).then(|| format!("[ {} ]", all.collect::<Vec<_>>().join(" ")))
+}
+
+/// Only the user knows the names of the host's interfaces.
+fn links(hosts: &[&NodeFacts], specs: &[Value]) -> BTreeSet<String> {
+    let lacks = |label: &str| !hosts.iter().any(|host| host.policy.labels.contains_key(label));
+    let keys =
+        |at| specs.iter().filter_map(move |spec| spec.pointer(at)?.as_object()).flat_map(|own| own.keys());
+    let stored = keys("/labels").filter_map(|key| key.strip_prefix(LABEL_LANS));
+    let lans = keys("/network/lans")
+        .map(String::as_str)
+        .chain(stored)
+        .filter(|name| lacks(&format!("{LABEL_LANS}{name}")));
+    let mut interfaces = specs.iter().flat_map(|spec| items(spec, "interfaces"));
+    let has_loose_tap = interfaces.any(|own| text(own, "kind") == "tap" && text(own, "bridge").is_empty());
+    let bridge = (has_loose_tap && lacks(NodeFacts::LABEL_BRIDGE)).then(|| {
+        "  # Unless the host attaches or routes the taps itself:\n  # services.blixard.settings.host.bridge = \"BRIDGE\";".to_owned()
+    });
+    lans.map(|name| format!("  services.blixard.settings.network.lans.{} = \"INTERFACE\";", quoted(name)))
+        .chain(bridge)
+        .collect()
+}
+
 /// `None` if nothing is missing.
 #[must_use]
 pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     let hosts = || state.nodes.values().filter_map(|node| Some(&node.session.as_ref()?.facts));
-    let mut lines = BTreeSet::new();
+    let mut lines = links(&hosts().collect::<Vec<_>>(), specs);
     let (mut values, mut lists) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for share in specs.iter().flat_map(|spec| items(spec, "shares")) {
         let (source, writes) = (text(share, "source"), share.get("readOnly") != Some(&Value::Bool(true)));
@@ -67,6 +102,7 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
             lists.entry("devices").or_default().insert(quoted(device));
         }
     }
+    values.extend(accounts(hosts(), specs).map(|list| ("accounts".to_owned(), list)));
     values.extend(
         lists
             .into_iter()

@@ -294,13 +294,32 @@ fn obstacles(mut spec: Value, refusals: Vec<String>) -> Vec<ValidationProblem> {
     refusals.into_iter().map(ValidationProblem::MicrovmOption).chain(found).collect()
 }
 
+/// A VM without the parts that [`admit`] refuses, so that a dry run can check the others.
+#[must_use]
+pub fn salvage(mut vm: EvaluatedVm) -> Option<ValidatedVm> {
+    microvm_nix::take_refusals(&mut vm.spec);
+    let mut removed = Vec::new();
+    let (spec, rollout) = loop {
+        match Rollout::parse_with_spec(&vm.spec) {
+            Ok(parsed) => break parsed,
+            Err(mut error) => microvm_nix::remove_part(&mut vm.spec, &mut error.key, &mut removed)?,
+        };
+    };
+    let id = VmId::new(spec.tenant.clone(), name_of(vm.output, &vm.attribute).ok()?).ok()?;
+    let data = DataSettings::parse(&vm.spec, &spec).unwrap_or_default();
+    Some(ValidatedVm { vm: id, drv: vm.drv, out: vm.out, system: vm.system, spec, rollout, data })
+}
+
+fn name_of(output: FlakeOutput, attribute: &str) -> Result<VmName, NameError> {
+    match output {
+        FlakeOutput::Microvms => attribute.parse(),
+        FlakeOutput::Configurations => VmName::of_configuration(attribute),
+    }
+}
+
 fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
     let EvaluatedVm { output, attribute, drv, out, system, spec } = evaluated;
-    let name = match output {
-        FlakeOutput::Microvms => attribute.parse::<VmName>(),
-        FlakeOutput::Configurations => VmName::of_configuration(&attribute),
-    };
-    let name = name.map_err(ValidationProblem::from);
+    let name = name_of(output, &attribute).map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
     match (name, spec) {
         (Ok(name), Ok((spec, rollout, data))) => {

@@ -227,6 +227,11 @@ impl Node {
 impl NodeFacts {
     /// The installed memory of a host that has a reserve, or that overcommits.
     pub const LABEL_MEMORY: &str = "blixard/memory-mib";
+    /// Has `host.bridge`.
+    pub const LABEL_BRIDGE: &str = "blixard/bridge";
+    /// Has `host.accounts` as `USER:GROUP,…`, unless that is [`Self::DEFAULT_ACCOUNT`].
+    pub const LABEL_ACCOUNTS: &str = "blixard/accounts";
+    pub const DEFAULT_ACCOUNT: &str = "microvm:kvm";
 
     pub fn installed_memory_mib(&self) -> u64 {
         self.policy

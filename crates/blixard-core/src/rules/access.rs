@@ -53,8 +53,13 @@ impl ClusterState {
     /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
     /// Names the first resource that the VMs add against the policy.
     pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
-        let Some(policy) = &self.access.policy else { return Ok(()) };
-        let mut quotas = BTreeMap::new();
+        self.exceeded_limits(defined).into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Everything that [`Self::check_tenant_limits`] would refuse.
+    pub(crate) fn exceeded_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<AccessRejection> {
+        let Some(policy) = &self.access.policy else { return Vec::new() };
+        let (mut quotas, mut found) = (BTreeMap::new(), Vec::new());
         for (&id, spec) in defined {
             let Some(tenant) = policy.tenants.get(id.tenant()) else { continue };
             quotas.insert(id.tenant(), tenant.quota);
@@ -62,15 +67,13 @@ impl ClusterState {
             let owner = first_name(id).filter(|owner| self.has_surge_strategy(owner));
             let current = self.vms.get(owner.as_ref().unwrap_or(id)).and_then(|vm| self.target_spec(vm));
             let held = current.map(|current| HostResource::of(id, current)).unwrap_or_default();
-            let mut wanted = HostResource::of(id, spec).into_iter();
-            if let Some(resource) =
-                wanted.find(|resource| !tenant.allow.permits(resource) && !held.contains(resource))
-            {
-                return Err(AccessRejection::NotAllowed { vm: id.clone(), resource });
-            }
+            let wanted = HostResource::of(id, spec).into_iter();
+            let refused =
+                wanted.filter(|resource| !tenant.allow.permits(resource) && !held.contains(resource));
+            found.extend(refused.map(|resource| AccessRejection::NotAllowed { vm: id.clone(), resource }));
         }
         if quotas.is_empty() {
-            return Ok(());
+            return found;
         }
         let selected = |tenant: &TenantName| quotas.contains_key(tenant);
         let before = self.use_after(&BTreeMap::new(), selected, true);
@@ -88,11 +91,16 @@ impl ClusterState {
                 // removal, each failure would raise its use.
                 let wanted = if after > quota || before <= quota || is_turn { after } else { peak };
                 if wanted > quota && peak > before {
-                    return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota });
+                    found.push(AccessRejection::QuotaExceeded {
+                        tenant: tenant.clone(),
+                        resource,
+                        wanted,
+                        quota,
+                    });
                 }
             }
         }
-        Ok(())
+        found
     }
 
     /// Checks that the caller may deploy each of these VMs.

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_core::access::redact::redact;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, features, older_commit};
+use blixard_core::deploy::{dry_run, features, older_commit, refusals, replicas};
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
@@ -22,6 +23,32 @@ impl Resolved {
         vms.retain(|vm| self.order.grants.has(vm.tenant(), TenantRole::Viewer));
         vms.extend(flake.vms.iter().cloned());
         self.observer.affects(&vms);
+    }
+
+    /// Lets one preview show what would otherwise take one attempt each.
+    pub(super) async fn list_other_refusals(&self, first: &DeployError, mut vms: Vec<ValidatedVm>) {
+        vms.retain(|own| self.order.grants.has(own.vm.tenant(), TenantRole::Deployer));
+        if vms.is_empty() || size::check_count(replicas::count(&vms)).is_err() {
+            return;
+        }
+        let state = self.server.state.read(ClusterState::clone);
+        let refused = refusals::all(&state, &self.order.location, &vms, self.order.prune);
+        let lines: BTreeSet<_> = refused
+            .iter()
+            .filter(|own| match (first, own) {
+                (DeployError::MissingSecrets(_), Rejection::Secret(_)) => false,
+                _ => own.to_string() != first.to_string(),
+            })
+            .map(|own| {
+                let status = crate::status::rejection(own);
+                let hint =
+                    blixard_proto::hint::hint_of(&status).map(|hint| format!("; {hint}")).unwrap_or_default();
+                redact(&state, &self.order.grants, &format!("also refused: {}{hint}", status.message()))
+            })
+            .collect();
+        for line in lines {
+            self.observer.progress(DeployProgress::Message(line)).await;
+        }
     }
 
     /// Checks each tenant's `allow` and quota.

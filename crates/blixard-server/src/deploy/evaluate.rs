@@ -10,7 +10,7 @@ use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
-use blixard_core::deploy::validate::{ValidatedVm, admit};
+use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
 use blixard_core::model::NamedFlake;
 use blixard_core::model::command::{CacheEvaluation, DeployRollout};
 use blixard_core::ports::nix::{
@@ -50,16 +50,33 @@ impl Resolved {
         batches: Option<Batches>,
         is_first_attempt: bool,
     ) -> Result<Evaluated, DeployError> {
+        let mut previewed = Vec::new();
+        let result = self.evaluate_and_check(batches, is_first_attempt, &mut previewed).await;
+        if let Err(error) = &result {
+            self.list_other_refusals(error, previewed).await;
+        }
+        result
+    }
+
+    /// A preview leaves the valid parts of its VMs in `previewed`.
+    async fn evaluate_and_check(
+        &self,
+        batches: Option<Batches>,
+        is_first_attempt: bool,
+        previewed: &mut Vec<ValidatedVm>,
+    ) -> Result<Evaluated, DeployError> {
         let source = &self.order.source;
         let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
         let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
             self.observer.progress(DeployProgress::Cached).await;
             self.suggest_settings(|| found.vms.iter().map(|vm| serde_json::json!(vm.spec)).collect()).await;
+            previewed.extend(found.vms.iter().filter(|_| self.order.is_preview).cloned());
             (found, None)
         } else {
             let has_warned = Arc::default();
-            let found =
-                self.run_evaluator(batches, noting_warnings(self.nix_progress(), &has_warned)).await?;
+            let found = self
+                .run_evaluator(batches, noting_warnings(self.nix_progress(), &has_warned), previewed)
+                .await?;
             // The replicated cache holds no messages. Without an entry there, the builder's own cache repeats them.
             let entry = cache::entry(key, &found).filter(|_| !has_warned.load(Ordering::Relaxed));
             (found, entry)
@@ -120,6 +137,7 @@ impl Resolved {
         &self,
         batches: Option<Batches>,
         progress: ProgressSink,
+        previewed: &mut Vec<ValidatedVm>,
     ) -> Result<Validated, DeployError> {
         self.check_source().await?;
         self.observer.progress(DeployProgress::Evaluating).await;
@@ -159,6 +177,7 @@ impl Resolved {
             return Err(DeployError::NoVms);
         }
         self.suggest_settings(|| vms.iter().map(|vm| vm.spec.clone()).collect()).await;
+        previewed.extend(vms.iter().filter(|_| self.order.is_preview).cloned().filter_map(salvage));
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
         Ok(Validated { vms, missing: missing.into_iter().collect(), configurations, name, on_failure })
