@@ -30,6 +30,7 @@ mod principal;
 mod rebalance;
 mod registry;
 pub mod rejection;
+mod report;
 mod request;
 mod rollout;
 mod rotation;
@@ -93,6 +94,7 @@ pub use registry::{
     CERTIFICATES_KEPT, PeerStatus, REMOVED_REMEMBERED, Registry, RemovedNode, TOKEN_REMEMBERED_MS,
     TOKEN_TTL_MAX_MS, TOKENS_MAX, Token, TokenUse,
 };
+pub use report::VmReport;
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
@@ -104,7 +106,7 @@ pub use surge::{Instance, InstanceName, Surge, first_name, second_name};
 pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
 pub use vm::{
     Deletion, Desired, Files, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,
-    Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Unplaced, Vm, VmReport, cut_reason,
+    Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Switch, Unplaced, Vm, cut_reason,
 };
 pub use vms::Vms;
 pub(crate) use volume::managed;

@@ -26,5 +26,6 @@ pub mod retry;
 mod rollback;
 mod secrets;
 mod surge;
+pub mod switch;
 pub mod upgrade;
 pub mod volumes;

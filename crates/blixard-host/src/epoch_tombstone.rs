@@ -43,15 +43,19 @@ async fn raise(files: Files<'_>, mark: String, epoch: Epoch) -> Result<()> {
             if read(&mark)?.is_some_and(|over| epoch <= over) {
                 return Ok(());
             }
-            // Write atomically, because a truncated number would be another epoch. The temporary name cannot extend the
-            // unit's name, which may already have the maximum length.
-            let next = format!(".next-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-            let next = Path::new(&mark).with_file_name(next);
-            let made = write(&next, &epoch.to_string()).and_then(|()| std::fs::rename(&next, mark));
-            // Remove the temporary file after a failure, or each attempt on a full file system would leave one behind.
-            made.inspect_err(|_| drop(std::fs::remove_file(&next)))
+            replace(&mark, &epoch.to_string())
         })
         .await
+}
+
+/// Writes atomically, because a truncated number would be another epoch.
+pub(crate) fn replace(mark: &str, text: &str) -> Result<()> {
+    // The temporary name cannot extend the unit's name, which may already have the maximum length.
+    let next = format!(".next-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let next = Path::new(mark).with_file_name(next);
+    let made = write(&next, text).and_then(|()| std::fs::rename(&next, mark));
+    // Remove the temporary file after a failure, or each attempt on a full file system would leave one behind.
+    made.inspect_err(|_| drop(std::fs::remove_file(&next)))
 }
 
 /// Whether the VM's placement with this epoch number has ended on this host.

@@ -6,6 +6,7 @@ pub(crate) mod fetch;
 pub(crate) mod shutdown;
 pub(crate) mod start;
 pub(crate) mod stop;
+pub(crate) mod switch;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,8 @@ pub(crate) enum Outcome {
     Started { epoch: Epoch, generation: GenerationNumber, lease: Option<LeaseName> },
     /// The hypervisor of a reserved epoch may execute its guest. It has resumed one, or else runs or boots it anyway.
     Activated { has_resumed: bool },
+    /// A switch has ended, and its record has the result.
+    Switched,
     /// The VM's closure is not in the Nix store, so the VM was not started.
     Lacking { epoch: Epoch, generation: GenerationNumber },
     /// The closure is in the store and has a GC root.

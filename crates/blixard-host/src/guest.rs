@@ -2,6 +2,7 @@
 //!
 //! Guests are untrusted. Each has its own task, and the host agent never waits for one.
 
+mod command;
 mod console;
 mod journal;
 mod link;
@@ -13,6 +14,7 @@ mod usage;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -66,6 +68,8 @@ pub struct Guests {
 /// One run of a VM's hypervisor.
 struct Guest {
     main_pid: Option<u32>,
+    /// A switch changes it.
+    generation: Arc<AtomicU64>,
     handle: Handle,
     usage: Arc<Usage>,
     /// Dropping this ends the connection.
@@ -105,10 +109,21 @@ impl Guests {
             {
                 let (publish, client) = watch::channel(None);
                 let (mut task, usage) = (JoinSet::new(), Arc::clone(&link.usage));
+                let generation = Arc::clone(&link.generation);
                 task.spawn(link.maintain(publish));
                 let handle = Handle { client, sessions: Arc::new(Semaphore::new(SESSIONS_MAX)) };
-                running.insert(vm.clone(), Guest { main_pid: unit.main_pid, handle, usage, _link: task });
+                running.insert(
+                    vm.clone(),
+                    Guest { main_pid: unit.main_pid, generation, handle, usage, _link: task },
+                );
             }
+        }
+    }
+
+    /// Sets the generation under which the guest's next journal entries are stored.
+    pub(crate) fn set_generation(&self, vm: &VmId, generation: u64) {
+        if let Some(guest) = self.running().get(vm) {
+            guest.generation.store(generation, Ordering::Relaxed);
         }
     }
 
@@ -136,7 +151,7 @@ impl Guests {
     fn link_to(&self, unit: &ObservedUnit) -> Option<AgentLink> {
         Some(AgentLink {
             vm: unit.vm.clone(),
-            generation: unit.generation?.0,
+            generation: Arc::new(unit.generation?.0.into()),
             agent: unit.environment.get(ENV_AGENT)?.parse().ok()?,
             directory: PathBuf::from(unit.environment.get(ENV_STATE_DIR)?),
             journals: Arc::clone(&self.journals),

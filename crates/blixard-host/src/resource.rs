@@ -8,6 +8,7 @@ pub(crate) mod closure;
 pub(crate) mod devices;
 pub(crate) mod network;
 pub(crate) mod secrets;
+pub(crate) mod switch;
 pub(crate) mod volumes;
 
 use blixard_types::chain;

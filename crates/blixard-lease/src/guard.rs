@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use blixard_types::lease_watchdog::{
-    ENV_RESERVED, EPOCHS_LEASED, EXIT_STOPPED, LeaseName, StartUnder, WatchdogStatus, epoch_over, stop_mark,
+    ENV_RESERVED, ENV_SWITCH_RECORD, EPOCHS_LEASED, EXIT_STOPPED, LeaseName, StartUnder, WatchdogStatus,
+    epoch_over, stop_mark,
 };
 use blixard_types::unit::GOING_DOWN;
 use blixard_vm_shim::runner::{self, RunnerError};
@@ -116,8 +117,21 @@ pub(crate) fn run(
     may_start(status, start)?;
     let activation = std::env::var_os(ENV_RESERVED).map(PathBuf::from);
     let environment = [INCOMING].into_iter().filter(|_| is_reserved(activation.as_deref(), start.epoch));
-    let status = runner::run(program, rest, &environment.collect::<Vec<_>>())?;
+    let switched = std::env::var_os(ENV_SWITCH_RECORD)
+        .map(|record| switched_program(record.into()))
+        .transpose()?
+        .flatten();
+    let status = runner::run(switched.as_deref().unwrap_or(program), rest, &environment.collect::<Vec<_>>())?;
     Ok(if status == ExitCode::SUCCESS && is_stopping(start.mark) { EXIT_STOPPED.into() } else { status })
+}
+
+/// The program of the generation to which the guest has switched. The unit's own would boot an older one.
+fn switched_program(mark: PathBuf) -> Result<Option<String>, GuardError> {
+    match std::fs::read_to_string(&mark) {
+        Ok(text) => Ok(Some(text.lines().next().unwrap_or_default().to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(cause) => Err(GuardError::Unreadable { mark, cause }),
+    }
 }
 
 fn is_stopping(mark: &Path) -> bool {

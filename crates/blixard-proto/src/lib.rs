@@ -65,3 +65,16 @@ pub use convert::task::task_run_view;
 pub use convert::vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
 pub use convert::volume::volume_view;
 pub use convert::{ConvertError, node_address, node_name, random_id, roles_from as roles, vm_id, volume_id};
+
+/// The `detail` of `FATE_STAYS` and `STAGE_STARTING` for a guest that activates its new generation without a reboot.
+pub const SWITCH_DETAIL: &str = "switches";
+/// The metadata key with which a deployment or a plan restarts the VMs that have `update.strategy = "switch"`.
+pub const RESTART_KEY: &str = "blixard-restart";
+
+/// Adds [`RESTART_KEY`] to a request if `restarts` is set.
+pub fn with_restart<T>(mut request: tonic::Request<T>, restarts: bool) -> tonic::Request<T> {
+    if restarts {
+        request.metadata_mut().insert(RESTART_KEY, tonic::metadata::MetadataValue::from_static("true"));
+    }
+    request
+}

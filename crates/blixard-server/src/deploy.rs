@@ -67,6 +67,8 @@ pub(crate) struct DeployOrder {
     pub(crate) uses_cache: bool,
     /// Whether the client stops before the commit. A preview is not traced.
     pub(crate) is_preview: bool,
+    /// Whether VMs with the strategy `switch` restart.
+    pub(crate) restarts: bool,
     /// The attempt of the repository that the source comes from. Nothing has locked such a flake.
     pub(crate) gitops: Option<GitopsRound>,
 }

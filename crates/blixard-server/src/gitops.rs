@@ -191,6 +191,7 @@ async fn deploy(
             show_trace: false,
             uses_cache: true,
             is_preview: false,
+            restarts: false,
             gitops: Some(round.clone()),
         })
     });

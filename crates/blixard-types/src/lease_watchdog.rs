@@ -20,6 +20,8 @@ pub const WATCHDOG_DAEMON: &str = "/run/blixard-lease/daemon";
 pub const FENCED_CGROUP: &str = "/sys/fs/cgroup/blixard.slice";
 /// Environment variable: the name of the host lease under which a VM's unit was started.
 pub const ENV_LEASE: &str = "BLIXARD_LEASE";
+/// Environment variable: a file that exists once the guest has switched. Its first line replaces the unit's program.
+pub const ENV_SWITCH_RECORD: &str = "BLIXARD_SWITCH_RECORD";
 /// Environment variable of a unit that was started for a reserved epoch: the path of the file to which the host writes
 /// that epoch once it is assigned. Until then, the runner may only receive the guest's memory.
 pub const ENV_RESERVED: &str = "BLIXARD_RESERVED";

@@ -25,6 +25,7 @@ mod routing;
 mod schedule;
 mod secret;
 mod share;
+mod switch;
 mod task;
 mod units;
 
@@ -56,6 +57,7 @@ pub use rollout::{OnFailure, Promote, REPLICAS_MAX, Rollout, UpdateStrategy};
 pub use routing::{DOMAINS_MAX, Route, Routes, SUBNETS_MAX};
 pub use schedule::Schedule;
 pub use share::{Share, ShareProtocol, is_plain_directory};
+pub use switch::LABEL_BOOT;
 pub use task::{
     ARGUMENTS_CREDENTIAL, ENV_ARGUMENTS, arguments_credential, arguments_problem, encode_arguments,
 };

@@ -55,6 +55,9 @@ pub(crate) struct DeployArgs {
     /// Stop and delete VMs that were removed from this flake. Their volumes are kept.
     #[arg(long)]
     pub(crate) prune: bool,
+    /// Restart the VMs that have `update.strategy = "switch"`, even if they are unchanged.
+    #[arg(long, conflicts_with = "rehearse")]
+    pub(crate) restart: bool,
     /// Also deploy the guests with `autostart = false` of a named microvm.nix host. They stay stopped.
     #[arg(long)]
     pub(crate) include_stopped: bool,

@@ -166,6 +166,9 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
         (Stage::Failed, Some(_)) => ("healthy".to_owned(), ';'),
         (Stage::Waiting, Some(_)) => ("healthy, waiting".to_owned(), ':'),
         (Stage::Stopped, _) if reached.scheduled => ("scheduled".to_owned(), ':'),
+        (Stage::Starting, _) if detail == blixard_proto::SWITCH_DETAIL => {
+            return format!("{}: switching{on}", reached.vm);
+        }
         (Stage::Checking, _) => (format!("running{on}, checking health"), ':'),
         _ => (format!("{}{on}", reached.stage().label()), ':'),
     };

@@ -113,7 +113,7 @@ async fn help_lists_commands_and_exit_codes() {
 
 #[tokio::test]
 async fn commands_have_examples_in_help() {
-    insta::assert_snapshot!(output("deploy --help").await, @"
+    insta::assert_snapshot!(output("deploy --help").await, @r#"
     Evaluate a flake, then build and run its VMs.
 
     Locks the flake as the calling user, uploads it to the daemon, and waits until each VM is healthy or
@@ -137,6 +137,9 @@ async fn commands_have_examples_in_help() {
 
           --prune
               Stop and delete VMs that were removed from this flake. Their volumes are kept
+
+          --restart
+              Restart the VMs that have `update.strategy = "switch"`, even if they are unchanged
 
           --include-stopped
               Also deploy the guests with `autostart = false` of a named microvm.nix host. They stay
@@ -220,7 +223,7 @@ async fn commands_have_examples_in_help() {
       blixard deploy --prune                also delete VMs removed from the flake
       blixard deploy github:owner/infra -L  a remote flake, with build logs
     --- exit 0
-    ");
+    "#);
     let vm = ["list", "show", "start", "stop", "restart", "history", "delete", "logs", "console"];
     let vm = vm.into_iter().chain(["exec", "cp", "forward", "ssh"]).map(|verb| format!("vm {verb}"));
     for command in vm.chain(["node list", "status"].map(str::to_owned)) {

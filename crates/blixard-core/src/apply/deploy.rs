@@ -390,6 +390,7 @@ pub(super) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {
         came_from: None,
         standbys: Standbys::default(),
         booted: None,
+        switch: None,
         preparing: None,
         last_report_sequence: 0,
         in_partition: InPartition::default(),

@@ -100,7 +100,7 @@ impl ClusterState {
             return Outcome::Unchanged;
         };
         let was_done = matches!(why, Unplaced::Succeeded { .. });
-        (vm.preparing, vm.booted) = (None, None);
+        (vm.preparing, vm.booted, vm.switch) = (None, None, None);
         vm.run = Run::Unplaced { why };
         if vm.restart != Restart::No {
             // A requested restart runs a finished task again. A move or a preemption does not.

@@ -9,7 +9,7 @@ use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::{
     ClusterState, Diagnosis, EventKind, Feature, HealthHistory, HealthStatus, PORTS_CHECKED_MAX, Phase,
-    Preparing, Restart, Run, RunDiagnosis, Unplaced, Vm, VmReport, cut_reason,
+    Preparing, Restart, Run, RunDiagnosis, Switch, Unplaced, Vm, VmReport, cut_reason,
 };
 
 impl ClusterState {
@@ -148,7 +148,10 @@ impl ClusterState {
             }
         }
         vm.came_from = None;
-        vm.booted = vm.booted.or(adopted_from);
+        // After a switch, the host knows the unit by the new generation.
+        let has_switched =
+            vm.is_switching() && adopted_from.is_none() && vm.run.generation() != Some(generation);
+        vm.booted = vm.booted.or(adopted_from).filter(|_| !has_switched);
         self.mark_volumes_created(id, node, generation);
         if *health == HealthStatus::Healthy {
             self.delete_superseded(id, context);
@@ -191,8 +194,12 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Outcome {
         let Preparing { generation, last_error } = preparing.clone();
+        let switches = self.vms.get(id).is_some_and(|vm| self.may_switch(vm, generation));
         match self.vms.get_mut(id) {
-            Some(vm) if vm.preparing.as_ref() != Some(&preparing) => vm.preparing = Some(preparing),
+            Some(vm) if vm.preparing.as_ref() != Some(&preparing) => {
+                vm.preparing = Some(preparing);
+                vm.switch = switches.then_some(Switch::Begun).or(vm.switch);
+            }
             _ => return Outcome::Unchanged,
         }
         self.note(context, EventKind::Preparing { vm: id.clone(), epoch, generation, last_error });
@@ -204,8 +211,12 @@ impl ClusterState {
             return Outcome::Unchanged;
         };
         vm.preparing = None;
+        let was_switching = vm.is_switching();
+        vm.switch = vm.switch.and(matches!(reached, Phase::Running { .. }).then_some(Switch::Ended));
         let before = match &mut vm.run {
-            Run::Placed { phase, .. } if *phase != reached => std::mem::replace(phase, reached.clone()),
+            Run::Placed { phase, .. } if *phase != reached || was_switching => {
+                std::mem::replace(phase, reached.clone())
+            }
             _ => return Outcome::Unchanged,
         };
         if !matches!(reached, Phase::Running { .. }) {
@@ -213,6 +224,7 @@ impl ClusterState {
         }
         if let Phase::Running { generation, .. } = reached
             && vm.booted.is_none()
+            && !was_switching
             && self.machine_version.has(Feature::StartTime)
             && !matches!(before, Phase::Running { generation: ran, .. } if ran == generation)
         {

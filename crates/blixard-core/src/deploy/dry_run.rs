@@ -50,6 +50,10 @@ pub enum PlannedAction {
     Unchanged(NodeId),
     /// The VM restarts with its new generation on this host, which may differ from its current one.
     Restarts(NodeId),
+    /// The running guest activates the new generation.
+    Switches(NodeId),
+    /// A VM with the strategy `switch` restarts for this reason.
+    CannotSwitch(NodeId, String),
     /// A second instance with this usage starts before the VM stops on this host.
     Surges(NodeId, Usage),
     /// The VM is placed on this host.
@@ -309,6 +313,15 @@ fn forecast(
         },
         (Run::Unplaced { .. }, Some(placement)) => PlannedAction::Placed(placement.node),
         (Run::Unplaced { .. }, None) => PlannedAction::Waits(plan.waiting.get(&id).cloned()),
+    };
+    let action = match action {
+        PlannedAction::Restarts(node) if after.switches_to(&id, vm, generation) => {
+            PlannedAction::Switches(node)
+        }
+        PlannedAction::Restarts(node) => after
+            .restart_reason(&id, vm, generation)
+            .map_or(action, |reason| PlannedAction::CannotSwitch(node, reason)),
+        other => other,
     };
     let present = before.vms.get(&id).map(|vm| vm.target);
     let specs = before.vms.get(&id).and_then(|old| before.target_spec(old)).zip(after.target_spec(vm));

@@ -25,6 +25,8 @@ pub enum Stage {
     Starting(NodeId),
     /// The VM runs on this host, but is not yet known to be healthy.
     Checking(NodeId),
+    /// The running guest activates the generation.
+    Switching(NodeId),
     /// The VM runs on this host and is healthy.
     Healthy(NodeId),
     /// A task is running. The deployment does not wait for its result.
@@ -49,7 +51,8 @@ impl Stage {
             | Self::Placing(_)
             | Self::Fetching(_)
             | Self::Starting(_)
-            | Self::Checking(_) => false,
+            | Self::Checking(_)
+            | Self::Switching(_) => false,
             Self::Healthy(_)
             | Self::Runs(_)
             | Self::Succeeded
@@ -238,6 +241,13 @@ fn stage(
             Stage::Failed(describe_failure(state, vm, waiting.get(id), None))
         }
         Run::Unplaced { .. } => Stage::Placing(waiting.get(id).cloned()),
+        Run::Placed { node, .. }
+            if state.switches_to(id, vm, wanted)
+                && (vm.is_switching() || !state.can_adopt(vm, wanted))
+                && vm.preparing.as_ref().is_none_or(|next| next.last_error.is_none()) =>
+        {
+            Stage::Switching(*node)
+        }
         Run::Placed { node, phase: Phase::Running { generation, health }, .. } if *generation == wanted => {
             match health {
                 HealthStatus::Pending => Stage::Checking(*node),

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use blixard_types::Spec;
+use blixard_types::spec::LABEL_BOOT;
 use serde_json::Value;
 
-use crate::rules::in_place::guest_view;
+use crate::rules::switch::boot_view;
 
 /// One changed key of a spec. An absent value is null.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,9 +22,10 @@ pub struct SpecChange {
 /// Returns the keys that differ, in alphabetical order.
 #[must_use]
 pub fn compare(before: &Spec, after: &Spec) -> Vec<SpecChange> {
-    let seen = differences(&guest_view(before), &guest_view(after));
+    let seen = differences(&boot_view(before), &boot_view(after));
     let is_seen = |key: &str| seen.iter().any(|seen| seen.key.starts_with(key) || key.starts_with(&seen.key));
-    let all = differences(before, after).into_iter();
+    // The reason for a restart names these.
+    let all = differences(before, after).into_iter().filter(|change| !change.key.contains(LABEL_BOOT));
     all.map(|change| SpecChange { restarts: is_seen(&change.key), ..change }).collect()
 }
 

@@ -277,6 +277,7 @@ impl Index {
             spec.labels.extend(mac.map(|mac| (format!("{LABEL_LANS}{name}"), mac_text(mac))));
         }
         name_contested_hosts(state, owner, host, &mut spec);
+        state.label_switch(id, vm, &mut spec.labels);
         let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
         Some(Box::new(RunIntent {
             generation: vm.target,

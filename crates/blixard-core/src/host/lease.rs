@@ -120,7 +120,7 @@ impl HostLease {
     pub fn allows(&self, action: &Action, now: BootMillis) -> bool {
         let not_yet = *self.lease_status(now) == LeaseStatus::NotYet;
         match action {
-            Action::Activate { .. } => !is_over(self.term, now),
+            Action::Activate { .. } | Action::Switch { .. } => !is_over(self.term, now),
             Action::Start { run, .. } | Action::Receive { run, .. } => {
                 !is_over(self.term, now) && (!not_yet || run.spec.keeps_in_partition())
             }

@@ -79,6 +79,18 @@ impl HostLayout {
         format!("{}.active", self.epoch_mark(vm).trim_end_matches(".service"))
     }
 
+    /// Path of the file that records the latest switch of the VM's guest.
+    #[must_use]
+    pub fn switch_record(&self, vm: &VmId) -> String {
+        format!("{}.switch", self.epoch_mark(vm).trim_end_matches(".service"))
+    }
+
+    /// It is outside the VM's own directories, because root writes to it.
+    #[must_use]
+    pub fn switch_drive(&self, vm: &VmId) -> String {
+        format!("{}/switch/{}.{}", self.state_dir, vm.tenant(), vm.name())
+    }
+
     /// The directory of the socket through which a VM's hypervisor reaches its RBD volumes.
     pub fn rbd_dir(&self, vm: &VmId) -> String {
         std::path::Path::new(&self.secrets_dir)

@@ -17,6 +17,7 @@ mod monitor;
 mod pause;
 mod prefetch;
 mod standby;
+mod switch;
 mod unreadable;
 mod work;
 
@@ -36,6 +37,7 @@ pub use ended::{Ended, Exit};
 pub use memory::{ActiveSpell, Started, VmMemory};
 pub use monitor::{Checks, Monitor, Round};
 pub use prefetch::{Prefetch, PrefetchOutcome};
+pub use switch::{SwitchPhase, SwitchRecord};
 pub use work::Work;
 
 /// The next action for one VM.
@@ -60,7 +62,9 @@ pub enum Action {
     Receive { epoch: Epoch, run: Box<RunIntent> },
     /// Let a hypervisor that was started by `Receive` execute its guest.
     Activate { epoch: Epoch },
-    /// Cancel the VM's start, and stop anything that it has launched.
+    /// Store the record, and activate the generation in the running guest.
+    Switch { epoch: Epoch, run: Box<RunIntent>, record: SwitchRecord },
+    /// Cancel the VM's start or switch, and stop anything that it has launched.
     CancelStart,
     /// Stop the VM's systemd unit, and wait until no process is left.
     Stop(StopCause),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, LeaseName, StartUnder};
+use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
 use blixard_types::spec::is_directory;
 use blixard_types::spec::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
@@ -59,6 +59,10 @@ pub const ENV_STOP_TIMEOUT: &str = "BLIXARD_STOP_TIMEOUT_MS";
 pub const ENV_ACCOUNT: &str = "BLIXARD_ACCOUNT";
 /// Environment variable: set if the VM keeps running when its host is cut off from the cluster.
 pub const ENV_KEPT: &str = "BLIXARD_KEPT";
+/// Environment variable: the guest can switch to the generations that have this key.
+pub const ENV_BOOT_KEY: &str = "BLIXARD_BOOT_KEY";
+/// Environment variable: the read-only disk to which the host appends the images of a switch.
+const ENV_SWITCH_DRIVE: &str = "BLIXARD_SWITCH_DRIVE";
 /// Environment variable: the hypervisor's PID, for the shutdown program.
 pub const ENV_MAIN_PID: &str = "MAINPID";
 /// The prefix of all Blixard environment variables.
@@ -215,6 +219,13 @@ fn environment(
     }
     if run.volumes.values().any(|volume| volume.rbd.is_some()) {
         variables.push((ENV_RBD, layout.rbd_dir(vm)));
+    }
+    if let Some(key) = run.spec.labels.get(crate::rules::switch::LABEL_BOOT_KEY) {
+        variables.extend([
+            (ENV_BOOT_KEY, key.clone()),
+            (ENV_SWITCH_RECORD, layout.switch_record(vm)),
+            (ENV_SWITCH_DRIVE, layout.switch_drive(vm)),
+        ]);
     }
     if let Some(arguments) = &run.spec.arguments {
         variables.push((ENV_ARGUMENTS, encode_arguments(arguments)));

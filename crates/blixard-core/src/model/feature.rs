@@ -136,6 +136,7 @@ features! {
         HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
         Places: "a share that holds state, or an image at an absolute path",
         Lans: "`network.lans`, `network.ipv6`, or `interfaces` beside `network`",
+        Switch: "`update.strategy = \"switch\"`",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
 }
@@ -144,7 +145,8 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 15] = [
+const SPEC_KEYS: [(Feature, UsedBy); 16] = [
+    (Feature::Switch, Spec::switches),
     (Feature::Places, |spec| spec.volumes_of(VolumeKind::Local).any(|(_, own)| !is_own_image(&own.image))),
     (Feature::Lans, |spec| {
         spec.has_ipv6()

@@ -202,6 +202,7 @@ impl ClusterState {
         let Run::Placed { phase: Phase::Running { generation, health }, .. } = &vm.run else { return false };
         *generation == vm.target
             && *health == HealthStatus::Healthy
+            && !vm.is_switching()
             && vm.should_keep_placement()
             && !self.is_offline(vm)
     }

@@ -15,11 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Revision, Sha256Hash, StorePath, VmId,
-    VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Diagnosis, RunDiagnosis, Standbys, TaskState, VmRollout};
+use super::{RunDiagnosis, Standbys, TaskState, VmRollout};
 use crate::model::Principal;
 use crate::time::UnixMillis;
 
@@ -123,6 +122,17 @@ pub struct Vm {
     /// The latest unrequested exits, newest first. Recorded from state machine version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exits: Vec<(GenerationNumber, UnixMillis)>,
+    /// Set once the host has announced a switch, until the VM's unit is replaced. Set only from state machine version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switch: Option<Switch>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Switch {
+    /// The guest may have left the generation of its [`Phase`].
+    Begun,
+    Ended,
 }
 
 /// A rollback from a generation that never became healthy.
@@ -136,6 +146,11 @@ pub struct Rollback {
 }
 
 impl Vm {
+    #[must_use]
+    pub fn is_switching(&self) -> bool {
+        self.switch == Some(Switch::Begun)
+    }
+
     /// The generation that the VM should run.
     pub fn target_generation(&self) -> Option<&Generation> {
         self.generations.get(&self.target)
@@ -458,43 +473,4 @@ pub const REASON_MAX_BYTES: usize = 4096;
 #[must_use]
 pub fn cut_reason(reason: &str) -> &str {
     reason.get(..reason.floor_char_boundary(REASON_MAX_BYTES)).unwrap_or_default()
-}
-
-/// A host's report about a VM.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum VmReport {
-    /// The host is fetching the closure of this VM generation from other nodes.
-    Fetching { generation: GenerationNumber },
-    /// The host is prefetching this generation's closure while the previous generation runs.
-    Preparing {
-        generation: GenerationNumber,
-        /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
-        last_error: Option<String>,
-    },
-    /// A standby host has prefetched the VM's closure for failover, or failed to. The report carries the VM's epoch at
-    /// the time of the prefetch request.
-    Prefetched {
-        generation: GenerationNumber,
-        /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
-        last_error: Option<String>,
-    },
-    /// The host is starting this generation of the VM.
-    Starting { generation: GenerationNumber },
-    /// The hypervisor is running.
-    Running { generation: GenerationNumber, health: HealthStatus },
-    /// The guest's ports or problems have changed. This precedes the report of the health that was found with them.
-    Diagnosed { generation: GenerationNumber, diagnosis: Box<Diagnosis> },
-    /// The VM was stopped on request, and no process is left.
-    Stopped,
-    /// The host has removed the files of a deleted VM. The report carries the VM's last epoch.
-    FilesGone,
-    /// The host has deleted a volume on request. The report carries the epoch in which the volume was created.
-    VolumeGone { volume: VolumeName },
-    /// A task has finished successfully, and no process is left.
-    Succeeded { generation: GenerationNumber },
-    /// The VM exited or could not be started, and no process is left.
-    Failed { generation: GenerationNumber, reason: String },
-    /// The host could not run the VM, for example because of a missing closure, a D-Bus failure or a full disk. No
-    /// process is left.
-    HostFailed { generation: GenerationNumber, reason: String },
 }

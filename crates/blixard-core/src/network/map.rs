@@ -229,12 +229,13 @@ impl MapVm {
         let (node, running) = (vm.run.host(), state.spec_that_runs(vm));
         let host = node.and_then(|node| state.nodes.get(&node));
         let group = vm.rollout.group.clone().or_else(|| vm.rollout.beside.clone());
-        let healthy =
+        let is_ready =
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. })
-                && running.is_some_and(Spec::uses_cluster_network)
-                && vm.should_keep_placement()
-                && host.is_some_and(|host| host.presence == Presence::Present)
                 && (group.is_none() || state.serves(id, vm));
+        let healthy = (is_ready || state.serves_during_switch(id, vm, vm.target))
+            && running.is_some_and(Spec::uses_cluster_network)
+            && vm.should_keep_placement()
+            && host.is_some_and(|host| host.presence == Presence::Present);
         // A deleted VM that has stopped holds no claims, so another VM may already publish its ports.
         let has_claims = vm.deletion == Deletion::Keep || node.is_some();
         let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);

@@ -74,6 +74,7 @@ impl ClusterState {
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. });
         self.runs_healthy(vm)
             || is_healthy
+                && !vm.is_switching()
                 && vm.should_keep_placement()
                 && !self.is_offline(vm)
                 && self.can_adopt(vm, vm.target)

@@ -86,6 +86,9 @@ fn reported_status(
         }
         Run::Placed { phase: Phase::Assigned | Phase::Starting { .. }, .. } => (VmStatus::Starting, nothing),
         Run::Placed { phase: Phase::Running { generation, health }, .. } => match health {
+            _ if vm.is_switching() && vm.preparing.as_ref().is_none_or(|next| next.last_error.is_none()) => {
+                (VmStatus::Running, format!("switching to generation {}", vm.target))
+            }
             // The old generation is still running and is about to be replaced.
             _ if *generation != vm.target && !state.is_up(vm) => replacement_status(vm),
             HealthStatus::Pending => (VmStatus::Running, nothing),

@@ -14,6 +14,7 @@ use crate::execute::activate::activate;
 use crate::execute::shutdown::{ShutdownOrder, shutdown};
 use crate::execute::start::{StartOrder, start};
 use crate::execute::stop::stop;
+use crate::execute::switch::Switch;
 use crate::execute::{Outcome, cleanup, fetch, unless_cancelled};
 
 impl Agent {
@@ -104,6 +105,12 @@ impl Agent {
                 );
             }
             Action::Activate { epoch } => self.spawn_busy(vm, activate(host, vm.clone(), epoch)),
+            Action::Switch { epoch, run, record } => {
+                slot.memory.work = Work::Switching { epoch };
+                slot.end_checks();
+                let cancel = slot.begin(Task::Start);
+                self.spawn(vm, Switch { host, vm: vm.clone(), run: *run, record, cancel }.run());
+            }
             Action::CancelFetch => slot.cancel(Task::Fetch),
             Action::CancelStart => slot.cancel(Task::Start),
             Action::Stop(cause) => {

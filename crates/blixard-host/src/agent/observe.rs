@@ -3,14 +3,15 @@
 //! A VM is planned only after it was observed following its last action. All units are observed at startup and when
 //! change events were lost. Otherwise only changed units are, so that one start does not cost a query per VM.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::host::reconcile::{Work, awaits_activation};
-use blixard_core::ports::units::{ObservedUnit, UnitChange, UnitError};
+use blixard_core::host::reconcile::{SwitchRecord, Work, awaits_activation};
+use blixard_core::ports::units::{ObservedUnit, UnitChange};
 use blixard_types::{VmId, chain};
 
 use super::{Agent, RETRY_DELAY};
+use crate::resource::switch;
 
 /// Tracks the pending and running queries of the VMs' systemd units.
 #[derive(Debug, Default)]
@@ -43,7 +44,7 @@ enum Scope {
 #[derive(Debug)]
 pub(super) struct Observed {
     scope: Scope,
-    units: Result<Vec<ObservedUnit>, UnitError>,
+    units: Result<(Vec<ObservedUnit>, BTreeMap<VmId, SwitchRecord>), String>,
 }
 
 impl Observation {
@@ -113,28 +114,34 @@ impl Agent {
             return;
         }
         let Some(scope) = self.observation.begin() else { return };
-        let units = self.host.units.clone();
+        let host = self.host.clone();
         self.observing.spawn(async move {
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            let units = match scope.clone() {
-                Scope::All => units.observe().await,
-                Scope::Of(vms) => units.observe_vms(vms).await,
-            };
+            let units = async {
+                let units = match scope.clone() {
+                    Scope::All => host.units.observe().await,
+                    Scope::Of(vms) => host.units.observe_vms(vms).await,
+                };
+                let mut units = units.map_err(|error| chain(&error))?;
+                let switches = switch::observe(&host, &mut units).await.map_err(|error| chain(&error))?;
+                Ok((units, switches))
+            }
+            .await;
             Observed { scope, units }
         });
     }
 
     pub(super) fn on_observed(&mut self, observed: Option<Observed>) {
         match observed {
-            Some(Observed { scope, units: Ok(units) }) => {
+            Some(Observed { scope, units: Ok((units, mut switches)) }) => {
                 match scope {
                     Scope::All => self.units.clear(),
                     Scope::Of(vms) => self.units.retain(|vm, _| !vms.contains(vm)),
                 }
                 for unit in units {
-                    self.slots.entry(unit.vm.clone()).or_default();
+                    self.slot(&unit.vm).memory.switch = switches.remove(&unit.vm);
                     self.units.insert(unit.vm.clone(), unit);
                 }
                 let now = self.host.clock.boot();
@@ -152,7 +159,7 @@ impl Agent {
                 self.end_units_of_earlier_leases();
             }
             Some(Observed { units: Err(error), .. }) => {
-                tracing::warn!(error = chain(&error), "cannot observe units; retrying");
+                tracing::warn!(error, "cannot observe units; retrying");
                 self.observe_later();
             }
             None => self.observe_later(),

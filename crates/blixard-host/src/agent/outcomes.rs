@@ -38,6 +38,10 @@ impl Agent {
                 slot.memory.record_activation(has_resumed, now);
                 self.finish(vm);
             }
+            Outcome::Switched => {
+                slot.memory.record_switch(now);
+                self.finish(vm);
+            }
             Outcome::Lacking { epoch, generation } => {
                 slot.memory.lacking = Some((epoch, generation));
                 self.finish(vm);

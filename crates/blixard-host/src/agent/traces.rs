@@ -37,7 +37,9 @@ impl Traces {
             Action::Stop(StopCause::Replaced) | Action::Shutdown { cause: StopCause::Replaced, .. } => {
                 self.open(vm, Stage::Stop, None, granted);
             }
-            Action::Start { run, .. } => self.open(vm, Stage::Start, Some(run.generation), granted),
+            Action::Start { run, .. } | Action::Switch { run, .. } => {
+                self.open(vm, Stage::Start, Some(run.generation), granted);
+            }
             Action::Report { report: VmReport::Running { health, .. }, .. } => match health {
                 HealthStatus::Pending => {}
                 HealthStatus::Healthy => self.close(vm, &[Stage::Health], None),

@@ -4,7 +4,7 @@ use blixard_core::host::reconcile::VmFiles;
 use blixard_types::{Epoch, VmId, VolumeName, chain};
 
 use super::{Outcome, retry_later};
-use crate::resource::{HostFailure, account, closure, devices, network, secrets, volumes};
+use crate::resource::{HostFailure, account, closure, devices, network, secrets, switch, volumes};
 use crate::{Host, state_dir};
 
 /// Removes the files of a VM that is being deleted.
@@ -15,6 +15,7 @@ pub(crate) async fn discard(host: Host, vm: VmId, epoch: Epoch) -> Outcome {
     }
     account::release(&host, &vm).await;
     secrets::release(&host, &vm).await;
+    switch::release(&host, &vm).await;
     if let Err(HostFailure(error)) = remove_files(&host, &vm).await {
         tracing::warn!(%vm, error, "cannot remove the files of a deleted VM; retrying");
         return retry_later().await;
@@ -46,6 +47,7 @@ pub(crate) async fn clean(host: Host, vm: VmId, unneeded: VmFiles) -> Outcome {
         volumes::release(&host, &vm).await;
         account::release(&host, &vm).await;
         secrets::release(&host, &vm).await;
+        switch::release(&host, &vm).await;
         state_dir::remove_empty(host.files(), &vm).await;
     }
     for &generation in &unneeded.generations {

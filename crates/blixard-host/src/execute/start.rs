@@ -19,7 +19,7 @@ use super::{Outcome, retry_later};
 use crate::resource::closure::Rooted;
 use crate::resource::secrets::SecretsError;
 use crate::resource::volumes::NewVolumes;
-use crate::resource::{HostFailure, account, closure, devices, network, secrets, volumes};
+use crate::resource::{HostFailure, account, closure, devices, network, secrets, switch, volumes};
 use crate::{Host, console_tail, epoch_tombstone};
 
 /// The parameters for starting a VM.
@@ -95,6 +95,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
         }
         result => result.map_err(HostFailure::from)?,
     }
+    switch::prepare(host, vm, run).await?;
     let run = &account::prepare(host, vm, run).await?;
     let mut unit = run_unit(vm, *epoch, run, &host.layout, lease.as_ref());
     network::prepare(host, vm, run, &mut unit).await?;

@@ -6,7 +6,7 @@ use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, VmId, chain};
 
 use super::{Outcome, retry_later};
-use crate::resource::{HostFailure, account, devices, network, secrets, volumes};
+use crate::resource::{HostFailure, account, devices, network, secrets, switch, volumes};
 use crate::{Host, console_tail, epoch_tombstone};
 
 /// Stops a VM until none of its processes and network interfaces remain. `since` is when the run started.
@@ -47,6 +47,7 @@ async fn end_run(host: &Host, vm: &VmId) -> Result<(), HostFailure> {
     devices::release(host, vm).await?;
     account::release(host, vm).await;
     secrets::release(host, vm).await;
+    switch::release(host, vm).await;
     network::release(host, vm).await
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use blixard_guest::handshake::{self, Client};
@@ -31,7 +32,7 @@ const ENTRIES_PER_S: u32 = 500;
 
 pub(super) struct AgentLink {
     pub(super) vm: VmId,
-    pub(super) generation: u64,
+    pub(super) generation: Arc<AtomicU64>,
     pub(super) agent: Agent,
     /// The directory of the hypervisor's socket.
     pub(super) directory: PathBuf,
@@ -99,7 +100,7 @@ impl AgentLink {
         let mut pace = tokio::time::interval(Duration::from_secs(1) / ENTRIES_PER_S);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while let Frame::Control(Control::Entry(entry)) = receiver.receive().await? {
-            writer.append(entry, self.generation).await?;
+            writer.append(entry, self.generation.load(Ordering::Relaxed)).await?;
             pace.tick().await;
         }
         Ok(())

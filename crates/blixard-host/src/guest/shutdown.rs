@@ -2,12 +2,8 @@
 //!
 //! The request is an ordinary command, so that every agent understands it.
 
-use std::io;
 use std::time::Duration;
 
-use blixard_guest::handshake::Client;
-use blixard_guest::stream;
-use blixard_guest::wire::{Control, Frame, Request};
 use blixard_types::VmId;
 
 use super::Guests;
@@ -30,8 +26,11 @@ impl Guests {
             tokio::time::sleep(DELAY).await;
             let connected = handle.client.wait_for(Option::is_some).await.map(|client| client.clone());
             let Ok(Some(client)) = connected else { return };
-            match run_script(client).await {
-                Ok(Some(0)) => return tracing::info!(%vm, "requested the shutdown through the guest agent"),
+            match super::command::execute(client, ["/bin/sh", "-c", SCRIPT].map(str::to_owned).to_vec()).await
+            {
+                Ok(Some((0, _))) => {
+                    return tracing::info!(%vm, "requested the shutdown through the guest agent");
+                }
                 // The guest is already shutting down, or does not run systemd.
                 Ok(status) => {
                     return tracing::debug!(%vm, ?status, "the guest agent did not start a shutdown");
@@ -42,21 +41,10 @@ impl Guests {
     }
 }
 
-/// Returns the exit status, or `None` if the agent has returned an error.
-async fn run_script(client: Client) -> io::Result<Option<u8>> {
-    let argv = ["/bin/sh", "-c", SCRIPT].map(str::to_owned).to_vec();
-    let (_sender, mut receiver) = stream::open(client, Request::Exec { argv, terminal: None }).await?;
-    loop {
-        match receiver.receive().await? {
-            Frame::Control(Control::Exit(status)) => return Ok(Some(status)),
-            Frame::Control(_) => return Ok(None),
-            Frame::Data(_) | Frame::Stderr(_) => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use blixard_guest::wire::{Control, Request};
+
     use super::*;
     use crate::guest::tests::FakeAgent;
 

@@ -16,6 +16,7 @@ use blixard_core::model::command::{CacheEvaluation, DeployRollout};
 use blixard_core::ports::nix::{
     self, EvaluateError, EvaluationOptions, NixProgress, PartialResult, ProgressSink,
 };
+use blixard_core::rules::switch::LABEL_RESTARTS;
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
 
@@ -81,7 +82,8 @@ impl Resolved {
             let entry = cache::entry(key, &found).filter(|_| !has_warned.load(Ordering::Relaxed));
             (found, entry)
         };
-        let Validated { vms, missing, configurations, name, on_failure } = found;
+        let Validated { mut vms, missing, configurations, name, on_failure } = found;
+        let counts_restarts = self.count_restarts(&mut vms);
         let commit = source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone());
         let rollout = DeployRollout {
             settings: replicas::settings(&vms),
@@ -122,8 +124,21 @@ impl Resolved {
             flake,
             vms,
             missing,
-            cache_entry: cache_entry.filter(|_| !is_adjusted && !drops_settings),
+            cache_entry: cache_entry.filter(|_| !is_adjusted && !counts_restarts && !drops_settings),
         })
+    }
+
+    /// Returns whether it has altered a spec.
+    fn count_restarts(&self, vms: &mut [ValidatedVm]) -> bool {
+        let mut is_altered = false;
+        for own in vms.iter_mut().filter(|own| own.spec.switches()) {
+            let count = self.server.state.read(|state| state.forced_restarts(&own.vm, self.order.restarts));
+            if count > 0 {
+                own.spec.labels.insert(LABEL_RESTARTS.to_owned(), count.to_string());
+                is_altered = true;
+            }
+        }
+        is_altered
     }
 
     async fn suggest_settings(&self, specs: impl FnOnce() -> Vec<serde_json::Value>) {

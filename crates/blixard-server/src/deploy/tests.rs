@@ -69,6 +69,7 @@ pub(super) fn order(source: LockedSource) -> DeployOrder {
         uses_cache: true,
         is_preview: false,
         gitops: None,
+        restarts: false,
     }
 }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::TakeOver;
 use blixard_core::ports::nix::Selection;
+use blixard_proto::RESTART_KEY;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::deploy_service_server::DeployService;
 use blixard_proto::v1::{
@@ -68,16 +69,18 @@ impl DeployService for DeployApi {
     type DeployStream = ResponseStream<DeployEvent>;
 
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
+        let restarts = request.metadata().contains_key(RESTART_KEY);
         let (request, caller) = self.server.called(request)?;
         let effect = if request.dry_run { Effect::DryRun } else { Effect::Real };
-        self.start(request, caller, effect).await
+        self.start(request, caller, effect, restarts).await
     }
 
     type PlanStream = ResponseStream<DeployEvent>;
 
     async fn plan(&self, request: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
+        let restarts = request.metadata().contains_key(RESTART_KEY);
         let (request, caller) = self.server.called(request)?;
-        self.start(request, caller, Effect::Plan).await
+        self.start(request, caller, Effect::Plan, restarts).await
     }
 
     type RehearseStream = ResponseStream<DeployEvent>;
@@ -87,7 +90,7 @@ impl DeployService for DeployApi {
         request: Request<DeployRequest>,
     ) -> Result<Response<Self::RehearseStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.start(DeployRequest { prune: false, ..request }, caller, Effect::Rehearse).await
+        self.start(DeployRequest { prune: false, ..request }, caller, Effect::Rehearse, false).await
     }
 
     type ApplyPlanStream = ResponseStream<DeployEvent>;
@@ -96,6 +99,7 @@ impl DeployService for DeployApi {
         &self,
         request: Request<ApplyPlanRequest>,
     ) -> Result<Response<Self::ApplyPlanStream>, Status> {
+        let restarts = request.metadata().contains_key(RESTART_KEY);
         let (ApplyPlanRequest { deploy, plan_id }, caller) = self.server.called(request)?;
         let request = deploy.filter(|deploy| !deploy.dry_run);
         let request =
@@ -103,7 +107,7 @@ impl DeployService for DeployApi {
         if plan_id.len() != 16 || !plan_id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Status::invalid_argument("plan_id must be 16 hexadecimal digits"));
         }
-        self.start(request, caller, Effect::ApplyPlan(plan_id)).await
+        self.start(request, caller, Effect::ApplyPlan(plan_id), restarts).await
     }
 
     async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
@@ -156,11 +160,12 @@ impl DeployApi {
         request: DeployRequest,
         caller: Caller,
         effect: Effect,
+        restarts: bool,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         if self.server.builder.is_none() {
-            return self.forward_deploy(request, &caller, effect).await;
+            return self.forward_deploy(request, &caller, effect, restarts).await;
         }
-        let order = order(&self.server, request, &effect, &caller)?;
+        let order = DeployOrder { restarts, ..order(&self.server, request, &effect, &caller)? };
         let stream = answers(EVENTS_QUEUED, |events| {
             let call = Call { server: self.server.clone(), caller: caller.clone(), events };
             run(Arc::new(call), self.clone(), order, effect)
@@ -228,5 +233,6 @@ fn order(
         uses_cache: !request.no_eval_cache,
         is_preview: matches!(effect, Effect::DryRun | Effect::Plan | Effect::Rehearse),
         gitops: None,
+        restarts: false,
     })
 }

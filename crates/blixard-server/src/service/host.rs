@@ -178,7 +178,9 @@ fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
                 report,
             }));
         };
-        if let Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } = &vm.run {
+        if let Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } = &vm.run
+            && !vm.is_switching()
+        {
             // The host knows the unit by the generation with which it was started.
             add(
                 *epoch,

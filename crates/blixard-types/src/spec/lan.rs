@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::parse::{is_mac, range, read, rule_broken};
+use super::switch::{LABEL_BOOT, LABEL_SWITCH};
 use super::{Spec, SpecError};
 
 /// Followed by a LAN's name. A host's label has its interface, and a VM's has its own MAC address or `auto`.
@@ -65,7 +66,11 @@ impl Spec {
 
     /// Removes the labels that do not affect the guest.
     pub fn clear_labels(&mut self) {
-        self.labels.retain(|key, _| key == LABEL_IPV6 || key.starts_with(LABEL_LANS));
+        self.labels.retain(|key, _| {
+            [LABEL_IPV6, LABEL_SWITCH].contains(&key.as_str())
+                || key.starts_with(LABEL_LANS)
+                || key.starts_with(LABEL_BOOT)
+        });
     }
 
     pub(super) fn check_lans(&self) -> Result<(), SpecError> {

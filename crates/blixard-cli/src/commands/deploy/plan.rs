@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use blixard_proto::SWITCH_DETAIL;
 use blixard_proto::v1::deploy_event::Planned;
 use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
 use blixard_view::{Label as _, one_line};
@@ -36,6 +37,9 @@ pub(crate) struct PlanArgs {
     /// Plan to delete VMs that were removed from this flake.
     #[arg(long)]
     prune: bool,
+    /// Plan to restart the VMs that have `update.strategy = "switch"`.
+    #[arg(long)]
+    restart: bool,
     /// Print build logs.
     #[arg(short = 'L', long)]
     print_build_logs: bool,
@@ -51,11 +55,21 @@ pub(crate) struct PlanArgs {
 
 impl From<PlanArgs> for DeployArgs {
     fn from(args: PlanArgs) -> Self {
-        let PlanArgs { flakes, take_over, prune, print_build_logs, override_input, show_trace, cache } = args;
+        let PlanArgs {
+            flakes,
+            take_over,
+            prune,
+            restart,
+            print_build_logs,
+            override_input,
+            show_trace,
+            cache,
+        } = args;
         Self {
             flakes,
             take_over,
             prune,
+            restart,
             print_build_logs,
             override_input,
             show_trace,
@@ -96,7 +110,7 @@ struct Vm {
     generation: u64,
     /// Whether the VM's runner package would be built.
     builds: bool,
-    /// What would happen to the VM: stays, restarts, starts, waits, stopped, done.
+    /// What would happen to the VM: stays, switches, restarts, starts, waits, stopped, done.
     action: &'static str,
     /// Older name of `action`.
     fate: &'static str,
@@ -120,8 +134,11 @@ pub(super) async fn start(
     args: &DeployArgs,
 ) -> Result<Streaming<DeployEvent>, Status> {
     let mut client = session.deploy();
+    let request = blixard_proto::with_restart(tonic::Request::new(request), args.restart);
     let response = match args.plan.clone() {
-        Some(plan_id) => client.apply_plan(ApplyPlanRequest { deploy: Some(request), plan_id }).await,
+        Some(plan_id) => {
+            client.apply_plan(request.map(|deploy| ApplyPlanRequest { deploy: Some(deploy), plan_id })).await
+        }
         None if args.plan_only => client.plan(request).await,
         None if args.rehearse => client.rehearse(request).await,
         None => client.deploy(request).await,
@@ -150,6 +167,7 @@ pub(super) fn write(session: &mut Session<'_>, planned: Planned, unlisted: Vec<U
 impl From<PlannedVm> for Vm {
     fn from(vm: PlannedVm) -> Self {
         let action = match vm.fate() {
+            Fate::Stays if vm.detail == SWITCH_DETAIL => "switches",
             Fate::Stays => "stays",
             Fate::Restarts => "restarts",
             Fate::Placed => "starts",
@@ -166,7 +184,7 @@ impl From<PlannedVm> for Vm {
             action,
             fate: action,
             node: json::some(vm.node),
-            detail: json::some(vm.detail),
+            detail: json::some(vm.detail).filter(|detail| detail != SWITCH_DETAIL),
             wave: (vm.wave > 0).then_some(vm.wave),
             canary: vm.canary,
             changes: Changes::new(vm.spec_changes, vm.closure),

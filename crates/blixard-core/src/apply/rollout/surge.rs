@@ -229,6 +229,7 @@ fn exchange_placements(first: &mut Vm, second: &mut Vm) {
     swap(&mut first.run, &mut second.run);
     swap(&mut first.last_diagnosis, &mut second.last_diagnosis);
     swap(&mut first.booted, &mut second.booted);
+    swap(&mut first.switch, &mut second.switch);
     swap(&mut first.last_epoch, &mut second.last_epoch);
     swap(&mut first.last_host, &mut second.last_host);
     swap(&mut first.came_from, &mut second.came_from);

@@ -9,6 +9,7 @@ mod rollbacks;
 mod scale;
 mod secrets;
 mod surge;
+mod switch;
 
 use blixard_types::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
@@ -218,6 +219,17 @@ impl World {
             let is_old = record.started.is_some_and(|started| self.cluster.at.since(started) >= 3000);
             let is_running = matches!(phase, Phase::Running { .. });
             let next = match assignment.intent {
+                Intent::Run(run) if record.is_switching() => {
+                    let failure = runner
+                        .contains("bad")
+                        .then(|| HealthStatus::Unhealthy { reason: "the switch failed".to_owned() });
+                    running(run.generation.0, failure.unwrap_or(HealthStatus::Healthy))
+                }
+                Intent::Run(run)
+                    if state.switches_to(&id, record, run.generation) && run.continues.is_none() =>
+                {
+                    VmReport::Preparing { generation: run.generation, last_error: None }
+                }
                 Intent::Run(run)
                     if run.continues.is_some() && record.run.generation() != Some(run.generation) =>
                 {

@@ -193,7 +193,9 @@ impl<'a> Planner<'a> {
             let turn = |turns: &BTreeMap<&VmId, Wait>| turns.get(member.id).cloned();
             let must_withdraw = member.step.goal() != Some(member.vm.target)
                 && state.has_clients(member.id, member.vm)
-                && !self.keeps_serving(member);
+                && !self.keeps_serving(member)
+// No log before version 11 has a switch.
+&& !member.step.goal().is_some_and(|goal| state.serves_during_switch(member.id, member.vm, goal));
             let wait = match state.rollouts.withdrawn.get(member.id) {
                 _ if turn(&soon).is_some() && turn(&now).is_some() => turn(&now),
                 Some(&since) => {

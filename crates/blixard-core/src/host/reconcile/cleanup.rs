@@ -36,7 +36,8 @@ impl VmFiles {
         memory: &VmMemory,
     ) -> Self {
         // An operation in progress may need another generation than the running one.
-        if memory.is_busy() {
+        // A guest that has switched may still run programs of each generation since its boot.
+        if memory.is_busy() || memory.switch.is_some() {
             return Self::default();
         }
         let retained = granted.retained.get(vm);

@@ -93,7 +93,11 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     if !unit.is_up() {
         return down(epoch, generation, unit);
     }
-    match health(run, unit, memory, now) {
+    let health = health(run, unit, memory, now);
+    if let Some(step) = super::switch::step(epoch, run, unit, memory, &health) {
+        return step;
+    }
+    match health {
         Health::Known(health, again) => {
             // A deployment ends with the report of health, and must know the guest's problems by then.
             if let Some(report) =

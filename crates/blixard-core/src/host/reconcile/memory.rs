@@ -57,6 +57,8 @@ pub struct VmMemory {
     pub is_activated: bool,
     /// Why the hypervisor has paused the guest.
     pub paused: Option<Pause>,
+    /// Read with each observation of the unit.
+    pub switch: Option<super::SwitchRecord>,
 }
 
 impl VmMemory {
@@ -123,7 +125,10 @@ impl VmMemory {
 
     /// Applies an observation of the VM's unit: adopts a running unit, and detects restarts of the hypervisor.
     pub fn observe(&mut self, unit: Option<&ObservedUnit>, now: BootMillis) {
-        let Some(unit) = unit else { return self.forget_hypervisor() };
+        let Some(unit) = unit else {
+            self.switch = None;
+            return self.forget_hypervisor();
+        };
         // A unit that this daemon has started is known before it is observed.
         let is_found = self.running.is_none() && self.work == Work::Idle && self.acknowledged.is_none();
         if let Some((epoch, generation)) = unit.epoch.zip(unit.generation)

@@ -6,8 +6,7 @@
 
 use blixard_types::{Epoch, GenerationNumber};
 
-use super::lifecycle::stop;
-use super::{Action, Step, StopCause, VmMemory, is_wanted, report_then};
+use super::{Action, Step, VmMemory, is_wanted, report_then};
 use crate::fencing::assignment::{Assignment, RunIntent};
 use crate::model::VmReport;
 use crate::ports::units::ObservedUnit;
@@ -72,7 +71,7 @@ pub(super) fn replace(
         // Wait for the closure prefetch, even a cancelled one, so that a VM never has two at once.
         None => Step::Wait(None),
         Some(_) if !prefetch.is_for(epoch, generation) => begin(false),
-        Some(PrefetchOutcome::Ready) => Step::Do(stop(epoch, Some(unit), StopCause::Replaced)),
+        Some(PrefetchOutcome::Ready) => super::switch::or_restart(epoch, run, unit, memory),
         Some(PrefetchOutcome::Lacking) => report_then(memory, epoch, preparing(None), || begin(true)),
         Some(PrefetchOutcome::Failed { reason, at }) => {
             report_then(memory, epoch, preparing(Some(reason.clone())), || retry(*at, now, || begin(true)))

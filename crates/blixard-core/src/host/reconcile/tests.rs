@@ -8,6 +8,7 @@ mod preparing;
 mod roots;
 mod standby;
 mod stops;
+mod switch;
 mod tasks;
 mod unreadable;
 mod volumes;
@@ -129,6 +130,9 @@ fn shown(plan: &HostPlan) -> String {
                 if *fetch { "fetch" } else { "root" },
                 wanted.generation
             )
+        }
+        Action::Switch { record, .. } => {
+            format!("switch to {} as number {}", record.generation, record.number)
         }
         Action::CancelFetch => "fetch no more".to_owned(),
         Action::CancelStart => "start no more".to_owned(),

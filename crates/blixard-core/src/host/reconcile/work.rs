@@ -6,7 +6,7 @@
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::{Action, is_wanted, unreadable};
-use crate::fencing::assignment::Assignment;
+use crate::fencing::assignment::{Assignment, Intent};
 
 /// The operation that the host is currently performing on a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,6 +19,8 @@ pub enum Work {
     Fetching { epoch: Epoch, generation: GenerationNumber },
     /// This generation of the VM is being started.
     Starting { epoch: Epoch, generation: GenerationNumber },
+    /// The guest activates another generation. A further generation waits for that, but a stop does not.
+    Switching { epoch: Epoch },
 }
 
 impl Work {
@@ -36,6 +38,12 @@ impl Work {
             Self::Starting { epoch, .. } if unreadable::leaves_alone(assignment, epoch) => None,
             Self::Starting { epoch, generation } if !is_wanted(assignment, epoch, generation) => {
                 Some(Action::CancelStart)
+            }
+            Self::Switching { epoch } => {
+                let runs = assignment.is_some_and(|own| {
+                    own.epoch == epoch && !matches!(own.intent, Intent::Stop | Intent::Kill)
+                });
+                (!runs).then_some(Action::CancelStart)
             }
             Self::Idle | Self::Busy | Self::Fetching { .. } | Self::Starting { .. } => None,
         }

@@ -181,6 +181,9 @@ impl ClusterState {
         let Some(spec) = placed.and_then(|vm| self.target_spec(vm)) else {
             return Some("it is not running".to_owned());
         };
+        if placed.is_some_and(|vm| vm.switch.is_some()) {
+            return Some("its guest has switched generations since it started".to_owned());
+        }
         if self.rollouts.swapped.contains(id) {
             return Some("it runs as the second instance of its last surge".to_owned());
         }
@@ -222,7 +225,11 @@ impl ClusterState {
             return cancelled("the VM was deleted");
         }
         let vm = vm?;
-        if Some(vm.target) != operation.generation || self.rollouts.surges.contains_key(&operation.vm) {
+        let has_switched = moved.method == MoveMethod::Live && vm.switch.is_some();
+        if Some(vm.target) != operation.generation
+            || has_switched
+            || self.rollouts.surges.contains_key(&operation.vm)
+        {
             return cancelled("a deployment changed the VM");
         }
         let CopySource::Running { epoch } = operation.source else {

@@ -5,6 +5,7 @@ use blixard_proto::hint::with_hint;
 use blixard_proto::principal::{PRINCIPAL, principal_value};
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest};
+use blixard_proto::with_restart;
 use blixard_types::NodeName;
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
@@ -21,6 +22,7 @@ impl DeployApi {
         request: DeployRequest,
         caller: &Caller,
         effect: Effect,
+        restarts: bool,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         let by = caller.principal();
         let (name, channel) = self.builders.find(&self.server).await?;
@@ -28,11 +30,18 @@ impl DeployApi {
         let failed = move |status: Status| builder_lost(&name, status);
         let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
         let events = match effect {
-            Effect::Real | Effect::DryRun => client.deploy(on_behalf_of(by, request)).await,
-            Effect::Plan => client.plan(on_behalf_of(by, request)).await,
+            Effect::Real | Effect::DryRun => {
+                client.deploy(with_restart(on_behalf_of(by, request), restarts)).await
+            }
+            Effect::Plan => client.plan(with_restart(on_behalf_of(by, request), restarts)).await,
             Effect::Rehearse => client.rehearse(on_behalf_of(by, request)).await,
             Effect::ApplyPlan(plan_id) => {
-                client.apply_plan(on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id })).await
+                client
+                    .apply_plan(with_restart(
+                        on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id }),
+                        restarts,
+                    ))
+                    .await
             }
         };
         let events = events.map_err(&failed)?;

@@ -83,7 +83,9 @@ impl UnresponsiveHosts {
         now: BootMillis,
         still: &mut StageSince,
     ) -> Stage {
-        let (Stage::Fetching(host) | Stage::Starting(host) | Stage::Checking(host)) = stage else {
+        let (Stage::Fetching(host) | Stage::Starting(host) | Stage::Checking(host) | Stage::Switching(host)) =
+            stage
+        else {
             still.remove(vm);
             return stage;
         };

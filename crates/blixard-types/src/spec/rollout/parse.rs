@@ -77,8 +77,18 @@ struct WrittenUpdate {
     after: Vec<String>,
     /// How a running VM is replaced in an update, a drain or a rebalance. With `surge`, a second instance boots first,
     /// and the VM stops once that is healthy and has its traffic. Both then run for a while, so it is refused for VMs
-    /// with persistent volumes, devices or their own taps.
-    strategy: UpdateStrategy,
+    /// with persistent volumes, devices or their own taps. With `switch`, the running guest activates each generation
+    /// that needs no reboot.
+    #[schemars(with = "UpdateStrategy")]
+    strategy: WrittenStrategy,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum WrittenStrategy {
+    Restart,
+    Surge,
+    Switch,
 }
 
 impl Default for WrittenUpdate {
@@ -92,7 +102,7 @@ impl Default for WrittenUpdate {
             promote,
             min_healthy_ms,
             after: Vec::new(),
-            strategy: UpdateStrategy::Restart,
+            strategy: WrittenStrategy::Restart,
         }
     }
 }
@@ -136,7 +146,12 @@ impl Rollout {
         let routes = ports.into_iter().map(|(name, port)| (name, route(port)));
         let routes = routes.filter(|(_, route)| *route != Route::default()).collect();
         keys.insert("update".to_owned(), json!({ "rollback": rollback }));
-        let spec = Spec::from_json(&Value::Object(keys))?;
+        let mut spec = Spec::from_json(&Value::Object(keys))?;
+        let strategy = match strategy {
+            WrittenStrategy::Restart => UpdateStrategy::Restart,
+            WrittenStrategy::Surge => UpdateStrategy::Surge,
+            WrittenStrategy::Switch => spec.enable_switch().map(|()| UpdateStrategy::Restart)?,
+        };
         spec.check_directories()?;
         let after = parse_after(&spec.tenant, &after)?;
         let protection = Protection { backup, rollback_data };
@@ -287,4 +302,5 @@ pub(in crate::spec) fn extend_schema(root: &mut Value) {
     crate::spec::data::extend_schema(root);
     http::extend_schema(root);
     crate::spec::lan::extend_schema(root);
+    crate::spec::switch::extend_schema(root);
 }

@@ -32,6 +32,49 @@ fn version_11_log_matches_golden_digests() {
     insta::assert_snapshot!(Sha256Hash::of(made_of(log).as_bytes()), @"sha256-Ydd5mulCjv2GuVHgFEOZl3yHr3HeHfqdum9co0jr3RE=");
 }
 
+/// A guest on a LAN, with an image in place and a state share, switches, fails, and switches back.
+#[test]
+fn version_11_switch_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V11 };
+    let mut facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V11, ..facts() });
+    facts.policy.sharing =
+        serde_json::from_str(r#"{"virtiofs": true, "directories": {"/tank/": "write"}}"#).unwrap();
+    facts.policy.labels.insert("blixard/lan.home".to_owned(), "eth0".to_owned());
+    let written = serde_json::json!({
+        "schema": 1, "resources": {"vcpus": 1, "memoryMib": 100}, "identity": {},
+        "agent": {"transport": "serial"}, "update": {"strategy": "switch"}, "network": {"lans": {"home": {}}},
+        "volumes": [{"name": "disk", "image": "/tank/disk.img", "sizeMib": 10}],
+        "shares": [{"tag": "pages", "source": "pages", "protocol": "9p"}],
+    });
+    let app = |runner| {
+        deploy("app", runner, |spec| {
+            *spec = blixard_types::spec::Rollout::parse_with_spec(&written).unwrap().0;
+        })
+    };
+    let running = |number, health| VmReport::Running { generation: GenerationNumber(number), health };
+    let begun = |number| VmReport::Preparing { generation: GenerationNumber(number), last_error: None };
+    let mut log = members();
+    log.extend([
+        announce(1),
+        announce(2),
+        Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts },
+        app("a"),
+        place("app", 1, 1),
+        report(1, 1, "app", 1, running(1, HealthStatus::Healthy)),
+        app("b"),
+    ]);
+    let reports = [
+        begun(2),
+        running(2, HealthStatus::Unhealthy { reason: "broken".to_owned() }),
+        begun(1),
+        running(1, HealthStatus::Healthy),
+    ];
+    log.extend((2..).zip(reports).map(|(sequence, own)| report(1, sequence, "app", 1, own)));
+    let made = made_of(log);
+    assert!(made.lines().rev().take(4).all(|line| line.ends_with("Changed")), "{made}");
+    insta::assert_snapshot!(Sha256Hash::of(made.as_bytes()), @"sha256-EODy6gVBD3OW0laVMAP4hEh93lSmdjXYQZVJzZHktsE=");
+}
+
 /// An import, a rename, a pinned backup, and a recovery after which a host reports another image.
 #[test]
 fn version_11_data_matches_golden_digests() {

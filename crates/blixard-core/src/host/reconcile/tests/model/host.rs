@@ -97,7 +97,9 @@ impl Host {
             assert!(!busy(memory), "{vm} is busy: {action:?}");
             memory.work = Work::Busy;
             match action {
-                Action::Receive { .. } | Action::Activate { .. } => unreachable!("no VM moves live here"),
+                Action::Receive { .. } | Action::Activate { .. } | Action::Switch { .. } => {
+                    unreachable!("no VM moves live here")
+                }
                 Action::Report { epoch, report } => {
                     if matches!(
                         report,
@@ -150,7 +152,9 @@ impl Host {
         let at = BootMillis(now);
         let memory = self.memory.entry(vm.clone()).or_default();
         match action {
-            Action::Receive { .. } | Action::Activate { .. } => unreachable!("no VM moves live here"),
+            Action::Receive { .. } | Action::Activate { .. } | Action::Switch { .. } => {
+                unreachable!("no VM moves live here")
+            }
             Action::Start { epoch, run } if good => {
                 memory.running = Some(Started { epoch, generation: run.generation, at });
             }

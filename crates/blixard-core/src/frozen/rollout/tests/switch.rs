@@ -1,0 +1,75 @@
+//! Rollouts with `update.strategy = "switch"`.
+
+use super::*;
+
+fn switching(runner: &'static str, replicas: Option<u32>) -> Attribute {
+    let mut attribute = web(runner, |rollout| rollout.replicas = replicas);
+    attribute.2.labels.insert("blixard/switch".to_owned(), "true".to_owned());
+    attribute
+}
+
+#[test]
+fn switch_keeps_the_budget_and_the_last_backend() {
+    for (replicas, backends) in [(Some(3), 2), (Some(1), 1), (None, 1)] {
+        for (runner, result) in [("b", DeploymentResult::Succeeded), ("bad", DeploymentResult::Reverted)] {
+            let mut world = World::with(&[switching("a", replicas)]);
+            world.deploy(&[switching(runner, replicas)]);
+            world.pass(60_000);
+            assert_eq!(
+                (world.result(2), world.starts.len(), world.least_backends),
+                (Some(result), 0, backends),
+                "{replicas:?} {runner}"
+            );
+        }
+    }
+}
+
+#[test]
+fn switched_canary_waits_for_promotion() {
+    let mut world = World::with(&[switching("a", Some(3))]);
+    let mut next = switching("b", Some(3));
+    (next.3.canary, next.3.promote) = (1, Promote::Manual);
+    world.deploy(&[next]);
+    world.pass(60_000);
+    assert_eq!(world.runners(), ["b", "a", "a"]);
+}
+
+#[test]
+fn rollback_during_a_switch_waits_for_the_host() {
+    let mut world = World::with(&[switching("a", None)]);
+    world.deploy(&[switching("b", None)]);
+    world.pass(500);
+    world.silent.push(world.host("web"));
+    world.command(RolloutCommand::Rollback { to: None }).unwrap();
+    world.pass(5000);
+    assert_eq!(world.result(3), None, "the guest may run either generation");
+    world.silent.clear();
+    world.pass(5000);
+    assert_eq!(world.result(3), Some(DeploymentResult::Succeeded));
+}
+
+#[test]
+fn update_in_place_continues_the_switched_generation() {
+    let mut world = World::with(&[switching("a", None)]);
+    for (runner, priority) in [("a", 1), ("b", 1), ("b", 2)] {
+        let mut next = switching(runner, None);
+        next.2.placement.priority = priority;
+        world.deploy(&[next]);
+        world.pass(5000);
+    }
+    assert_eq!((world.cluster.vm("web").booted, world.starts.len()), (Some(GenerationNumber(3)), 0));
+}
+
+#[test]
+fn memory_restarts_and_a_port_switches() {
+    let mut world = World::with(&[switching("a", None)]);
+    let mut next = switching("b", None);
+    next.2.ports.get_mut("http").unwrap().port = 81;
+    world.deploy(std::slice::from_ref(&next));
+    world.pass(5000);
+    assert!(world.starts.is_empty());
+    next.2.resources.memory_mib += 1;
+    world.deploy(&[next]);
+    world.pass(5000);
+    assert_eq!((world.starts.len(), world.cluster.vm("web").switch), (1, None));
+}

@@ -1,0 +1,120 @@
+//! Which generations a running guest can activate without a reboot. See docs/design/switching.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::spec::LABEL_BOOT;
+use blixard_types::{GenerationNumber, Sha256Hash, Spec, VmId};
+
+use super::in_place::guest_view;
+use crate::model::{ClusterState, Feature, HealthHistory, HealthStatus, Phase, Run, Vm};
+
+/// Counts the uses of `deploy --restart`. Each deployment copies it from the VM's current spec.
+pub const LABEL_RESTARTS: &str = "blixard/boot.restarts";
+/// Only in a host's copy of a spec. A guest can switch between generations that have the same value.
+pub const LABEL_BOOT_KEY: &str = "blixard/boot-key";
+/// Only in a host's copy of a spec, if the guest may switch to it: whether that generation has been healthy.
+pub const LABEL_PROVEN: &str = "blixard/switch-proven";
+
+/// The keys of a spec that only a restart can change.
+pub(crate) fn boot_view(spec: &Spec) -> Spec {
+    let mut view = guest_view(spec);
+    if spec.switches() {
+        view.ports.clear();
+    }
+    view
+}
+
+impl ClusterState {
+    fn switching_spec(&self, vm: &Vm, number: GenerationNumber) -> Option<&Spec> {
+        self.specs
+            .get(&vm.generations.get(&number)?.spec)
+            .filter(|spec| spec.switches() && self.has(Feature::Switch))
+    }
+
+    fn boot_key(&self, vm: &Vm, number: GenerationNumber) -> Option<Sha256Hash> {
+        let digest = boot_view(self.switching_spec(vm, number)?).digest().ok()?;
+        Some(Sha256Hash::of(format!("{digest} {}", vm.generations.get(&number)?.secrets_at.0).as_bytes()))
+    }
+
+    fn rolls_data_back(&self, id: &VmId) -> bool {
+        self.data.protected.get(id).is_some_and(|own| own.settings.rollback_data)
+    }
+
+    /// Whether the VM's host may decide on a switch. That includes the case that a generation is no longer known.
+    pub(crate) fn may_switch(&self, vm: &Vm, goal: GenerationNumber) -> bool {
+        let Some(running) = vm.run.generation() else { return false };
+        let known = [running, goal].into_iter().filter(|number| vm.generations.contains_key(number));
+        let keys: BTreeSet<_> = known.map(|number| self.boot_key(vm, number)).collect();
+        keys.len() == 1 && !keys.contains(&None)
+    }
+
+    /// Whether the VM's guest is expected to reach this generation by a switch.
+    pub(crate) fn switches_to(&self, id: &VmId, vm: &Vm, goal: GenerationNumber) -> bool {
+        matches!(vm.run, Run::Placed { phase: Phase::Running { generation, ref health }, .. }
+            if (generation != goal || vm.is_switching()) && *health != HealthStatus::Pending)
+            && vm.should_keep_placement()
+            && self.may_switch(vm, goal)
+            && !self.rolls_data_back(id)
+    }
+
+    /// Whether the VM keeps its traffic during a switch, also back from a failed one, because no replica is sure to serve meanwhile.
+    pub(crate) fn serves_during_switch(&self, id: &VmId, vm: &Vm, goal: GenerationNumber) -> bool {
+        self.switches_to(id, vm, goal)
+            && self
+                .rollouts
+                .settings
+                .get(self.workload_of(id))
+                .is_none_or(|own| own.replicas <= Some(own.max_parallel))
+    }
+
+    /// Why a VM with the strategy restarts for this generation.
+    pub(crate) fn restart_reason(&self, id: &VmId, vm: &Vm, goal: GenerationNumber) -> Option<String> {
+        let new = boot_view(self.switching_spec(vm, goal)?);
+        let Some(old) = self.switching_spec(vm, vm.run.generation()?).map(boot_view) else {
+            return Some("the guest has booted without the strategy `switch`".to_owned());
+        };
+        let differs = |key: &str| old.labels.get(key) != new.labels.get(key);
+        let parts =
+            new.labels.keys().filter(|key| differs(key)).filter_map(|key| key.strip_prefix(LABEL_BOOT));
+        let parts: Vec<_> = parts.map(|name| name.replace('-', " ")).collect();
+        let changed = match parts.split_last() {
+            Some((last, others @ [_, ..])) => format!("the {} and the {last} change", others.join(", the ")),
+            _ => format!("the {} changes", parts.concat()),
+        };
+        let reasons = [
+            (differs(LABEL_RESTARTS), "`--restart` was given"),
+            (!parts.is_empty(), &changed),
+            (old != new, "a setting of the VM changes"),
+            (!self.may_switch(vm, goal), "a secret changes"),
+            (self.rolls_data_back(id), "`update.rollbackData` takes a snapshot of the stopped guest"),
+            (!vm.should_keep_placement(), "the VM must be placed again"),
+            (true, "the guest has not finished booting"),
+        ];
+        reasons.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason.to_owned())
+    }
+
+    /// Tells the VM's host whether it may switch to the target generation.
+    pub(crate) fn label_switch(&self, id: &VmId, vm: &Vm, labels: &mut BTreeMap<String, String>) {
+        labels.retain(|key, _| key != LABEL_BOOT_KEY && key != LABEL_PROVEN);
+        let Some((key, target)) = self.boot_key(vm, vm.target).zip(vm.target_generation()) else { return };
+        labels.insert(LABEL_BOOT_KEY.to_owned(), key.to_string());
+        // A guest that still boots cannot switch.
+        let is_booted = matches!(&vm.run, Run::Placed { phase: Phase::Running { health, .. }, .. } if *health != HealthStatus::Pending);
+        if is_booted && !self.rolls_data_back(id) {
+            labels.insert(
+                LABEL_PROVEN.to_owned(),
+                (target.health_history == HealthHistory::EverHealthy).to_string(),
+            );
+        }
+    }
+
+    /// The value of [`LABEL_RESTARTS`] for the next generation of a VM or group.
+    #[must_use]
+    pub fn forced_restarts(&self, workload: &VmId, forces_another: bool) -> u64 {
+        let specs = self.members_of(workload).into_iter().filter_map(|(_, vm)| self.target_spec(vm));
+        let counts = specs.map(|spec| {
+            spec.labels.get(LABEL_RESTARTS).and_then(|count| count.parse().ok()).unwrap_or(0_u64)
+        });
+        counts.max().map_or(0, |count| count.saturating_add(forces_another.into()))
+    }
+}
