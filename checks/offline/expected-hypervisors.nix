@@ -14,7 +14,11 @@ let
     guest [
       module
       {
-        blixard.vm = { inherit hypervisor; };
+        blixard.vm = {
+          inherit hypervisor;
+          # expected-images.nix covers the further drives.
+          splitStore = false;
+        };
         system.stateVersion = lib.trivial.release;
       }
     ];

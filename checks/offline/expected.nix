@@ -223,7 +223,7 @@ lib.runTests {
   );
   testDisabledAgentLeavesNoTrace = is [ false false [ ] [ "activeForMs" "checks" "deadlineMs" ] ] (
     let
-      config = under "qemu" { blixard.vm.agent.enable = false; };
+      config = under "qemu" { blixard.vm.agent.enable = false; blixard.vm.splitStore = false; };
       inherit (config.blixard.vm) spec;
     in
     [

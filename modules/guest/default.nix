@@ -10,6 +10,8 @@ let
   cfg = config.blixard.vm;
   plain = config.microvm.declaredRunner;
 
+  switches = cfg.update.strategy == "switch";
+
   machineOpts = config.microvm.qemu.machineOpts;
   isEmulated =
     config.microvm.cpu != null
@@ -202,8 +204,13 @@ let
       volumes = withKey "renamedFrom" spec.volumes cfg.volumes ++ cfg.adopted.volumes;
       shares = map withState (lib.foldr (key: all: withKey key all cfg.shares) spec.shares shareKeys ++ cfg.adopted.shares);
     }
-    // lib.optionalAttrs lacksQmp { labels = cfg.labels // { "blixard/no-qmp" = "true"; }; }
-    // lib.optionalAttrs hasPortableCpu { labels = cfg.labels // { "blixard/cpu" = cpuModel; }; }
+    // {
+      labels =
+        cfg.labels
+        // lib.optionalAttrs lacksQmp { "blixard/no-qmp" = "true"; }
+        // lib.optionalAttrs hasPortableCpu { "blixard/cpu" = cpuModel; }
+        // lib.optionalAttrs switches config.system.build.blixardSwitch.labels;
+    }
     // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (key: value: value != route.${key}); }
     // {
       update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
@@ -251,6 +258,9 @@ let
         + lib.optionalString hidesSystem ''
           cp ${contents} $out/share/blixard/contents
         ''
+        + lib.optionalString switches ''
+          cp ${config.system.build.blixardSwitch.manifest} $out/share/blixard/switch.json
+        ''
         # Makes `blixard-lease` read the status that task.nix prints.
         + lib.optionalString cfg.reportExitStatus ''
           : > $out/share/blixard/reports-exit-status
@@ -275,6 +285,8 @@ in
     ./replicas.nix
     ./secret-files.nix
     ./state
+    ./store
+    ./switch
     ./task.nix
   ];
 

@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 43] = [
+    const OF_THE_MODULE: [&str; 44] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -44,6 +44,7 @@ mod guest_options {
         "task",
         "reportExitStatus",
         "shareHostStore",
+        "splitStore",
         "returnMemory",
         "state",
         "state/0",

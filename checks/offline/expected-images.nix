@@ -1,0 +1,84 @@
+# Facts about split store images and switches, in the format of expected.nix.
+inputs:
+let
+  inherit (import ./machines.nix inputs) lib guest;
+  is = expected: expr: { inherit expr expected; };
+  configOf = modules: (guest (modules ++ [ { system.stateVersion = lib.mkDefault "26.05"; } ])).config;
+  lowerImages = modules: map (image: image.drvPath) (configOf modules).system.build.lowerStoreImages;
+
+  blocks = import ./code-blocks.nix { inherit lib; } (builtins.readFile (inputs.blixard + "/docs/manual/applications.md"));
+  recipes = map (block: import (builtins.toFile "recipe.nix" "{ config, lib, pkgs, ... }: { ${block.code} }")) (
+    lib.filter (block: lib.elem "guest" block.words && lib.hasInfix "enable" block.code) blocks
+  );
+  edit = {
+    environment.etc.motd.text = "edited";
+    networking.firewall.allowedTCPPorts = [ 1234 ];
+    users.users.alice.isNormalUser = true;
+    system.configurationRevision = "edited";
+    services.nginx.clientMaxBodySize = lib.mkForce "11m";
+    services.gitea.appName = "Edited";
+    services.postgresql.settings.max_connections = 11;
+    systemd.services.job = {
+      startAt = "daily";
+      script = "echo edited";
+    };
+  };
+
+  bootParts = module: (configOf [ module { blixard.vm.update.strategy = "switch"; } ]).blixard.vm.spec.labels;
+  unedited = bootParts { };
+  changedBy =
+    module:
+    map (lib.removePrefix "blixard/boot.") (
+      lib.attrNames (lib.filterAttrs (name: hash: unedited.${name} or null != hash) (bootParts module))
+    );
+
+  adopted = hypervisor: {
+    blixard.vm.network.mode = "cluster";
+    microvm = {
+      inherit hypervisor;
+      interfaces = lib.singleton {
+        type = "tap";
+        id = "vm-web";
+        mac = "02:00:00:00:00:01";
+      };
+    };
+  };
+  common = lib.head (lowerImages [ ]);
+in
+lib.runTests (
+  lib.listToAttrs (
+    lib.imap1 (
+      number: recipe:
+      lib.nameValuePair "testEditKeepsTheLowerImagesOfRecipe${toString number}" (
+        is [ common (lib.last (lowerImages [ recipe ])) ] (lowerImages [ recipe edit ])
+      )
+    ) recipes
+  )
+  // {
+    testTheManualHasRecipes = is true (lib.length recipes >= 7);
+    testApplicationIsInThePackageImage = is false (lowerImages [ { services.nginx.enable = true; } ] == lowerImages [ ]);
+    testGuestsThatKeepOneImage = is [ ] (
+      lib.concatMap (module: lowerImages [ module ]) [
+        { blixard.vm.splitStore = false; }
+        { microvm.storeDiskType = "squashfs"; }
+        { microvm.storeDisk = lib.mkForce "/own.img"; }
+        (adopted "firecracker")
+      ]
+    );
+    testNoDiskPrecedesTheInterfacesOfCloudHypervisor =
+      let
+        inherit (configOf [ (adopted "cloud-hypervisor") ]) microvm;
+      in
+      is [ [ ] 3 ] [ microvm.volumes (lib.count (lib.hasInfix "pci_device_id") microvm.cloud-hypervisor.extraArgs) ];
+    testLowerImagesAreTheLastDrivesOfFirecracker = is [ "store" ".identity.tar" "store_common" "store_packages" ] (
+      lib.catAttrs "drive_id" (configOf [ { blixard.vm.hypervisor = "firecracker"; } ]).microvm.firecracker.extraConfig.drives
+    );
+    testWhatNeedsABoot = is [ [ ] [ "kernel-command-line" ] [ "hypervisor" ] ] (
+      map changedBy [
+        edit
+        { boot.kernelParams = [ "edited" ]; }
+        { microvm.qemu.extraArgs = [ "-no-user-config" ]; }
+      ]
+    );
+  }
+)
