@@ -11,6 +11,8 @@ in
   firstHour = import ./first-hour.nix inputs;
   adopt = import ./adopt inputs;
   apps = import ./apps inputs;
+  edit = import ./edit inputs "scenario";
+  editBench = import ./edit inputs "bench";
   switch = import ./switch inputs;
   tutorial = import ./tutorial.nix inputs;
   # The machines of each test in checks/nixos.

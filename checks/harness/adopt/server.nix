@@ -11,7 +11,7 @@ let
   wiki =
     { pkgs, ... }:
     {
-      imports = lib.optionals (stage >= 3) [
+      imports = [ ../shared-store.nix ] ++ lib.optionals (stage >= 3) [
         blixard.nixosModules.guest
         ../../patient.nix
         {
@@ -53,25 +53,11 @@ let
           mac = "02:00:00:00:00:01";
         };
       };
-      # Opening a file over 9p is slow in an emulated guest. udev would reopen its rules for each of hundreds of devices.
-      fileSystems."/nix/.ro-store".options = [ "cache=loose" ];
-      systemd.services.systemd-udev-trigger.serviceConfig.ExecStart = [
-        ""
-        "udevadm trigger --action=add -s block -s net -s virtio -s virtio-ports"
-      ];
-      systemd.services."serial-getty@".enable = false;
-      systemd.oomd.enable = false;
-      services.timesyncd.enable = false;
-      services.logrotate.enable = false;
-      console.enable = false;
-      nix.enable = false;
-      boot.initrd.kernelModules = [ "virtio_net" ];
       systemd.network.networks.lan = {
         matchConfig.MACAddress = "02:00:00:00:00:01";
         address = [ "10.83.0.2/24" ];
       };
       networking.useDHCP = false;
-      networking.firewall.enable = false;
       # Each boot adds a line with what must not change.
       systemd.services.wiki = {
         wantedBy = [ "multi-user.target" ];

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Runs mkfs.erofs without compression. The image is then built in seconds, and an emulated guest reads it faster.
-for argument; do
+# `bench edit-to-live` keeps the compression with `--quiet`.
+[ "$1" = --quiet ] || for argument; do
     shift
     case $argument in
     -z* | -E*) ;;

@@ -5,6 +5,7 @@ let
     script = "echo boot >> ${file}";
     serviceConfig = serviceConfig // {
       Type = "oneshot";
+      RemainAfterExit = true;
     };
   };
 in
@@ -12,6 +13,7 @@ in
   system.stateVersion = "26.05";
   blixard.vm = {
     state = "64MiB";
+    update.strategy = "switch";
     stopTimeoutMs = 180000;
     volumes = [
       {

@@ -20,6 +20,12 @@ with subtest("the first request succeeds, and a port on loopback is a warning"):
     machine.succeed(PAGE)
     assert "port 81 does not answer: the guest listens only on 127.0.0.1" in output, output
 
+with subtest("an edit is activated without a reboot, and adds only the top image"):
+    boot = in_guest("cat /proc/sys/kernel/random/boot_id")
+    machine.succeed("sed -i s/guest.nix/edited.nix/ /root/infra/flake.nix && blixard deploy /root/infra", timeout=1200)
+    assert in_guest("cat /etc/edited /proc/sys/kernel/random/boot_id") == "edited" + boot
+    assert in_guest("grep -c ' erofs ' /proc/mounts").strip() == "4"
+
 with subtest("only its owner reads a secret's file"):
     assert in_guest("runuser -u app -- cat /etc/app*files/token") == "swordfish"
     in_guest("! runuser -u nginx -- cat /etc/app*files/token")
@@ -36,3 +42,4 @@ with subtest("a dynamic user's directory and a home on a volume survive a restar
     machine.succeed("blixard vm restart app", timeout=900)
     machine.wait_until_succeeds(PAGE, timeout=600)
     assert in_guest("cat /var/lib/dynamic/boots /srv/app/boots").split() == ["boot"] * 4
+    assert in_guest("cat /etc/edited") == "edited"

@@ -242,7 +242,9 @@ enum Built {
 }
 
 impl Context {
-    fn new(workspace: &Workspace, image: &Image) -> Self {
+    /// A context without test clusters.
+    #[must_use]
+    pub fn new(workspace: &Workspace, image: &Image) -> Self {
         Self {
             workspace: workspace.clone(),
             image: image.clone(),

@@ -17,7 +17,7 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 use crate::step;
 
 /// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
-const ALONE: [&str; 11] = [
+const ALONE: [&str; 13] = [
     "systemd_adapter",
     "all_killed_under_load",
     "fence_under_load",
@@ -25,6 +25,8 @@ const ALONE: [&str; 11] = [
     "nix_package_builds",
     "nix_package_tests",
     "kvm_move",
+    "adopt_microvm_nix",
+    "guest_switch",
     "real_apps",
     "real_nixos",
     "real_nixos_tests",

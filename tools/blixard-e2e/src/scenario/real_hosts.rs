@@ -2,6 +2,7 @@
 
 mod adopt;
 mod distant_host;
+mod guest_switch;
 mod hypervisors;
 mod kvm;
 mod lans;
@@ -30,6 +31,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     power_cut::SCENARIO,
     nixos_switch::SCENARIO,
     adopt::SCENARIO,
+    guest_switch::SCENARIO,
+    guest_switch::FAULTS,
     lans::SCENARIO,
     share_data::SCENARIO,
     share_data::ON_ZFS,

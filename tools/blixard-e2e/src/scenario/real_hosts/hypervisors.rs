@@ -10,7 +10,7 @@ use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "hypervisors",
-    shows: "Firecracker and cloud-hypervisor: console, agent, network, a synced write, a reboot, a stop, and the result of a task",
+    shows: "Firecracker and cloud-hypervisor: console, agent, network, shared drives, a synced write, a reboot, a stop, and the result of a task",
     tier: Tier::Long,
     area: Area::Host,
     needs: Needs::Blixard,
@@ -33,9 +33,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     // Without periodic writeback, only the guest's flush brings its data to the disk.
     machine.start(&format!("{LOAD_KVM}; sysctl vm.dirty_writeback_centisecs=0"))?;
     await_ready(server, emulator)?;
-    PROGRAMS.iter().try_for_each(|(_, name)| {
-        machine.explain(service(KvmGuest { client: server, name }, machine).and_then(|()| task(server, name)))
-    })
+    PROGRAMS
+        .iter()
+        .try_for_each(|(_, name)| machine.explain(service(KvmGuest { client: server, name }, machine)))
 }
 
 fn service(guest @ KvmGuest { client, name }: KvmGuest<'_>, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
@@ -48,6 +48,16 @@ fn service(guest @ KvmGuest { client, name }: KvmGuest<'_>, machine: EmulatedHos
         grep 'typed hello' {name}.log"
     ))?;
 
+    guest.expect(
+        "echo $(head -qc 16 /dev/vd[e-z] | tr -d '\\0' | sort)",
+        "drive common drive packages drive switch",
+    )?;
+    if name == "cloud-hypervisor" {
+        // Only the console, the store, two volumes and the identity disk precede the interface.
+        guest.expect("readlink -f /sys/class/net/*/device | grep -o '..[.]0'", "06.0")?;
+    }
+    // The task opens the same drives.
+    task(client, name)?;
     guest.expect("append", "1")?;
     let image = format!("/var/lib/blixard/vms/default/{name}/first.img");
     // The file system begins after 256 blocks.

@@ -1,0 +1,100 @@
+# shellcheck shell=bash
+# The steps of the scenario `guest_switch` and of `bench edit-to-live`. The arguments are a function and its own.
+# shellcheck source=/dev/null
+. /root/lib.sh
+
+edit() { echo "{ page = \"$1\"; ${2-} }" >infra/edits.nix; }
+page() { curl -fsS --max-time 20 "10.77.0.1:$1"; }
+boot_id() { blixard vm exec -n "$1" -- cat /proc/sys/kernel/random/boot_id; }
+
+prepare() {
+    install -Dm644 "$1/flake.nix" -t infra
+    edit one
+    nix flake lock ./infra
+}
+
+# switches VM PORT PAGE [EDITS]
+switches() {
+    local boot
+    boot=$(boot_id "$1")
+    edit "${@:3}"
+    blixard plan "./infra#$1" >planned
+    has 'switches on alpha' cat planned
+    has 'unit nginx.service: changed' cat planned
+    blixard deploy "./infra#$1"
+    is "$3" page "$2"
+    is "$boot" boot_id "$1"
+}
+
+with_images() {
+    blixard deploy ./infra#app
+    is one page 8080
+    coproc psql -h 10.77.0.1 -U postgres -qAt 2>&1
+    echo "create temporary table session as select 'open'; select 1;" >&"${COPROC[1]}"
+    read -r -t 120 _ <&"${COPROC[0]}"
+    switches app 8080 two 'hasJq = true;'
+    is 42 blixard vm exec -n app -- jq -n 42
+
+    # Neither a broken unit nor the way back touches nginx.
+    edit two 'hasJq = true; isBroken = true;'
+    while [ ! -e enough ]; do page 8080 && echo || echo failed; sleep 0.5; done >requests &
+    has 'these units have failed: broken.service' blixard deploy ./infra#app
+    for _ in 1 2 3 4 5; do soon has 'rolled back to generation 2' blixard vm list && break; done
+    touch enough && wait $!
+    is two sort -u requests
+    has 'rolled back to generation 2' blixard vm list
+    has 'No files found' blixard vm exec -n app -- systemctl cat broken
+    echo 'table session;' >&"${COPROC[1]}"
+    read -r -t 120 answer <&"${COPROC[0]}"
+    is open echo "$answer"
+    kill "$COPROC_PID"
+
+    edit three 'reboots = true;'
+    has 'the kernel command line' blixard plan ./infra#app
+    lacks killed blixard deploy ./infra#app
+    has edited=1 blixard vm exec -n app -- cat /proc/cmdline
+    # The guest now has a single image.
+    switches app 8080 four 'reboots = true;'
+    lacks killed blixard vm stop app
+}
+
+with_shared_store() {
+    edit one
+    blixard deploy ./infra#shared
+    switches shared 8081 two
+}
+
+# images PAGE VM...: prints the CPU seconds that the VMs' missing images take, and their bytes.
+images() {
+    local TIMEFORMAT='%U %S' runners drv missing=()
+    export NIX_REMOTE=local
+    edit "$1" 'compresses = true;' && shift
+    mapfile -t runners < <(nix path-info --derivation "${@/#/./infra#microvms.}")
+    for drv in $(nix-store -qR "${runners[@]}" | grep 'microvm-store-.*\.erofs\.drv$'); do
+        [ -e "$(nix-store -q "$drv")" ] || missing+=("$drv")
+    done
+    nix-store -q --references "${missing[@]}" | grep -E 'closure|runtime-deps|nixos-system' | xargs nix-store -r >/dev/null
+    { time nix-store -r -j 1 "${missing[@]}" >built 2>build.log; } 2>seconds
+    echo "$(awk '{ print $1 + $2 }' seconds) $(xargs du -cb <built | tail -n 1 | cut -f 1)"
+}
+
+# live VM PORT PAGE: prints the seconds from `deploy` to the page, and the CPU seconds of the VM once it is healthy.
+live() {
+    edit "$3" 'compresses = true;'
+    local begun=$EPOCHREALTIME
+    blixard deploy "./infra#$1" >&2 &
+    until is "$3" page "$2" 2>/dev/null || ! kill -0 $!; do sleep 0.5; done
+    awk "BEGIN { print $EPOCHREALTIME - $begun }"
+    wait $!
+    cpu_seconds "$1"
+    soon is "$3" page "$2"
+}
+
+boot() {
+    blixard vm restart "$1" >&2
+    cpu_seconds "$1"
+}
+
+cpu_seconds() { awk '{ print ($14 + $15) / 100 }' "/proc/$(pgrep -f -- "-name $1 ")/stat"; }
+
+"$@"

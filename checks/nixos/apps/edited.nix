@@ -1,0 +1,4 @@
+{
+  imports = [ ./guest.nix ];
+  environment.etc.edited.text = "edited";
+}
