@@ -7,6 +7,7 @@ mod backup;
 mod closure;
 mod deploy_overhead;
 mod edit_loop;
+mod edit_to_live;
 mod evaluation;
 mod failover;
 mod gitops;
@@ -53,6 +54,7 @@ const ALL: &[Bench] = &[
     closure::update::BENCH,
     closure::update::LARGE,
     edit_loop::BENCH,
+    edit_to_live::BENCH,
     evaluation::BENCH,
     evaluation::LARGE,
     raft_bytes::BENCH,

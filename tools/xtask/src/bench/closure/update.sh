@@ -10,8 +10,8 @@ mkdir store
 store_path() { echo "store/$(sha256sum <<<"$1 $2" | cut -c 1-32)-$1"; }
 
 image() {
-    # These are the default flags of microvm.nix.
-    mkfs.erofs --quiet -zlz4hc -Eztailpacking -Efragments -T 0 --all-root -L nix-store --mount-point=/nix/store \
+    # These are the default flags of the guest module.
+    mkfs.erofs --quiet -zlz4 -Eztailpacking -Efragments -T 0 --all-root -L nix-store --mount-point=/nix/store \
         microvm-store-disk.erofs store >&2
     nix-store --add microvm-store-disk.erofs
     rm microvm-store-disk.erofs
