@@ -1,7 +1,11 @@
 # Makes a guest whose store is a 9p share boot in two minutes. Opening a file over 9p is slow under emulation.
 {
   fileSystems."/nix/.ro-store".options = [ "cache=loose" ];
-  # udev would reopen its rules for each of hundreds of devices.
+  # udev reopens its rules every three seconds. If that takes longer, it does little else, and the network stays down.
+  system.activationScripts.udevRules = ''
+    install -Dm644 -t /run/udev/rules.d /usr/lib/udev/rules.d/*-{udev-default,net-description,net-setup-link,drivers,persistent-storage,systemd}.rules
+  '';
+  systemd.services.systemd-udevd.serviceConfig.TemporaryFileSystem = "/usr/lib/udev/rules.d";
   systemd.services.systemd-udev-trigger.serviceConfig.ExecStart = [
     ""
     "udevadm trigger --action=add -s block -s net -s virtio -s virtio-ports"
