@@ -16,7 +16,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 pub(super) const FAULTS: Scenario = Scenario {
     name: "switch_faults",
-    shows: "a guest runs the generation that is shown after a crash or a failure at each step of a switch, a move and a failover",
+    shows: "a guest runs the generation that is shown after a crash or a failure at each step of a switch, a move, a failover, a restore and a rename",
     run: faults,
     ..SCENARIO
 };
@@ -60,5 +60,5 @@ fn faults(context: &mut Context) -> anyhow::Result<()> {
     super::await_ready(server, other)?;
     run("move")?;
     other.kill()?;
-    run("failed_over")
+    run("failed_over with_data")
 }
