@@ -21,7 +21,9 @@ for argument; do
     shift
     case $previous:$argument in
     *:-enable-kvm) argument=-accel\ tcg ;;
-    -cpu:host*) argument=qemu64,+rdrand ;;
+    # A guest boots much more slowly with the processor and the small code cache of checks/emulated.nix.
+    -cpu:host* | -cpu:max) argument=qemu64,+rdrand ;;
+    -accel:tcg,*) argument=tcg,tb-size=256 ;;
     -append:*) argument="$argument $parameters" ;;
     -M:*,accel=kvm:tcg*) argument=${argument%%,accel=kvm:tcg*}${argument#*,accel=kvm:tcg} ;;
     esac
