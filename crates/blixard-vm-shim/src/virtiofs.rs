@@ -1,12 +1,14 @@
 //! Serves host directories to one hypervisor over virtiofs, with one virtiofsd and one socket per directory.
 //!
-//! This process creates the sockets and passes them to virtiofsd, so the hypervisor can connect as soon as the unit is
+//! This process creates the sockets and relays them to virtiofsd, so the hypervisor can connect as soon as the unit is
 //! ready, and again after each restart. A virtiofsd serves one connection and exits, and the next one reuses the
 //! socket. If a virtiofsd fails, this process exits and the unit fails, because the guest has lost a file system and
 //! must restart.
 //!
 //! The sockets have no access control of their own. They are in the VM's directory, which only the VM's account can
 //! enter.
+
+mod relay;
 
 use std::convert::Infallible;
 use std::os::fd::OwnedFd;
@@ -104,7 +106,12 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
 fn serve_share(program: &str, served: &Served, run: Run) -> Result<Infallible, ServeError> {
     let failed = |cause| ServeError::Execute { program: program.to_owned(), cause };
     loop {
-        let socket: OwnedFd = served.listener.try_clone().map_err(failed)?.into();
+        let listener = served.listener.try_clone().map_err(failed)?;
+        let (socket, virtiofsd) = relay::connect().map_err(failed)?;
+        std::thread::spawn(move || match listener.accept() {
+            Ok((hypervisor, _)) => relay::run(&hypervisor, &virtiofsd),
+            Err(error) => crate::log(&format_args!("cannot accept the hypervisor's connection: {error}")),
+        });
         let status = run(&mut command(program, served), socket).map_err(failed)?;
         if !status.success() {
             return Err(ServeError::Failed { directory: served.directory.clone(), status });
