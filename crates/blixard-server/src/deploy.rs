@@ -26,6 +26,7 @@ mod trace;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::access::Grants;
 use blixard_core::model::command::{
     AutomationCommand, Command, DeployRollout, DeployedVm, GitopsReport, GitopsRound, TakeOver,
@@ -128,6 +129,8 @@ pub(crate) struct Flake {
     /// The names in the flake's `nixosConfigurations`, if known. A VM that was deployed from there by name is still
     /// defined, although the flake does not list it for deployment.
     configurations: Option<Vec<String>>,
+    /// For a preview, the valid parts of the VMs, with each group once.
+    previewed: Vec<ValidatedVm>,
 }
 
 impl Flake {

@@ -2,23 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::SecretId;
+use blixard_types::{SecretId, Spec, VmId};
 
 use super::dry_run::{DryRunOptions, preview};
 use super::replicas;
 use super::validate::ValidatedVm;
-use crate::model::command::{DeployRollout, TakeOver};
+use crate::model::command::{DeployData, DeployRollout, TakeOver};
 use crate::model::rejection::{Rejection, SecretRejection};
-use crate::model::{ClusterState, SourceId};
+use crate::model::{ClusterState, FlakeIdentity};
 use crate::time::UnixMillis;
 
 /// The number of new VMs that are checked for conflicts. Each check copies the state.
 const CONFLICT_CHECKS_MAX: usize = 100;
 
-/// `vms` lists each group once. A deployment that prunes or renames may free what its VMs need, so only the refusals
-/// that do not depend on other VMs are listed for it.
+/// The secrets and repositories that the VMs lack.
 #[must_use]
-pub fn all(state: &ClusterState, source: &SourceId, vms: &[ValidatedVm], prunes: bool) -> Vec<Rejection> {
+pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
     let mut found = Vec::new();
     for own in vms {
         let ids =
@@ -29,22 +28,38 @@ pub fn all(state: &ClusterState, source: &SourceId, vms: &[ValidatedVm], prunes:
         let rollout = DeployRollout { protection, ..DeployRollout::default() };
         found.extend(state.check_repositories(&rollout).err().map(Rejection::from));
     }
-    if prunes
-        || vms.iter().any(|own| own.data.renamed_from.as_ref().is_some_and(|old| state.vms.contains_key(old)))
-    {
-        return found;
-    }
-    let expanded = replicas::expand(vms.to_vec());
-    let specs: BTreeMap<_, _> = expanded.iter().map(|own| (&own.vm, &own.spec)).collect();
-    if state.check_limits_after_scaling(&specs, &replicas::settings(vms)).is_err() {
-        found.extend(state.exceeded_limits(&specs).into_iter().map(Rejection::from));
-    }
-    found.extend(conflicts(state, source, vms.to_vec()));
     found
 }
 
-/// Adds the new VMs one at a time, without what [`all`] has checked.
-fn conflicts(state: &ClusterState, source: &SourceId, mut vms: Vec<ValidatedVm>) -> Vec<Rejection> {
+/// The tenant limits and conflicts that remain after the rollout's pruning and renames. `vms` lists each group once.
+/// Fails if a rename is refused, because it is then unknown what the deployment frees.
+pub fn unavailable(
+    state: &ClusterState,
+    flake: FlakeIdentity<'_>,
+    vms: &[ValidatedVm],
+    rollout: &DeployRollout,
+) -> Result<Vec<Rejection>, Rejection> {
+    let expanded = replicas::expand(vms.to_vec());
+    let specs = specs(&expanded);
+    let then = state.before_checks(&specs, rollout, flake)?;
+    let mut found = conflicts(state, flake, vms.to_vec(), &rollout.data);
+    if then.check_limits_after_scaling(&specs, &replicas::settings(vms)).is_err() {
+        found.extend(then.exceeded_limits(&specs).into_iter().map(Rejection::from));
+    }
+    Ok(found)
+}
+
+fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
+    vms.iter().map(|own| (&own.vm, &own.spec)).collect()
+}
+
+/// Adds the new VMs one at a time, without their secrets and tenant limits.
+fn conflicts(
+    state: &ClusterState,
+    flake: FlakeIdentity<'_>,
+    mut vms: Vec<ValidatedVm>,
+    data: &DeployData,
+) -> Vec<Rejection> {
     let mut open = state.clone();
     open.access.policy = None;
     for own in &mut vms {
@@ -53,14 +68,20 @@ fn conflicts(state: &ClusterState, source: &SourceId, mut vms: Vec<ValidatedVm>)
     }
     let check = |vms: &[ValidatedVm]| {
         let mut rollout = DeployRollout { settings: replicas::settings(vms), ..DeployRollout::default() };
+        let expanded = replicas::expand(vms.to_vec());
+        let specs = specs(&expanded);
+        rollout.data.renames.clone_from(&data.renames);
+        rollout.data.renames.retain(|new, _| specs.contains_key(new));
+        // A renamed VM leaves even if its new name has not been added yet.
+        rollout.data.pruned = data.pruned.iter().chain(data.renames.values()).cloned().collect();
         let options =
             DryRunOptions { take_over: TakeOver::Allow, removed: &BTreeSet::new(), rollout: &rollout };
-        let expanded = replicas::expand(vms.to_vec());
-        let ids: Vec<_> = expanded.iter().map(|own| own.vm.clone()).collect();
-        let claim = preview(&open, source, options, expanded, UnixMillis::default()).err();
+        let claim = preview(&open, flake, options, expanded.clone(), UnixMillis::default()).err();
         rollout.routes = replicas::routes(vms);
         rollout.data.settings = vms.iter().map(|own| (own.vm.clone(), own.data.clone())).collect();
-        claim.into_iter().chain(state.check_routes(&ids, &rollout).err()).collect::<Vec<_>>()
+        let then = state.before_checks(&specs, &rollout, flake);
+        let route = then.and_then(|then| then.check_routes(specs.keys().copied(), &rollout)).err();
+        claim.into_iter().chain(route).collect::<Vec<_>>()
     };
     let (mut accepted, new): (Vec<_>, Vec<_>) =
         vms.into_iter().partition(|own| !state.members_of(&own.vm).is_empty());

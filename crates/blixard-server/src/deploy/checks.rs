@@ -26,13 +26,18 @@ impl Resolved {
     }
 
     /// Lets one preview show what would otherwise take one attempt each.
-    pub(super) async fn list_other_refusals(&self, first: &DeployError, mut vms: Vec<ValidatedVm>) {
+    pub(crate) async fn list_other_refusals(&self, first: &DeployError, mut flake: Flake) {
+        let mut vms = std::mem::take(&mut flake.previewed);
         vms.retain(|own| self.order.grants.has(own.vm.tenant(), TenantRole::Deployer));
-        if vms.is_empty() || size::check_count(replicas::count(&vms)).is_err() {
+        if vms.is_empty() {
             return;
         }
         let state = self.server.state.read(ClusterState::clone);
-        let refused = refusals::all(&state, &self.order.location, &vms, self.order.prune);
+        let mut refused = self
+            .plan_outgoing(&mut flake, &replicas::expand(vms.clone()))
+            .and_then(|_| refusals::unavailable(&state, flake.identity(), &vms, &flake.rollout))
+            .unwrap_or_else(|rename| vec![rename]);
+        refused.extend(refusals::missing(&state, &vms));
         let lines: BTreeSet<_> = refused
             .iter()
             .filter(|own| match (first, own) {

@@ -11,8 +11,8 @@ use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
-use blixard_core::model::NamedFlake;
 use blixard_core::model::command::{CacheEvaluation, DeployRollout};
+use blixard_core::model::{FlakeName, NamedFlake};
 use blixard_core::ports::nix::{
     self, EvaluateError, EvaluationOptions, NixProgress, PartialResult, ProgressSink,
 };
@@ -51,27 +51,26 @@ impl Resolved {
         batches: Option<Batches>,
         is_first_attempt: bool,
     ) -> Result<Evaluated, DeployError> {
-        let mut previewed = Vec::new();
+        let mut previewed = None;
         let result = self.evaluate_and_check(batches, is_first_attempt, &mut previewed).await;
-        if let Err(error) = &result {
-            self.list_other_refusals(error, previewed).await;
+        if let (Err(error), Some(flake)) = (&result, previewed) {
+            self.list_other_refusals(error, flake).await;
         }
         result
     }
 
-    /// A preview leaves the valid parts of its VMs in `previewed`.
+    /// A preview leaves the valid parts of its flake in `previewed`.
     async fn evaluate_and_check(
         &self,
         batches: Option<Batches>,
         is_first_attempt: bool,
-        previewed: &mut Vec<ValidatedVm>,
+        previewed: &mut Option<Flake>,
     ) -> Result<Evaluated, DeployError> {
         let source = &self.order.source;
         let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
         let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
             self.observer.progress(DeployProgress::Cached).await;
             self.suggest_settings(|| found.vms.iter().map(|vm| serde_json::json!(vm.spec)).collect()).await;
-            previewed.extend(found.vms.iter().filter(|_| self.order.is_preview).cloned());
             (found, None)
         } else {
             let has_warned = Arc::default();
@@ -84,26 +83,9 @@ impl Resolved {
         };
         let Validated { mut vms, missing, configurations, name, on_failure } = found;
         let counts_restarts = self.count_restarts(&mut vms);
-        let commit = source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone());
-        let rollout = DeployRollout {
-            settings: replicas::settings(&vms),
-            on_failure,
-            commit,
-            protection: replicas::protection(&vms),
-            routes: replicas::routes(&vms),
-            gitops: self.order.gitops.clone(),
-            data: Box::default(),
-        };
-        // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
-        size::check_count(replicas::count(&vms))?;
-        let mut vms = replicas::expand(vms);
-        let mut flake = Flake {
-            location: self.order.location.clone(),
-            named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
-            rollout,
-            vms: vms.iter().map(|validated| validated.vm.clone()).collect(),
-            configurations,
-        };
+        let (mut flake, mut vms) = self.flake_of(vms, configurations, name)?;
+        flake.rollout.on_failure = on_failure;
+        *previewed = self.order.is_preview.then(|| flake.clone());
         if is_first_attempt {
             self.announce_affected(&flake);
         }
@@ -126,6 +108,37 @@ impl Resolved {
             missing,
             cache_entry: cache_entry.filter(|_| !is_adjusted && !counts_restarts && !drops_settings),
         })
+    }
+
+    /// Also returns the VMs with each replica.
+    fn flake_of(
+        &self,
+        vms: Vec<ValidatedVm>,
+        configurations: Option<Vec<String>>,
+        name: Option<FlakeName>,
+    ) -> Result<(Flake, Vec<ValidatedVm>), DeployError> {
+        let source = &self.order.source;
+        let rollout = DeployRollout {
+            settings: replicas::settings(&vms),
+            commit: source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone()),
+            protection: replicas::protection(&vms),
+            routes: replicas::routes(&vms),
+            gitops: self.order.gitops.clone(),
+            ..DeployRollout::default()
+        };
+        // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
+        size::check_count(replicas::count(&vms))?;
+        let previewed = if self.order.is_preview { vms.clone() } else { Vec::new() };
+        let vms = replicas::expand(vms);
+        let flake = Flake {
+            location: self.order.location.clone(),
+            named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
+            rollout,
+            vms: vms.iter().map(|validated| validated.vm.clone()).collect(),
+            configurations,
+            previewed,
+        };
+        Ok((flake, vms))
     }
 
     /// Returns whether it has altered a spec.
@@ -152,7 +165,7 @@ impl Resolved {
         &self,
         batches: Option<Batches>,
         progress: ProgressSink,
-        previewed: &mut Vec<ValidatedVm>,
+        previewed: &mut Option<Flake>,
     ) -> Result<Validated, DeployError> {
         self.check_source().await?;
         self.observer.progress(DeployProgress::Evaluating).await;
@@ -192,7 +205,11 @@ impl Resolved {
             return Err(DeployError::NoVms);
         }
         self.suggest_settings(|| vms.iter().map(|vm| vm.spec.clone()).collect()).await;
-        previewed.extend(vms.iter().filter(|_| self.order.is_preview).cloned().filter_map(salvage));
+        if self.order.is_preview {
+            let valid = vms.iter().cloned().filter_map(salvage).collect();
+            *previewed =
+                self.flake_of(valid, configurations.clone(), name.clone()).ok().map(|(flake, _)| flake);
+        }
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
         Ok(Validated { vms, missing: missing.into_iter().collect(), configurations, name, on_failure })

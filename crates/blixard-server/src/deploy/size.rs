@@ -113,6 +113,7 @@ mod tests {
             rollout: DeployRollout::default(),
             vms: [].into(),
             configurations: None,
+            previewed: Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@ use blixard_core::deploy::dry_run::{DryRunOptions, preview, preview_built};
 use blixard_core::deploy::plan_id::plan_id;
 use blixard_core::model::Vm;
 use blixard_core::model::command::VmDefinition;
+use blixard_core::model::rejection::Rejection;
 use blixard_proto::v1::deploy_event::{Event, Finished, Planned};
 use blixard_types::{DeploymentId, VmId};
 use tonic::Status;
@@ -13,7 +14,7 @@ use tonic::Status;
 use super::diff::{ClosurePair, compare_closures};
 use super::events::{Call, emit, emit_messages, emit_unlisted, unlisted_view, volume_warnings};
 use crate::deploy::prune::{self, Unlisted};
-use crate::deploy::{Evaluated, Resolved, setting_changes};
+use crate::deploy::{Evaluated, Flake, Resolved, setting_changes};
 use crate::status;
 
 /// What a preview reports.
@@ -21,6 +22,18 @@ struct Preview {
     planned: Planned,
     warnings: Vec<String>,
     unlisted: Vec<Unlisted>,
+}
+
+/// Lists the flake's other refusals before it fails with the first.
+async fn or_refusals<T>(
+    result: Result<T, Rejection>,
+    resolved: &Resolved,
+    flake: &Flake,
+) -> Result<T, Status> {
+    if let Err(rejection) = &result {
+        resolved.list_other_refusals(&rejection.clone().into(), flake.clone()).await;
+    }
+    result.map_err(|rejection| status::rejection(&rejection))
 }
 
 impl Call {
@@ -44,7 +57,7 @@ impl Call {
                 Planned { vms: blixard_proto::planned_vms(state, &vms, &unbuilt), id: String::new() };
             Ok(Preview { planned, warnings, unlisted })
         });
-        self.finish(preview.map_err(|rejection| status::rejection(&rejection))?).await;
+        self.finish(or_refusals(preview, resolved, &flake).await?).await;
         Ok(())
     }
 
@@ -78,7 +91,7 @@ impl Call {
             let planned = Planned { vms: blixard_proto::planned_vms(state, &vms, &BTreeSet::new()), id };
             Ok((Preview { planned, warnings, unlisted }, closures))
         });
-        let (mut preview, closures) = result.map_err(|rejection| status::rejection(&rejection))?;
+        let (mut preview, closures) = or_refusals(result, resolved, flake).await?;
         for (vm, diff) in preview.planned.vms.iter_mut().zip(compare_closures(server, &closures).await?) {
             vm.closure = Some(diff);
         }
