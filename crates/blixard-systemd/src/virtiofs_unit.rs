@@ -8,7 +8,7 @@
 //! ```
 
 use blixard_core::ports::units::{FilesUnit, RestartPolicy, TransientUnit};
-use blixard_types::spec::ENV_IDENTITY;
+use blixard_types::lease_watchdog::ENV_LEASE;
 
 use crate::hardening::baseline;
 use crate::settings::{BadUnit, Setting, execution, lifecycle, order, resources, restart};
@@ -50,9 +50,9 @@ pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
 pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Setting>, BadUnit> {
     let path = files.argv.first().ok_or(BadUnit::NoProgram)?;
     let description = format!("Shared directories of {}", unit.name);
-    // Only the hypervisor's unit has the runtime directory in which `blixard-lease` writes the identity disk.
+    // The other variables are for the runner. With one of them, `blixard-lease` would start the runner here, as root.
     let mut environment = unit.environment.clone();
-    environment.remove(ENV_IDENTITY);
+    environment.retain(|name, _| name == ENV_LEASE);
     let mut all = execution(description, unit.slice.clone(), path, files.argv.clone(), &environment);
     all.extend(order(unit));
     all.extend(lifecycle(unit).into_iter().filter(|(name, _)| !matches!(*name, "Type" | "NotifyAccess")));
@@ -99,6 +99,7 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
 mod tests {
     use blixard_fakes::units::contract::Fixture;
     use blixard_types::VmId;
+    use blixard_types::lease_watchdog::ENV_SWITCH_RECORD;
     use blixard_types::unit::FilesUnitName;
 
     use super::*;
@@ -118,7 +119,11 @@ mod tests {
         let vm: VmId = "acme/web".parse().unwrap();
         let writable = vec!["/home/films".to_owned()];
         let files = FilesUnit { name: FilesUnitName::of(&vm), argv: argv("/bin/serves"), writable };
-        let all = settings(&fixture.unit(&vm, &fixture.runs), &files).unwrap();
+        let mut unit = fixture.unit(&vm, &fixture.runs);
+        unit.environment.extend([ENV_LEASE, ENV_SWITCH_RECORD].map(|name| (name.to_owned(), "x".to_owned())));
+        let all = settings(&unit, &files).unwrap();
+        let environment = all.iter().find(|(name, _)| *name == "Environment").unwrap().1.to_string();
+        assert!(environment.contains(ENV_LEASE) && !environment.contains(ENV_SWITCH_RECORD), "{environment}");
         let shown = ["ProtectSystem", "ProtectHome", "ReadWritePaths", "MemoryMax", "CPUQuotaPerSecUSec"];
         let shown = all.iter().filter(|(name, _)| shown.contains(name));
         let shown: Vec<String> = shown.map(|(name, value)| format!("{name} = {value}")).collect();
