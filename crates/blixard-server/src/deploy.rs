@@ -111,7 +111,7 @@ pub(crate) struct Resolved {
     server: Server,
     builder: Builder,
     builds: BuildsInFlight,
-    hosts: Arc<dyn ConsoleAccess>,
+    pub(crate) hosts: Arc<dyn ConsoleAccess>,
     pub(crate) order: DeployOrder,
     observer: Arc<dyn Observer>,
     log: Arc<Log>,

@@ -35,6 +35,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let checks = format!("[ $found -ge {acked} ] && ! timeout 3 wget -qO- http://{address}/ || poweroff -f");
     host.shell(&format!("blixard {} | grep 'healthy on a copy'", rehearse(&checks)?))?;
     expect_failure(host, &rehearse(BAD_MIGRATION)?, 8, "bad migration")?;
+    // This one does not exit, but misses its health deadline.
+    expect_failure(host, &rehearse("echo stuck migration; sleep 3600")?, 8, "stuck migration")?;
 
     // An interruption ends the rehearsal of a generation that hangs.
     host.shell(&format!(
