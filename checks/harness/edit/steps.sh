@@ -6,6 +6,7 @@
 edit() { echo "{ page = \"$1\"; ${2-} }" >infra/edits.nix; }
 page() { curl -fsS --max-time 20 "10.77.0.1:$1"; }
 boot_id() { blixard vm exec -n "$1" -- cat /proc/sys/kernel/random/boot_id; }
+has_rebooted() { boot_id app | grep -qvx "$1" && has ' healthy ' blixard vm list; }
 
 prepare() {
     install -Dm644 "$1/flake.nix" -t infra
@@ -55,6 +56,11 @@ with_images() {
     has edited=1 blixard vm exec -n app -- cat /proc/cmdline
     # The guest now has a single image.
     switches app 8080 four 'reboots = true;'
+    boot=$(boot_id app)
+    blixard vm exec -n app -- systemd-run --on-active=2 systemctl reboot
+    for _ in $(seq 15); do soon has_rebooted "$boot" && break; done
+    has_rebooted "$boot"
+    soon is four page 8080
     lacks killed blixard vm stop app
 }
 
