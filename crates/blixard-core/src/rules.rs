@@ -29,3 +29,8 @@ mod surge;
 pub mod switch;
 pub mod upgrade;
 pub mod volumes;
+
+/// A command is rejected for the first reason, and a dry run lists them all.
+pub(crate) fn refuse_first<E>(reasons: Vec<E>) -> Result<(), E> {
+    reasons.into_iter().next().map_or(Ok(()), Err)
+}

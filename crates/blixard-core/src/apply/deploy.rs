@@ -13,6 +13,7 @@ use crate::model::{
     HealthHistory, InPartition, NamedFlake, Node, Principal, Restart, Role, Run, SourceId, Standbys,
     TaskState, Unplaced, Vm, VmRollout, signature,
 };
+use crate::rules::refuse_first;
 
 impl ClusterState {
     pub(super) fn deploy(&mut self, deploy: &Deploy, context: ApplyContext) -> Result<Outcome, Rejection> {
@@ -89,12 +90,19 @@ impl ClusterState {
         let defined = vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
         self.check_tenant_limits(&defined)?;
         self.check_pinned_growth(&defined)?;
-        self.check_claims(&defined)?;
-        self.check_places(&defined)?;
-        self.check_network(vms)?;
-        self.check_proxy_ports(&defined)?;
+        refuse_first(self.conflicts(vms))?;
         vms.iter().try_for_each(|definition| self.check_secrets(&definition.vm, &definition.spec))?;
         Ok(self.leaving(vms, &defined))
+    }
+
+    /// What these definitions ask for, and another VM or the cluster already has.
+    pub(crate) fn conflicts(&self, vms: &[VmDefinition]) -> Vec<Rejection> {
+        let defined = vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
+        let mut found = self.claim_conflicts(&defined);
+        found.extend(self.overlaps(&defined).into_iter().map(Rejection::from));
+        found.extend(self.network_refusals(vms).into_iter().map(Rejection::from));
+        found.extend(self.proxy_port_conflicts(&defined).into_iter().map(Rejection::from));
+        found
     }
 
     /// The deployment's flake. Its name is ignored before version 6, as it is by servers that cannot read it.

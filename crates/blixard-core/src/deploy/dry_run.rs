@@ -246,7 +246,7 @@ pub fn check_machine<'a>(
 
 /// Builds the VM definition for a dry run. The VM is not built, so its closure is unknown, and a placeholder that
 /// differs from the current closure stands in for it.
-fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
+pub(super) fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
     let ValidatedVm { vm, drv, out, system, spec, .. } = vm;
     let present = state.vms.get(&vm).and_then(Vm::target_generation).map(|generation| &generation.closure);
     let nothing = Sha256Hash([0; 32]);

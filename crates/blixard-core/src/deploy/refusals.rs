@@ -1,19 +1,15 @@
 //! Everything for which the cluster would refuse a flake's VMs. A deployment stops at the first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use blixard_types::{SecretId, Spec, VmId};
 
-use super::dry_run::{DryRunOptions, preview};
-use super::replicas;
 use super::validate::ValidatedVm;
-use crate::model::command::{DeployData, DeployRollout, TakeOver};
+use super::{dry_run, replicas};
+use crate::model::command::DeployRollout;
 use crate::model::rejection::{Rejection, SecretRejection};
 use crate::model::{ClusterState, FlakeIdentity};
-use crate::time::UnixMillis;
-
-/// The number of new VMs that are checked for conflicts. Each check copies the state.
-const CONFLICT_CHECKS_MAX: usize = 100;
+use crate::rules::groups::workloads_of;
 
 /// The secrets and repositories that the VMs lack.
 #[must_use]
@@ -31,66 +27,52 @@ pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
     found
 }
 
-/// The tenant limits and conflicts that remain after the rollout's pruning and renames. `vms` lists each group once.
-/// Fails if a rename is refused, because it is then unknown what the deployment frees.
+/// The tenant limits and conflicts that remain after the rollout's pruning, renames and scaling. `vms` lists each replica.
+/// `renames` is the result of planning the renames.
+#[must_use]
 pub fn unavailable(
     state: &ClusterState,
     flake: FlakeIdentity<'_>,
     vms: &[ValidatedVm],
     rollout: &DeployRollout,
-) -> Result<Vec<Rejection>, Rejection> {
-    let expanded = replicas::expand(vms.to_vec());
-    let specs = specs(&expanded);
-    let then = state.before_checks(&specs, rollout, flake)?;
-    let mut found = conflicts(state, flake, vms.to_vec(), &rollout.data);
-    if then.check_limits_after_scaling(&specs, &replicas::settings(vms)).is_err() {
-        found.extend(then.exceeded_limits(&specs).into_iter().map(Rejection::from));
+    renames: Result<(), Rejection>,
+) -> Vec<Rejection> {
+    let specs = specs(vms);
+    let (mut then, mut found) = match renames.and_then(|()| state.before_checks(&specs, rollout, flake)) {
+        Ok(then) => (then.into_owned(), Vec::new()),
+        Err(rename) => (without_outgoing(state, vms, rollout), vec![rename]),
+    };
+    found.extend(then.check_order(&specs, &rollout.settings).err());
+    then.regroup(&workloads_of(specs.keys().copied(), &rollout.settings), &rollout.settings);
+    let definitions: Vec<_> = vms.iter().map(|own| dry_run::definition(state, own.clone())).collect();
+    found.extend(then.exceeded_limits(&specs).into_iter().map(Rejection::from));
+    found.extend(then.conflicts(&definitions));
+    found.extend(then.route_refusals(specs.keys().copied(), rollout));
+    found.extend(then.check_sign_ins(&specs, rollout).err().map(Rejection::from));
+    found.extend(then.check_pinned_growth(&specs).err());
+    found.extend(then.check_surges(&definitions).err());
+    for own in &definitions {
+        found.extend(then.check_volumes(std::slice::from_ref(own)).err());
+        found.extend(then.check_one_host(&own.vm, &own.system, &own.spec).err());
     }
-    Ok(found)
+    found
 }
 
-fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
+/// The spec of each VM, as the checks take them.
+#[must_use]
+pub fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
     vms.iter().map(|own| (&own.vm, &own.spec)).collect()
 }
 
-/// Adds the new VMs one at a time, without their secrets and tenant limits.
-fn conflicts(
-    state: &ClusterState,
-    flake: FlakeIdentity<'_>,
-    mut vms: Vec<ValidatedVm>,
-    data: &DeployData,
-) -> Vec<Rejection> {
-    let mut open = state.clone();
-    open.access.policy = None;
-    for own in &mut vms {
-        own.spec.secrets.clear();
-        own.rollout.after.clear();
+/// While a rename is refused, it is unknown what the deployment frees. This frees all that it might.
+fn without_outgoing(state: &ClusterState, vms: &[ValidatedVm], rollout: &DeployRollout) -> ClusterState {
+    let renamed: Vec<_> = vms.iter().filter_map(|own| own.data.renamed_from.as_ref()).collect();
+    let stays = |id: &VmId| !renamed.contains(&state.workload_of(id));
+    let mut then = state.clone();
+    then.vms.retain(|id, _| stays(id) && !rollout.data.pruned.contains(id));
+    then.volumes.retain(|id, _| stays(id));
+    for own in vms.iter().filter(|own| !own.data.renamed_volumes.is_empty()) {
+        then.volumes.remove(&own.vm);
     }
-    let check = |vms: &[ValidatedVm]| {
-        let mut rollout = DeployRollout { settings: replicas::settings(vms), ..DeployRollout::default() };
-        let expanded = replicas::expand(vms.to_vec());
-        let specs = specs(&expanded);
-        rollout.data.renames.clone_from(&data.renames);
-        rollout.data.renames.retain(|new, _| specs.contains_key(new));
-        // A renamed VM leaves even if its new name has not been added yet.
-        rollout.data.pruned = data.pruned.iter().chain(data.renames.values()).cloned().collect();
-        let options =
-            DryRunOptions { take_over: TakeOver::Allow, removed: &BTreeSet::new(), rollout: &rollout };
-        let claim = preview(&open, flake, options, expanded.clone(), UnixMillis::default()).err();
-        rollout.routes = replicas::routes(vms);
-        rollout.data.settings = vms.iter().map(|own| (own.vm.clone(), own.data.clone())).collect();
-        let then = state.before_checks(&specs, &rollout, flake);
-        let route = then.and_then(|then| then.check_routes(specs.keys().copied(), &rollout)).err();
-        claim.into_iter().chain(route).collect::<Vec<_>>()
-    };
-    let (mut accepted, new): (Vec<_>, Vec<_>) =
-        vms.into_iter().partition(|own| !state.members_of(&own.vm).is_empty());
-    let mut found = Vec::new();
-    for own in new.into_iter().take(CONFLICT_CHECKS_MAX) {
-        accepted.push(own);
-        let refused = check(&accepted);
-        accepted.pop_if(|_| !refused.is_empty());
-        found.extend(refused);
-    }
-    found
+    then
 }

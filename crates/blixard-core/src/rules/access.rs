@@ -53,7 +53,7 @@ impl ClusterState {
     /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
     /// Names the first resource that the VMs add against the policy.
     pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
-        self.exceeded_limits(defined).into_iter().next().map_or(Ok(()), Err)
+        super::refuse_first(self.exceeded_limits(defined))
     }
 
     /// Everything that [`Self::check_tenant_limits`] would refuse.

@@ -3,19 +3,25 @@
 //! They are unique across the cluster, not just on a host, so that any VM can be placed on any host. A VM holds the
 //! claims of its target generation, and those of its running generation until that run ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use blixard_types::spec::Claim;
 use blixard_types::{Spec, VmId};
 
+use super::refuse_first;
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Feature, Vm};
 
 impl ClusterState {
     /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
     pub(crate) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+        refuse_first(self.claim_conflicts(defined))
+    }
+
+    pub(crate) fn claim_conflicts(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Rejection> {
+        let mut found = Vec::new();
         if defined.values().all(|spec| spec.claims().is_empty()) {
-            return Ok(());
+            return found;
         }
         let mut owners: BTreeMap<Claim, &VmId> = BTreeMap::new();
         for (id, vm) in &self.vms {
@@ -24,21 +30,22 @@ impl ClusterState {
             owners.extend(specs.flat_map(Spec::claims).map(|claim| (claim, id)));
         }
         for (&id, spec) in defined {
-            let claims: BTreeSet<Claim> = spec.claims();
-            if let Some((claim, owner)) = claims.iter().find_map(|claim| {
-                let owner = *owners.get(claim).filter(|owner| **owner != id)?;
-                // The replicas of a group share its published ports.
-                let is_shared = matches!(claim, Claim::Port(..))
-                    && (self.future_workload(self.owner_of(owner)) == self.future_workload(id)
-                        || self.passes_port(owner, id, claim));
-                (!is_shared && !self.take_turns(owner, id)).then_some((claim, owner))
-            }) {
-                let (vm, claim, owner) = (id.clone(), claim.stored_text(), owner.clone());
-                return Err(Rejection::Claimed { vm, claim, owner });
+            for claim in spec.claims() {
+                let rival = owners.get(&claim).copied().filter(|&owner| owner != id).filter(|&owner| {
+                    // The replicas of a group share its published ports.
+                    let is_shared = matches!(claim, Claim::Port(..))
+                        && (self.future_workload(self.owner_of(owner)) == self.future_workload(id)
+                            || self.passes_port(owner, id, &claim));
+                    !is_shared && !self.take_turns(owner, id)
+                });
+                if let Some(owner) = rival.cloned() {
+                    found.push(Rejection::Claimed { vm: id.clone(), claim: claim.stored_text(), owner });
+                } else {
+                    owners.insert(claim, id);
+                }
             }
-            owners.extend(claims.into_iter().map(|claim| (claim, id)));
         }
-        Ok(())
+        found
     }
 
     /// Whether [`Self::check_claims`] would allow a VM to roll back from the spec `now` to the spec `then`. Many VMs

@@ -50,16 +50,25 @@ impl ClusterState {
         vms: impl IntoIterator<Item = &'a VmId>,
         rollout: &'a DeployRollout,
     ) -> Result<(), Rejection> {
+        super::refuse_first(self.route_refusals(vms, rollout))
+    }
+
+    pub(crate) fn route_refusals<'a>(
+        &self,
+        vms: impl IntoIterator<Item = &'a VmId>,
+        rollout: &'a DeployRollout,
+    ) -> Vec<Rejection> {
+        let mut found = Vec::new();
         if rollout.routes.is_empty() {
-            return Ok(());
+            return found;
         }
         if !self.has(Feature::Ingress) {
-            return Err(Refused::Unsupported.into());
+            return vec![Refused::Unsupported.into()];
         }
         let after = self.routes_after(vms, rollout);
         let wanted = after.claims().count();
         if wanted > DOMAINS_MAX {
-            return Err(Refused::TooMany { wanted }.into());
+            return vec![Refused::TooMany { wanted }.into()];
         }
         let held: BTreeSet<_> =
             self.ingress.claims().map(|site| (site.domain, site.path, site.workload)).collect();
@@ -75,33 +84,36 @@ impl ClusterState {
         for Site { domain, path, workload, .. } in new {
             let (vm, tenant) = (workload.clone(), workload.tenant());
             if self.network.range.is_none() {
-                return Err(Refused::NeedsNetwork { vm }.into());
+                found.push(Refused::NeedsNetwork { vm: vm.clone() }.into());
             }
             let resource = HostResource::Domain(domain.clone());
             let limits = self.access.policy.as_ref().and_then(|policy| policy.tenants.get(tenant));
             if limits.is_some_and(|limits| !limits.allow.permits(&resource)) {
-                return Err(AccessRejection::NotAllowed { vm, resource }.into());
+                found.push(AccessRejection::NotAllowed { vm, resource }.into());
+                continue;
             }
             // A name wins over a wildcard, so it would take the requests of another tenant.
             let wildcard = domain.wildcard();
             let is_foreign = owners.iter().any(|((name, _), owner)| **name == wildcard && owner.tenant() != tenant)
-// The paths of a domain share its cookies.
-|| all.iter().any(|other| other.domain == domain && other.path != path && other.workload.tenant() != tenant)
+                // The paths of a domain share its cookies.
+                || all.iter().any(|other| other.domain == domain && other.path != path && other.workload.tenant() != tenant)
                 || below.iter().any(|(name, other)| name == domain && *other != tenant);
-            let owner = owners.insert((domain, path), workload);
+            let owner = owners.get(&(domain, path)).copied();
             if is_foreign || owner.is_some() {
                 let owner = owner.filter(|owner| owner.tenant() == tenant).cloned().map(Box::new);
-                return Err(match owner {
+                let refused = match owner {
                     Some(owner) if !path.is_empty() => {
                         Refused::PathClaimed { vm, location: format!("{domain}{path}"), owner }
                     }
                     owner => Refused::Claimed { vm, domain: domain.clone(), owner },
-                }
-                .into());
+                };
+                found.push(refused.into());
+                continue;
             }
+            owners.insert((domain, path), workload);
             below.insert((wildcard, tenant));
         }
-        Ok(())
+        found
     }
 
     /// Checks the sign-in of each deployed port, for the sake of a clear error. The proxies enforce it by themselves.
@@ -143,10 +155,11 @@ impl ClusterState {
         members.peek().is_some() && members.all(|(id, _)| self.is_outgoing(id))
     }
 
-    /// Checks that no VM takes a port from the ingress. A VM that has the port already keeps it, and so does its group.
-    pub(crate) fn check_proxy_ports(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Refused> {
+    /// The ports that VMs would take from the ingress. A VM that has the port already keeps it, and so does its group.
+    pub(crate) fn proxy_port_conflicts(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Refused> {
+        let mut found = Vec::new();
         if self.network.reports.values().all(|report| report.proxy.is_none()) {
-            return Ok(());
+            return found;
         }
         let publishes = |spec: &Spec, port: u16| {
             spec.ports.values().any(|own| own.protocol == Protocol::Tcp && own.publish == Some(port))
@@ -154,10 +167,10 @@ impl ClusterState {
         for port in PROXY_PORTS {
             let Some((&vm, _)) = defined.iter().find(|(_, spec)| publishes(spec, port)) else { continue };
             if !self.vms.values().filter_map(|vm| self.target_spec(vm)).any(|spec| publishes(spec, port)) {
-                return Err(Refused::PortInUse { vm: vm.clone(), port });
+                found.push(Refused::PortInUse { vm: vm.clone(), port });
             }
         }
-        Ok(())
+        found
     }
 
     pub(crate) fn check_not_for_certificates(&self, secret: &SecretId) -> Result<(), Refused> {

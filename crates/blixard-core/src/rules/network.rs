@@ -13,37 +13,35 @@ use crate::model::{ClusterState, Vm};
 const SSH_PORT: u16 = 22;
 
 impl ClusterState {
-    /// Checks that the network can provide the addresses and ports that a deployment's new generations need.
-    pub(crate) fn check_network(&self, vms: &[VmDefinition]) -> Result<(), NetworkRejection> {
+    /// The addresses and ports that a deployment's new generations need, and that the network cannot provide.
+    pub(crate) fn network_refusals(&self, vms: &[VmDefinition]) -> Vec<NetworkRejection> {
         let is_unchanged = |definition: &VmDefinition| {
             let target = self.vms.get(&definition.vm).and_then(Vm::target_generation);
             target.is_some_and(|target| {
                 target.closure == definition.closure && self.specs.get(&target.spec) == Some(&definition.spec)
             })
         };
-        let mut added = BTreeSet::new();
+        let (mut added, mut found) = (BTreeSet::new(), Vec::new());
         for definition in vms
             .iter()
             .filter(|definition| definition.spec.uses_cluster_network() && !is_unchanged(definition))
         {
             if self.network.range.is_none() && definition.spec.needs_address() {
-                return Err(NetworkRejection::NeedsAddress { vm: definition.vm.clone() });
+                found.push(NetworkRejection::NeedsAddress { vm: definition.vm.clone() });
             }
-            let mut published =
+            let published =
                 definition.spec.ports.values().filter_map(|port| Some((port.protocol, port.publish?)));
-            if let Some((protocol, port)) =
-                published.find(|&(protocol, port)| self.is_reserved(protocol, port))
-            {
-                return Err(NetworkRejection::ReservedPort { vm: definition.vm.clone(), protocol, port });
+            for (protocol, port) in published.filter(|&(protocol, port)| self.is_reserved(protocol, port)) {
+                found.push(NetworkRejection::ReservedPort { vm: definition.vm.clone(), protocol, port });
             }
             if !self.network.addresses.contains_key(&definition.vm) {
                 added.insert(&definition.vm);
             }
         }
         if let Some(range) = self.network.range.filter(|_| !added.is_empty()) {
-            self.check_range(range, &added, None)?;
+            found.extend(self.check_range(range, &added, None).err());
         }
-        Ok(())
+        found
     }
 
     fn is_reserved(&self, protocol: Protocol, port: u16) -> bool {

@@ -21,9 +21,10 @@ fn written(spec: &Spec) -> impl Iterator<Item = (&str, bool)> {
 }
 
 impl ClusterState {
-    pub(crate) fn check_places(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+    pub(crate) fn overlaps(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<VolumeRejection> {
+        let mut found = Vec::new();
         if defined.values().all(|spec| written(spec).next().is_none()) {
-            return Ok(());
+            return found;
         }
         let present =
             self.vms.iter().filter(|(id, vm)| !defined.contains_key(id) && vm.deletion == Deletion::Keep);
@@ -47,16 +48,15 @@ impl ClusterState {
                         && !(path.trim_end_matches('/') == theirs.trim_end_matches('/') && is_own())
                 });
                 if let Some(&(other, _)) = conflict {
-                    return Err(VolumeRejection::Overlaps {
+                    found.push(VolumeRejection::Overlaps {
                         vm: vm.clone(),
                         path: path.to_owned(),
                         other: other.clone(),
-                    }
-                    .into());
+                    });
                 }
             }
         }
-        Ok(())
+        found
     }
 
     /// Fails if a VM's first start could take the empty directory of one host for the data on another.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::access::redact::redact;
+use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{dry_run, features, older_commit, refusals, replicas};
 use blixard_core::model::ClusterState;
@@ -12,7 +13,7 @@ use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_core::rules::groups::workloads_of;
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::spec::{Backup, HttpRoute, Protection, Route};
-use blixard_types::{Domain, SecretId, Spec, VmId};
+use blixard_types::{Domain, SecretId, VmId};
 
 use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, size};
 
@@ -33,17 +34,15 @@ impl Resolved {
             return;
         }
         let state = self.server.state.read(ClusterState::clone);
-        let mut refused = self
-            .plan_outgoing(&mut flake, &replicas::expand(vms.clone()))
-            .and_then(|_| refusals::unavailable(&state, flake.identity(), &vms, &flake.rollout))
-            .unwrap_or_else(|rename| vec![rename]);
+        // The order of the other VMs would reveal which VMs their tenants have.
+        flake.rollout.settings = replicas::settings(&vms);
+        let expanded = replicas::expand(vms.clone());
+        let renames = self.plan_outgoing(&mut flake, &expanded).map(drop);
+        let mut refused = refusals::unavailable(&state, flake.identity(), &expanded, &flake.rollout, renames);
         refused.extend(refusals::missing(&state, &vms));
         let lines: BTreeSet<_> = refused
             .iter()
-            .filter(|own| match (first, own) {
-                (DeployError::MissingSecrets(_), Rejection::Secret(_)) => false,
-                _ => own.to_string() != first.to_string(),
-            })
+            .filter(|own| !is_part_of(first, own, &expanded))
             .map(|own| {
                 let status = crate::status::rejection(own);
                 let hint =
@@ -222,8 +221,19 @@ fn describe(Backup { to, schedule, keep }: &Backup) -> String {
     )
 }
 
-pub(super) fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
-    vms.iter().map(|validated| (&validated.vm, &validated.spec)).collect()
+/// Whether the error already says what `other` would.
+fn is_part_of(error: &DeployError, other: &Rejection, vms: &[ValidatedVm]) -> bool {
+    match (error, other) {
+        (DeployError::MissingSecrets(_), Rejection::Secret(_)) => true,
+        // Validation reports a conflict within the flake, unless one of its VMs is invalid.
+        (DeployError::Invalid(errors), Rejection::Claimed { claim, owner, .. }) => {
+            let mut claims = vms.iter().filter(|own| own.vm == *owner).flat_map(|own| own.spec.claims());
+            claims.find(|own| own.stored_text() == *claim).is_some_and(|claim| {
+                errors.iter().any(|own| own.problem.to_string().contains(&format!("{claim} is already used")))
+            })
+        }
+        _ => other.to_string() == error.to_string(),
+    }
 }
 
 /// The tenants of a deployment are known only after its evaluation, so the middleware cannot check them.

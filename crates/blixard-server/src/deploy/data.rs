@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, renames};
+use blixard_core::deploy::{dry_run, refusals, renames};
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::data::{Backend, NameSpan};
 use blixard_core::model::pending::restore_hint;
@@ -55,9 +55,11 @@ impl Resolved {
                 return Ok(!settings.is_empty());
             }
             let gone = self.gone(state, flake);
-            let renames = renames::plan(state, vms, &flake.rollout, gone.as_ref())?;
+            let renames = renames::plan(state, vms, &flake.rollout, gone.as_ref());
             let pruned = gone.filter(|_| self.order.prune).unwrap_or_default();
-            *flake.rollout.data = DeployData { settings, renames, pruned, ..DeployData::default() };
+            *flake.rollout.data = DeployData { settings, pruned, ..DeployData::default() };
+            // A preview goes on after a refused rename.
+            flake.rollout.data.renames = renames?;
             Ok(false)
         })
     }
@@ -69,7 +71,7 @@ impl Resolved {
         vms: &[ValidatedVm],
     ) -> Result<Vec<Note>, DeployError> {
         let mut found = self.server.state.read(|state| {
-            let then = state.before_checks(&super::checks::specs(vms), &flake.rollout, flake.identity())?;
+            let then = state.before_checks(&refusals::specs(vms), &flake.rollout, flake.identity())?;
             Ok::<_, Rejection>(notes::of(
                 &then,
                 vms,

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::ports::nix::EvaluatedVm;
@@ -43,10 +44,7 @@ impl Resolved {
         let settings = replicas::settings(&vms);
         let vms = replicas::expand(vms);
         checks::check_roles(&self.order.grants, &vms).ok()?;
-        self.server
-            .state
-            .read(|state| state.check_limits_after_scaling(&checks::specs(&vms), &settings))
-            .ok()?;
+        self.server.state.read(|state| state.check_limits_after_scaling(&specs(&vms), &settings)).ok()?;
         Some(vms)
     }
 }

@@ -90,7 +90,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn regroup(&mut self, workloads: &BTreeMap<&VmId, &VmId>, settings: &Settings) {
+    pub(crate) fn regroup(&mut self, workloads: &BTreeMap<&VmId, &VmId>, settings: &Settings) {
         for id in self.surplus_of(workloads) {
             if let Some(vm) = self.vms.get_mut(&id) {
                 vm.rollout.surplus = true;
