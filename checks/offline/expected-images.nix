@@ -70,6 +70,14 @@ lib.runTests (
         inherit (configOf [ (adopted "cloud-hypervisor") ]) microvm;
       in
       is [ [ ] 3 ] [ microvm.volumes (lib.count (lib.hasInfix "pci_device_id") microvm.cloud-hypervisor.extraArgs) ];
+    testOnlyMovedInterfacesGetTheirNamesBack = is [ true false false false ] (
+      map (module: lib.any (own: lib.hasInfix "interface-names" own.name) (configOf [ module ]).services.udev.packages) [
+        (adopted "firecracker")
+        (adopted "firecracker" // { blixard = { }; })
+        (adopted "cloud-hypervisor")
+        { blixard.vm.hypervisor = "firecracker"; }
+      ]
+    );
     testLowerImagesAreTheLastDrivesOfFirecracker = is [ "store" ".identity.tar" "store_common" "store_packages" ] (
       lib.catAttrs "drive_id" (configOf [ { blixard.vm.hypervisor = "firecracker"; } ]).microvm.firecracker.extraConfig.drives
     );

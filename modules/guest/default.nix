@@ -278,6 +278,7 @@ in
     ./host-store.nix
     ./hypervisor.nix
     ./identity.nix
+    ./interface-names.nix
     ./lans.nix
     ./memory.nix
     ./migration.nix

@@ -27,11 +27,6 @@ let
   asksForNetwork = isSet options.blixard.vm.network.mode && lib.elem cfg.network.mode [ "cluster" "lan" ];
   isNeeded = asksForHostKey || cfg.arguments != null || (!isQemu && (cfg.credentials != { } || cfg.secrets != [ ]));
 
-  usesSlotName = lib.any (name: builtins.match ".*en(p0)?s[0-9].*" (toString name) != null) (
-    lib.attrNames config.networking.interfaces or { }
-    ++ lib.mapAttrsToList (_: own: own.matchConfig.Name or "") config.systemd.network.networks
-  );
-
   # A symlink in the runner's working directory. The name of a volume's image cannot start with a dot.
   image = ".identity.tar";
 
@@ -77,9 +72,6 @@ in
   };
 
   config = lib.mkIf cfg.identity.enable {
-    warnings =
-      lib.optional (!cfg.drives.isSupported && cfg.adopted.interfaces != [ ] && usesSlotName)
-        "blixard.vm.identity.enable: under ${cfg.hypervisor}, the identity disk moves each network interface to the next PCI slot, which changes a name such as ens3; match the interface by its MAC address, or use qemu or cloud-hypervisor 52.";
     assertions = [
       {
         assertion = isSupported;

@@ -3,10 +3,12 @@
 let
   pkgs = nixpkgs.legacyPackages.x86_64-linux;
   server = import ./server.nix inputs;
+  runner = stage: (server stage).config.microvm.vms.wiki.config.config.microvm.declaredRunner;
   files = pkgs.linkFarm "adopt" {
     installed = (server 1).config.system.build.toplevel;
     prepared = (server 2).config.system.build.toplevel;
-    guest = (server 3).config.microvm.vms.wiki.config.config.microvm.declaredRunner;
+    guest = runner 3;
+    reordered = runner 4;
     "flake.nix" = pkgs.writeText "flake.nix" ''
       {
       ${import ../flake-inputs.nix inputs}

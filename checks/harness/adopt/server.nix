@@ -1,5 +1,5 @@
 # A host of microvm.nix with one guest. Its stages follow docs/manual/plain-microvm-nix.md: 0 is the start, 1 installs Blixard,
-# 2 prepares the host, and 3 imports the guest module.
+# 2 prepares the host, and 3 imports the guest module. In 4, the identity disk precedes the interface, as under Firecracker.
 { nixpkgs, blixard, ... }:
 stage:
 let
@@ -16,6 +16,7 @@ let
         ../../patient.nix
         {
           blixard.vm = {
+            drives.isSupported = lib.mkIf (stage == 4) false;
             stateShares = [ "pages" ];
             backup.to = "local";
             network.mode = "cluster";
@@ -64,6 +65,7 @@ let
         script = ''
           until ls -d /sys/class/net/en*; do sleep 10; done
           echo /sys/class/net/en* "$(</etc/machine-id)" | tee -a /srv/pages/boots >>/srv/disk/boots
+          readlink -f /sys/class/net/en*/device >/srv/slot
           sync
           exec ${pkgs.busybox}/bin/busybox httpd -f -h /srv
         '';

@@ -47,11 +47,19 @@ protect() {
     for path in pages disk; do blixard backup cp wiki /srv/$path/boots $path; cmp $path /tank/wiki/boots; done
 }
 
+reorder() {
+    slot=$(curl -fsS 10.83.0.2/slot)
+    sed -i 's/inputs 3/inputs 4/' infra/flake.nix
+    blixard deploy $server
+    serves 4
+    curl -fsS 10.83.0.2/slot | grep -vF "${slot%/*}"
+}
+
 go_back() {
     blixard vm delete --yes wiki
     switch "$(cat original)"
     systemctl restart microvms.target
-    serves 4
+    serves 5
 }
 
-for step in start check move protect go_back; do $step; done
+for step in start check move protect reorder go_back; do $step; done
