@@ -31,6 +31,6 @@ pub mod upgrade;
 pub mod volumes;
 
 /// A command is rejected for the first reason, and a dry run lists them all.
-pub(crate) fn refuse_first<E>(reasons: Vec<E>) -> Result<(), E> {
+pub fn refuse_first<E>(reasons: Vec<E>) -> Result<(), E> {
     reasons.into_iter().next().map_or(Ok(()), Err)
 }

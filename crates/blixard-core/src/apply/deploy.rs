@@ -89,7 +89,7 @@ impl ClusterState {
         self.check_volumes(vms)?;
         let defined = vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
         self.check_tenant_limits(&defined)?;
-        self.check_pinned_growth(&defined)?;
+        refuse_first(self.growth_refusals(&defined))?;
         refuse_first(self.conflicts(vms))?;
         vms.iter().try_for_each(|definition| self.check_secrets(&definition.vm, &definition.spec))?;
         Ok(self.leaving(vms, &defined))
@@ -163,15 +163,26 @@ impl ClusterState {
                 return Err(Rejection::NamedTwice { vm: vm.clone() });
             }
             let Some(present) = self.vms.get(vm) else { continue };
-            if present.deletion == Deletion::Requested {
-                return Err(Rejection::BeingDeleted { vm: vm.clone() });
-            }
-            let flake = self.flake_of(deploy);
-            if !flake.matches(present.flake()) && deploy.take_over == TakeOver::Refuse {
-                let (owner, source_id) = (present.flake().label(), flake.label());
-                return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
-            }
+            self.check_owner(vm, self.flake_of(deploy), deploy.take_over)?;
             self.check_unseen(deploy, definition, present)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a flake may define a VM of this name.
+    pub(crate) fn check_owner(
+        &self,
+        vm: &VmId,
+        flake: FlakeIdentity<'_>,
+        take_over: TakeOver,
+    ) -> Result<(), Rejection> {
+        let Some(present) = self.vms.get(vm) else { return Ok(()) };
+        if present.deletion == Deletion::Requested {
+            return Err(Rejection::BeingDeleted { vm: vm.clone() });
+        }
+        if !flake.matches(present.flake()) && take_over == TakeOver::Refuse {
+            let (owner, source_id) = (present.flake().label(), flake.label());
+            return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
         }
         Ok(())
     }

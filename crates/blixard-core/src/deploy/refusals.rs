@@ -6,7 +6,7 @@ use blixard_types::{SecretId, Spec, VmId};
 
 use super::validate::ValidatedVm;
 use super::{dry_run, replicas};
-use crate::model::command::DeployRollout;
+use crate::model::command::{DeployRollout, TakeOver};
 use crate::model::rejection::{Rejection, SecretRejection};
 use crate::model::{ClusterState, FlakeIdentity};
 use crate::rules::groups::workloads_of;
@@ -28,31 +28,34 @@ pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
 }
 
 /// The tenant limits and conflicts that remain after the rollout's pruning, renames and scaling. `vms` lists each replica.
-/// `renames` is the result of planning the renames.
+/// `found` starts with the refusals from planning the renames.
 #[must_use]
 pub fn unavailable(
     state: &ClusterState,
     flake: FlakeIdentity<'_>,
     vms: &[ValidatedVm],
     rollout: &DeployRollout,
-    renames: Result<(), Rejection>,
+    take_over: TakeOver,
+    mut found: Vec<Rejection>,
 ) -> Vec<Rejection> {
     let specs = specs(vms);
-    let (mut then, mut found) = match renames.and_then(|()| state.before_checks(&specs, rollout, flake)) {
-        Ok(then) => (then.into_owned(), Vec::new()),
-        Err(rename) => (without_outgoing(state, vms, rollout), vec![rename]),
-    };
-    found.extend(then.check_order(&specs, &rollout.settings).err());
+    let mut then = state.clone();
+    found.extend(then.preview_outgoing(&specs, rollout, flake));
+    if !found.is_empty() {
+        then = without_outgoing(state, vms, rollout);
+    }
+    found.extend(then.order_refusals(&specs, &rollout.settings));
     then.regroup(&workloads_of(specs.keys().copied(), &rollout.settings), &rollout.settings);
     let definitions: Vec<_> = vms.iter().map(|own| dry_run::definition(state, own.clone())).collect();
     found.extend(then.exceeded_limits(&specs).into_iter().map(Rejection::from));
     found.extend(then.conflicts(&definitions));
     found.extend(then.route_refusals(specs.keys().copied(), rollout));
-    found.extend(then.check_sign_ins(&specs, rollout).err().map(Rejection::from));
-    found.extend(then.check_pinned_growth(&specs).err());
-    found.extend(then.check_surges(&definitions).err());
+    found.extend(then.sign_in_refusals(&specs, rollout));
+    found.extend(then.growth_refusals(&specs));
+    found.extend(then.surge_refusals(&definitions));
+    found.extend(then.volume_refusals(&definitions));
     for own in &definitions {
-        found.extend(then.check_volumes(std::slice::from_ref(own)).err());
+        found.extend(state.check_owner(&own.vm, flake, take_over).err());
         found.extend(then.check_one_host(&own.vm, &own.system, &own.spec).err());
     }
     found

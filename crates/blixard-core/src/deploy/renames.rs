@@ -10,16 +10,17 @@ use crate::model::command::DeployRollout;
 use crate::model::rejection::{Rejection, RenameObstacle};
 use crate::rules::groups::workloads_of;
 
-/// The old name of each VM that is renamed now. `absent` has the deployed VMs that the flake no longer defines, and is `None`
-/// if only a part of the flake is deployed.
+/// The old name of each VM that is renamed now, and the refusals of the other renames. `absent` has the deployed VMs that the
+/// flake no longer defines, and is `None` if only a part of the flake is deployed.
+#[must_use]
 pub fn plan(
     state: &ClusterState,
     vms: &[ValidatedVm],
     rollout: &DeployRollout,
     absent: Option<&BTreeSet<VmId>>,
-) -> Result<BTreeMap<VmId, VmId>, Rejection> {
+) -> (BTreeMap<VmId, VmId>, Vec<Rejection>) {
     let workloads = workloads_of(vms.iter().map(|own| &own.vm), &rollout.settings);
-    let (mut renames, mut taken) = (BTreeMap::new(), BTreeSet::new());
+    let (mut renames, mut taken, mut refused) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for ValidatedVm { vm: new, data, .. } in vms {
         let workload = workloads.get(new).copied().unwrap_or(new);
         let Some(from) = &data.renamed_from else {
@@ -28,19 +29,18 @@ pub fn plan(
         };
         let old = former_member(state, new, workload, from);
         if workloads.contains_key(&old) || workloads.values().any(|workload| *workload == from) {
-            return Err(RenameObstacle::StillDeclared.between(from, workload));
-        }
-        if !taken.insert(old.clone()) {
-            return Err(RenameObstacle::Twice.between(from, workload));
-        }
-        if is_due(state, &old, new) {
+            refused.push(RenameObstacle::StillDeclared.between(from, workload));
+        } else if !taken.insert(old.clone()) {
+            refused.push(RenameObstacle::Twice.between(from, workload));
+        } else if is_due(state, &old, new) {
             if absent.is_none() && state.vms.contains_key(&old) {
-                return Err(RenameObstacle::PartOfFlake.between(from, workload));
+                refused.push(RenameObstacle::PartOfFlake.between(from, workload));
+            } else {
+                renames.insert(new.clone(), old);
             }
-            renames.insert(new.clone(), old);
         }
     }
-    Ok(renames)
+    (renames, refused)
 }
 
 /// The VM that has had the place of `new` in the workload `from`. A single VM corresponds to a group's first replica.

@@ -114,14 +114,13 @@ impl ClusterState {
 
     /// A share of a directory inside the Nix store that no host lists. Listing it is rarely the fix, because its path
     /// changes with its content.
-    #[must_use]
-    pub fn unlisted_store_share<'a>(&self, spec: &'a Spec) -> Option<&'a Share> {
+    pub fn unlisted_store_shares<'a>(&self, spec: &'a Spec) -> impl Iterator<Item = &'a Share> {
         let is_listed = |share: &Share| {
             let mut sessions = self.nodes.values().filter_map(|node| node.session.as_ref());
             sessions.any(|session| session.facts.policy.sharing.directories.contains_key(&share.source))
         };
         let is_inside = |share: &Share| !share.is_store() && Path::new(&share.source).starts_with(STORE_DIR);
-        spec.shares.iter().find(|share| is_inside(share) && !is_listed(share))
+        spec.shares.iter().filter(move |share| is_inside(share) && !is_listed(share))
     }
 }
 
@@ -213,9 +212,9 @@ mod tests {
         let mut state = Cluster::with_hosts(&[(1, 1000)]).state;
         let shares = ["/nix/store", "/nix/stores", KEYS].map(|source| share(source, ShareProtocol::NineP));
         let spec = Spec { shares: shares.into(), ..spec(100) };
-        assert_eq!(state.unlisted_store_share(&spec).unwrap().source, KEYS);
+        assert_eq!(state.unlisted_store_shares(&spec).next().unwrap().source, KEYS);
         let session = state.nodes.values_mut().find_map(|node| node.session.as_mut()).unwrap();
         session.facts.policy.sharing.directories.insert(KEYS.to_owned(), DirectoryUse::Read);
-        assert_eq!(state.unlisted_store_share(&spec), None);
+        assert_eq!(state.unlisted_store_shares(&spec).next(), None);
     }
 }

@@ -8,16 +8,11 @@ use std::collections::BTreeMap;
 use blixard_types::spec::Claim;
 use blixard_types::{Spec, VmId};
 
-use super::refuse_first;
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Feature, Vm};
 
 impl ClusterState {
-    /// Checks that no other VM holds the exclusive resources (claims) of these specs, such as MAC addresses.
-    pub(crate) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
-        refuse_first(self.claim_conflicts(defined))
-    }
-
+    /// The exclusive resources (claims) of these specs, such as MAC addresses, that another VM holds.
     pub(crate) fn claim_conflicts(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Rejection> {
         let mut found = Vec::new();
         if defined.values().all(|spec| spec.claims().is_empty()) {
@@ -48,7 +43,7 @@ impl ClusterState {
         found
     }
 
-    /// Whether [`Self::check_claims`] would allow a VM to roll back from the spec `now` to the spec `then`. Many VMs
+    /// Whether the claims of other VMs allow a VM to roll back from the spec `now` to the spec `then`. Many VMs
     /// can roll back at once, so the full check is avoided where possible: no other VM targets the claims of `now`,
     /// although one may still run an older generation with them.
     pub(crate) fn can_reclaim(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
@@ -59,7 +54,7 @@ impl ClusterState {
         let others = self.vms.iter().filter(|&(other, vm)| other != id && goes_on(vm));
         let mut theirs = others.filter_map(|(_, vm)| self.running_spec(vm));
         let free = claims.is_subset(&now.claims()) && theirs.all(|spec| spec.claims().is_disjoint(&claims));
-        free || self.check_claims(&BTreeMap::from([(id, then)])).is_ok()
+        free || self.claim_conflicts(&BTreeMap::from([(id, then)])).is_empty()
     }
 
     /// Whether a published port passes from an outgoing VM to another. Both keep it if the deployment fails.

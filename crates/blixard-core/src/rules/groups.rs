@@ -40,8 +40,13 @@ impl ClusterState {
 
     /// Checks the names in `update.after`, and that they form no cycle, also together with the deployed VMs.
     pub fn check_order(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Result<(), Rejection> {
+        super::refuse_first(self.order_refusals(vms, settings))
+    }
+
+    pub(crate) fn order_refusals(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Vec<Rejection> {
+        let mut found = Vec::new();
         if settings.values().all(|own| own.after.is_empty()) {
-            return Ok(());
+            return found;
         }
         let workloads = workloads_of(vms.keys().copied(), settings);
         let deployed: BTreeSet<&VmId> = workloads.values().copied().collect();
@@ -54,7 +59,7 @@ impl ClusterState {
             let is_replica =
                 workloads.get(after).copied().unwrap_or_else(|| self.workload_of(after)) != after;
             let (vm, after_id) = (vm.clone(), after.clone());
-            return Err(Rejection::from(if is_replica {
+            found.push(Rejection::from(if is_replica {
                 RolloutRejection::ReplicaAsPrerequisite { vm, after: after_id }
             } else if present.is_none() && !deployed.contains(after) {
                 RolloutRejection::UnknownPrerequisite { vm, after: after_id }
@@ -65,8 +70,14 @@ impl ClusterState {
             }));
         }
         let others = self.rollouts.settings.iter().filter(|(workload, _)| !deployed.contains(workload));
-        let sorted = order::sorted(&others.chain(settings).collect());
-        sorted.map(drop).map_err(|cycle| RolloutRejection::Cycle { cycle }.into())
+        let mut rest: BTreeMap<_, _> = others.chain(settings).collect();
+        while let Err(cycle) = order::sorted(&rest) {
+            for workload in &cycle {
+                rest.remove(workload);
+            }
+            found.push(RolloutRejection::Cycle { cycle }.into());
+        }
+        found
     }
 
     /// The VMs that deploying `vms` deletes: surplus replicas, and a VM or group that is replaced by the other.

@@ -117,11 +117,13 @@ impl ClusterState {
     }
 
     /// Checks the sign-in of each deployed port, for the sake of a clear error. The proxies enforce it by themselves.
-    pub fn check_sign_ins(
+    #[must_use]
+    pub fn sign_in_refusals(
         &self,
         specs: &BTreeMap<&VmId, &Spec>,
         rollout: &DeployRollout,
-    ) -> Result<(), Refused> {
+    ) -> Vec<Rejection> {
+        let mut found = Vec::new();
         let after = self.routes_after(specs.keys().copied(), rollout);
         let workloads = workloads_of(specs.keys().copied(), &rollout.settings);
         let spec_of = |workload: &VmId| {
@@ -139,14 +141,12 @@ impl ClusterState {
                             .is_some_and(|own| own.allow_from.contains(vm.tenant()))
                 };
                 if !after.sign_in(vm, auth).is_some_and(|(workload, _)| admits(workload)) {
-                    return Err(Refused::NoSignIn {
-                        vm: vm.clone(),
-                        sign_in: format!("port {:?} of {}", auth.port, auth.vm),
-                    });
+                    let sign_in = format!("port {:?} of {}", auth.port, auth.vm);
+                    found.push(Refused::NoSignIn { vm: vm.clone(), sign_in }.into());
                 }
             }
         }
-        Ok(())
+        found
     }
 
     pub(crate) fn is_workload_outgoing(&self, workload: &VmId) -> bool {

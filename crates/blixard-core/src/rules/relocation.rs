@@ -51,19 +51,20 @@ impl ClusterState {
 
     /// Checks that the growth of each VM with local volumes, and of its volumes, fits on its host, because such a VM
     /// cannot move.
-    pub(crate) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+    pub(crate) fn growth_refusals(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Rejection> {
+        let mut found = Vec::new();
         for (&id, &spec) in defined {
             let placed = self.vms.get(id).and_then(|vm| vm.run.host());
             let Some(node) = self.volumes_on(id, spec) else { continue };
             let new = self.new_volumes(id, spec);
             if placed == Some(node) {
-                self.check_growth_there(defined, id, spec)?;
+                found.extend(self.check_growth_there(defined, id, spec).err());
             } else if self.volumes_grow(id, spec) || new.disk_mib > 0 {
                 let disk_mib = new.disk_mib + self.images_then(defined, id, node);
-                self.check_capacity_then(defined, id, node, Usage { disk_mib, ..new })?;
+                found.extend(self.check_capacity_then(defined, id, node, Usage { disk_mib, ..new }).err());
             }
         }
-        Ok(())
+        found
     }
 
     /// Checks that a VM that grows still fits on its host.

@@ -79,27 +79,32 @@ impl ClusterState {
 
     /// Checks that a deployment leaves the names of second instances free, and that each workload has room for one.
     pub(crate) fn check_surges(&self, vms: &[VmDefinition]) -> Result<(), Rejection> {
-        let mut checked = None;
+        super::refuse_first(self.surge_refusals(vms))
+    }
+
+    pub(crate) fn surge_refusals(&self, vms: &[VmDefinition]) -> Vec<Rejection> {
+        let (mut found, mut checked) = (Vec::new(), None);
         for VmDefinition { vm: id, system, closure, spec, .. } in vms {
             if let Some(owner) = first_name(id).filter(|owner| self.claims_second_name(owner, vms)) {
-                return Err(RolloutRejection::SurgeName { vm: id.clone(), owner }.into());
+                found.push(RolloutRejection::SurgeName { vm: id.clone(), owner }.into());
             }
             if !self.has_surge_strategy(id) {
                 continue;
             }
             if let Some(vm) = second_name(id).filter(|_| self.spare_name(id).is_none()) {
-                return Err(RolloutRejection::SurgeName { vm, owner: id.clone() }.into());
+                found.push(RolloutRejection::SurgeName { vm, owner: id.clone() }.into());
+                continue;
             }
             let Some(vm) = self.vms.get(id).filter(|vm| self.may_surge(id, vm, spec)) else { continue };
             let is_same = vm.target_generation().is_some_and(|target| target.closure == *closure)
                 && self.target_spec(vm).is_some_and(|target| guest_sees_same(target, spec));
             let workload = Some(self.workload_of(id));
             if !is_same && checked != workload && !self.has_passing_instances() {
-                self.check_second_instance(id, system, spec)?;
+                found.extend(self.check_second_instance(id, system, spec).err());
                 checked = workload;
             }
         }
-        Ok(())
+        found
     }
 
     fn claims_second_name(&self, owner: &VmId, deployed: &[VmDefinition]) -> bool {

@@ -39,6 +39,11 @@ fn named(vm: &VmId, name: &VolumeName) -> VolumeId {
 impl ClusterState {
     /// Rejects a deployment that would lose the data of an existing volume.
     pub(crate) fn check_volumes(&self, vms: &[VmDefinition]) -> Result<(), Rejection> {
+        super::refuse_first(self.volume_refusals(vms))
+    }
+
+    pub(crate) fn volume_refusals(&self, vms: &[VmDefinition]) -> Vec<Rejection> {
+        let mut refused = Vec::new();
         for VmDefinition { vm, spec, .. } in vms {
             // A rename may change the image.
             let owner = self.data_owner(vm);
@@ -52,24 +57,24 @@ impl ClusterState {
                     |(other, record): &(&VolumeName, &Volume)| *other != own && record.image == volume.image;
                 if let Some((other, _)) = records.iter().find(same_image) {
                     let (image, owner) = (volume.image.clone(), named(vm, other));
-                    return Err(Refused::ImageTaken { image, owner }.into());
+                    refused.push(Refused::ImageTaken { image, owner }.into());
                 }
                 let Some((_, record)) = found else { continue };
-                match (&record.rbd, volume.kind) {
-                    (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {}
-                    (None, _) => return Err(Refused::IsLocal { id }.into()),
-                    (Some(_), _) => return Err(Refused::IsRbd { id }.into()),
-                }
                 let (old, new) = (&record.image, &volume.image);
                 let is_fixed = is_in_place(old) || is_in_place(new) || is_directory(old) != is_directory(new);
-                if old != new && (is_fixed || (owner, own) == (vm, &name)) {
-                    let image = record.image.clone();
-                    return Err(Refused::OtherImage { id, image }.into());
+                match (&record.rbd, volume.kind) {
+                    (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {
+                        if old != new && (is_fixed || (owner, own) == (vm, &name)) {
+                            refused.push(Refused::OtherImage { id, image: old.clone() }.into());
+                        }
+                    }
+                    (None, _) => refused.push(Refused::IsLocal { id }.into()),
+                    (Some(_), _) => refused.push(Refused::IsRbd { id }.into()),
                 }
             }
-            self.check_together(vm, spec)?;
+            refused.extend(self.check_together(vm, spec).err());
         }
-        Ok(())
+        refused
     }
 
     /// The volumes that stay larger than the spec, because volumes are never truncated.

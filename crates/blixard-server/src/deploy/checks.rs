@@ -11,11 +11,13 @@ use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_core::rules::groups::workloads_of;
+use blixard_core::rules::refuse_first;
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::spec::{Backup, HttpRoute, Protection, Route};
 use blixard_types::{Domain, SecretId, VmId};
 
-use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, size};
+use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, size, to_status};
+use crate::gate::Caller;
 
 impl Resolved {
     pub(super) fn announce_affected(&self, flake: &Flake) {
@@ -36,15 +38,33 @@ impl Resolved {
         let state = self.server.state.read(ClusterState::clone);
         // The order of the other VMs would reveal which VMs their tenants have.
         flake.rollout.settings = replicas::settings(&vms);
+        flake.rollout.protection = replicas::protection(&vms);
         let expanded = replicas::expand(vms.clone());
-        let renames = self.plan_outgoing(&mut flake, &expanded).map(drop);
-        let mut refused = refusals::unavailable(&state, flake.identity(), &expanded, &flake.rollout, renames);
+        let (_, renames) = self.plan_outgoing(&mut flake, &expanded);
+        let mut refused = refusals::unavailable(
+            &state,
+            flake.identity(),
+            &expanded,
+            &flake.rollout,
+            self.order.take_over,
+            renames,
+        );
         refused.extend(refusals::missing(&state, &vms));
+        if self.order.take_over == TakeOver::Refuse {
+            let elsewhere = |own| dry_run::check_machine(&state, flake.identity(), self.order.by, own).err();
+            refused.extend(expanded.chunks(1).filter_map(elsewhere));
+        }
+        refused.retain(|own| !is_part_of(first, own, &expanded));
+        let caller = Caller::unaudited(None, self.order.grants.clone());
+        let said = to_status(first, &caller);
         let lines: BTreeSet<_> = refused
-            .iter()
-            .filter(|own| !is_part_of(first, own, &expanded))
-            .map(|own| {
-                let status = crate::status::rejection(own);
+            .into_iter()
+            .map(DeployError::from)
+            .chain(self.bad_schedules(&flake, &expanded))
+            .chain(store_shares(&state, &expanded))
+            .map(|own| to_status(&own, &caller))
+            .filter(|status| status.message() != said.message())
+            .map(|status| {
                 let hint =
                     blixard_proto::hint::hint_of(&status).map(|hint| format!("; {hint}")).unwrap_or_default();
                 redact(&state, &self.order.grants, &format!("also refused: {}{hint}", status.message()))
@@ -69,17 +89,7 @@ impl Resolved {
     pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
         let store = &self.server.state;
         store.read(|state| features::check(state, vms, flake.named.as_ref(), &flake.rollout))?;
-        let of_tasks = vms.iter().filter_map(|task| Some((&task.vm, task.spec.schedule.as_ref()?)));
-        let of_backups = flake
-            .rollout
-            .protection
-            .iter()
-            .filter_map(|(vm, own)| Some((vm, own.backup.as_ref()?.schedule.as_ref()?)));
-        let of_verifications = vms.iter().filter_map(|own| Some((&own.vm, own.data.verify.as_ref()?)));
-        for (vm, schedule) in of_tasks.chain(of_backups).chain(of_verifications) {
-            DueTimes::check(schedule, self.server.clock.wall())
-                .map_err(|error| DeployError::Schedule(vm.clone(), error))?;
-        }
+        refuse_first(self.bad_schedules(flake, vms))?;
         self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
         let specs = specs(vms);
         self.check_current(|state| {
@@ -88,15 +98,29 @@ impl Resolved {
             then.check_routes(&flake.vms, &flake.rollout)
         })
         .await?;
-        self.check_current(|state| Ok(state.check_sign_ins(&specs, &flake.rollout)?)).await?;
+        self.check_current(|state| refuse_first(state.sign_in_refusals(&specs, &flake.rollout))).await?;
         self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
             // The secret may just have been set through another server.
             self.server.consensus.linearize().await?;
             store.read(|state| check_secrets(state, vms))?;
         }
-        store.read(|state| check_shares(state, vms))?;
+        store.read(|state| refuse_first(store_shares(state, vms)))?;
         size::check(&self.order, flake, vms, store.read(|state| state.machine_version))
+    }
+
+    fn bad_schedules(&self, flake: &Flake, vms: &[ValidatedVm]) -> Vec<DeployError> {
+        let of_tasks = vms.iter().filter_map(|task| Some((&task.vm, task.spec.schedule.as_ref()?)));
+        let of_backups = flake
+            .rollout
+            .protection
+            .iter()
+            .filter_map(|(vm, own)| Some((vm, own.backup.as_ref()?.schedule.as_ref()?)));
+        let of_verifications = vms.iter().filter_map(|own| Some((&own.vm, own.data.verify.as_ref()?)));
+        let now = self.server.clock.wall();
+        let all = of_tasks.chain(of_backups).chain(of_verifications);
+        all.filter_map(|(vm, own)| Some(DeployError::Schedule(vm.clone(), DueTimes::check(own, now).err()?)))
+            .collect()
     }
 
     /// Repeats a failed check on the current state, because its cause may just have been removed through another server.
@@ -259,14 +283,15 @@ pub(super) fn check_secrets(state: &ClusterState, vms: &[ValidatedVm]) -> Result
     missing.next().map_or(Ok(()), |only| Err(Rejection::from(only).into()))
 }
 
-/// Rejects a share of the flake's own files, for which the VM would wait indefinitely.
-fn check_shares(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), DeployError> {
-    vms.iter().try_for_each(|ValidatedVm { vm, spec, .. }| match state.unlisted_store_share(spec) {
-        Some(share) => Err(DeployError::StoreShare {
-            vm: vm.clone(),
-            tag: share.tag.clone(),
-            directory: share.source.clone(),
-        }),
-        None => Ok(()),
-    })
+/// The shares of the flake's own files, for which a VM would wait indefinitely.
+fn store_shares(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<DeployError> {
+    vms.iter()
+        .flat_map(|ValidatedVm { vm, spec, .. }| {
+            state.unlisted_store_shares(spec).map(|share| DeployError::StoreShare {
+                vm: vm.clone(),
+                tag: share.tag.clone(),
+                directory: share.source.clone(),
+            })
+        })
+        .collect()
 }

@@ -43,8 +43,8 @@ impl Resolved {
         })
     }
 
-    /// Returns whether some server is too old for the VMs' settings, which are then left out.
-    pub(super) fn plan_outgoing(&self, flake: &mut Flake, vms: &[ValidatedVm]) -> Result<bool, Rejection> {
+    /// Returns whether some server is too old for the VMs' settings, which are then left out, and the refused renames.
+    pub(super) fn plan_outgoing(&self, flake: &mut Flake, vms: &[ValidatedVm]) -> (bool, Vec<Rejection>) {
         let workloads = workloads_of(&flake.vms, &flake.rollout.settings);
         let own = vms.iter().filter(|own| !own.data.is_default());
         let settings: BTreeMap<_, _> =
@@ -52,15 +52,13 @@ impl Resolved {
         self.server.state.read(|state| {
             // A sign-in is never left out. The check of features refuses it.
             if !state.has(Feature::Handovers) && settings.values().all(|own| own.http.is_empty()) {
-                return Ok(!settings.is_empty());
+                return (!settings.is_empty(), Vec::new());
             }
             let gone = self.gone(state, flake);
-            let renames = renames::plan(state, vms, &flake.rollout, gone.as_ref());
+            let (renames, refused) = renames::plan(state, vms, &flake.rollout, gone.as_ref());
             let pruned = gone.filter(|_| self.order.prune).unwrap_or_default();
-            *flake.rollout.data = DeployData { settings, pruned, ..DeployData::default() };
-            // A preview goes on after a refused rename.
-            flake.rollout.data.renames = renames?;
-            Ok(false)
+            *flake.rollout.data = DeployData { settings, pruned, renames, ..DeployData::default() };
+            (false, refused)
         })
     }
 

@@ -91,7 +91,8 @@ impl Resolved {
         }
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         super::checks::check_roles(&self.order.grants, &vms)?;
-        let drops_settings = self.plan_outgoing(&mut flake, &vms)?;
+        let (drops_settings, refused) = self.plan_outgoing(&mut flake, &vms);
+        blixard_core::rules::refuse_first(refused)?;
         self.check_limits(&flake, &vms).await?;
         // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
         let is_adjusted = self

@@ -62,6 +62,7 @@ transcripts![
     notifications,
     placement,
     recovery,
+    refusals,
     renames,
     rollouts,
     single_daemon,

@@ -13,6 +13,7 @@ use crate::model::{
     ClusterState, Deletion, Desired, Files, FlakeIdentity, Handover, HandoverStage, HealthHistory, Vm,
 };
 use crate::rules::groups::workloads_of;
+use crate::rules::refuse_first;
 use crate::time::UnixMillis;
 
 type Defined<'a> = BTreeMap<&'a VmId, &'a Spec>;
@@ -34,7 +35,8 @@ impl ClusterState {
         });
         rollout.data.renames.values().try_for_each(|old| self.check_seen(old, deploy.base_revision))?;
         let defined = deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
-        self.clone().record_outgoing(&defined, &rollout, flake, context).map(Some)
+        let mut then = self.clone();
+        refuse_first(then.record_outgoing(&defined, &rollout, flake, context)).map(|()| Some(then))
     }
 
     /// The state against which `apply` would check a deployment of these VMs.
@@ -47,13 +49,24 @@ impl ClusterState {
         if !self.changes_outgoing(&rollout.data) {
             return Ok(Cow::Borrowed(self));
         }
+        let mut then = self.clone();
+        refuse_first(then.preview_outgoing(defined, rollout, flake)).map(|()| Cow::Owned(then))
+    }
+
+    /// Does to a copy of the state what [`Self::record_outgoing`] would do now.
+    pub(crate) fn preview_outgoing(
+        &mut self,
+        defined: &Defined<'_>,
+        rollout: &DeployRollout,
+        flake: FlakeIdentity<'_>,
+    ) -> Vec<Rejection> {
         let context = ApplyContext {
             revision: self.applied.revision(),
             term: self.applied.term,
             at: UnixMillis(0),
             by: None,
         };
-        self.clone().record_outgoing(defined, rollout, flake, context).map(Cow::Owned)
+        self.record_outgoing(defined, rollout, flake, context)
     }
 
     fn changes_outgoing(&self, data: &DeployData) -> bool {
@@ -64,23 +77,28 @@ impl ClusterState {
             && self.rollouts.handovers.is_empty())
     }
 
+    /// Returns the refusals. If there are any, the state must be discarded.
     fn record_outgoing(
-        mut self,
+        &mut self,
         defined: &Defined<'_>,
         rollout: &DeployRollout,
         flake: FlakeIdentity<'_>,
         context: ApplyContext,
-    ) -> Result<Self, Rejection> {
-        let data = &rollout.data;
+    ) -> Vec<Rejection> {
+        let (data, mut refused) = (&rollout.data, Vec::new());
         self.rollouts.pruned.retain(|id, _| !defined.contains_key(id));
         for (old, own) in self.rollouts.handovers.clone() {
-            self.review_handover(&old, &own, defined, data, context)?;
+            refused.extend(self.review_handover(&old, &own, defined, data, context).err());
         }
         for (new, old) in &data.renames {
             if defined.contains_key(old) || !defined.contains_key(new) {
-                return Err(RenameObstacle::StillDeclared.between(old, new));
+                refused.push(RenameObstacle::StillDeclared.between(old, new));
+                continue;
             }
-            self.check_rename(old, new, flake)?;
+            if let Err(reason) = self.check_rename(old, new, flake) {
+                refused.push(reason);
+                continue;
+            }
             let spec = self.vms.get(old).and_then(|vm| self.target_spec(vm));
             let is_exclusive = self.volumes.contains_key(old)
                 || spec.is_some_and(|spec| {
@@ -118,10 +136,10 @@ impl ClusterState {
         }
         for (id, workload) in workloads_of(defined.keys().copied(), &rollout.settings) {
             for (new, old) in data.settings.get(workload).into_iter().flat_map(|own| &own.renamed_volumes) {
-                self.record_volume_name(id, old, new)?;
+                refused.extend(self.record_volume_name(id, old, new).err());
             }
         }
-        Ok(self)
+        refused
     }
 
     /// Adapts an earlier deployment's handover to a deployment that names one of its VMs.

@@ -55,7 +55,9 @@ impl Cluster {
             .map(|(id, _)| id.clone())
             .collect();
         if state.has(Feature::Handovers) {
-            rollout.data.renames = renames::plan(state, &vms, rollout, Some(&absent))?;
+            let (renames, refused) = renames::plan(state, &vms, rollout, Some(&absent));
+            crate::rules::refuse_first(refused)?;
+            rollout.data.renames = renames;
             rollout.data.settings = units.into_iter().map(|own| (own.vm, own.data)).collect();
             rollout.data.pruned.extend(absent.iter().filter(|_| prunes).cloned());
         }
