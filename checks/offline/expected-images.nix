@@ -43,6 +43,21 @@ let
       };
     };
   };
+  withCard = hypervisor: {
+    microvm = {
+      inherit hypervisor;
+      devices = lib.singleton {
+        bus = "pci";
+        path = "0000:01:00.0";
+      };
+    };
+  };
+  # By how many slots udev takes back the names of virtio interfaces, and those of cards.
+  shifts =
+    modules:
+    lib.concatMap (rules: lib.concatLists (lib.filter lib.isList (builtins.split "shift=([0-9]+)" rules.text))) (
+      lib.filter (own: lib.hasInfix "interface-names" own.name) (configOf modules).services.udev.packages
+    );
   common = lib.head (lowerImages [ ]);
 in
 lib.runTests (
@@ -70,14 +85,24 @@ lib.runTests (
         inherit (configOf [ (adopted "cloud-hypervisor") ]) microvm;
       in
       is [ [ ] 3 ] [ microvm.volumes (lib.count (lib.hasInfix "pci_device_id") microvm.cloud-hypervisor.extraArgs) ];
-    testOnlyMovedInterfacesGetTheirNamesBack = is [ true false false false ] (
-      map (module: lib.any (own: lib.hasInfix "interface-names" own.name) (configOf [ module ]).services.udev.packages) [
+    testOnlyMovedInterfacesGetTheirNamesBack = is [ [ "1" "0" ] [ ] [ ] [ ] ] (
+      map (module: shifts [ module ]) [
         (adopted "firecracker")
         (adopted "firecracker" // { blixard = { }; })
         (adopted "cloud-hypervisor")
         { blixard.vm.hypervisor = "firecracker"; }
       ]
     );
+    testMovedCardsGetTheirNamesBack = is [ [ "0" "2" ] [ "0" "1" ] [ "0" "2" ] [ ] [ ] ] (
+      map shifts [
+        [ (withCard "cloud-hypervisor") ]
+        [ (withCard "cloud-hypervisor") { microvm.vsock.cid = 7; } ]
+        [ (withCard "cloud-hypervisor") (adopted "cloud-hypervisor") ]
+        [ (withCard "qemu") (adopted "qemu") ]
+        [ { blixard.vm = { hypervisor = "cloud-hypervisor"; devices = [ "0000:01:00.0" ]; }; } ]
+      ]
+    );
+    testGuestWithItsOwnCardGetsNoTap = is [ ] (configOf [ (withCard "qemu") ]).microvm.interfaces;
     testLowerImagesAreTheLastDrivesOfFirecracker = is [ "store" ".identity.tar" "store_common" "store_packages" ] (
       lib.catAttrs "drive_id" (configOf [ { blixard.vm.hypervisor = "firecracker"; } ]).microvm.firecracker.extraConfig.drives
     );

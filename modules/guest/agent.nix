@@ -2,6 +2,7 @@
 {
   config,
   lib,
+  options,
   pkgs,
   ...
 }:
@@ -26,18 +27,14 @@ let
   ownSocket = "agent.sock";
 
   # microvm.nix warns about a guest without a CID. It finds one in `--vsock VALUE`, but not in `--vsock=VALUE`.
-  withVsock =
-    arguments:
-    let
-      hasDevice =
-        microvm.vsock.cid != null
-        || builtins.match ".*--vsock[ =]([^ ]*,)?cid=.*" (lib.concatStringsSep " " arguments) != null;
-    in
-    arguments
-    ++ lib.optionals (runsOn "cloud-hypervisor" && !hasDevice) [
-      "--vsock"
-      "cid=${toString ownCid},socket=${ownSocket}"
-    ];
+  ownArguments = lib.concatLists options.microvm.cloud-hypervisor.extraArgs.definitions;
+  hasVsock =
+    microvm.vsock.cid != null
+    || builtins.match ".*--vsock[ =]([^ ]*,)?cid=.*" (lib.concatStringsSep " " ownArguments) != null;
+  vsockArguments = lib.optionals cfg.agent.addsVsock [
+    "--vsock"
+    "cid=${toString ownCid},socket=${ownSocket}"
+  ];
 in
 {
   options = {
@@ -53,9 +50,15 @@ in
         defaultText = lib.literalMD "`blixard-guest`, built with the guest's `pkgs`";
         description = "The package of the guest agent.";
       };
+      addsVsock = lib.mkOption {
+        type = lib.types.bool;
+        internal = true;
+        default = runsOn "cloud-hypervisor" && !hasVsock;
+        description = "Whether cloud-hypervisor gets a vsock device for the agent.";
+      };
     };
     # A definition cannot depend on the other definitions of its option, but `apply` can.
-    microvm.cloud-hypervisor.extraArgs = lib.mkOption { apply = own: withVsock own ++ cfg.drives.arguments; };
+    microvm.cloud-hypervisor.extraArgs = lib.mkOption { apply = own: own ++ vsockArguments ++ cfg.drives.arguments; };
   };
 
   config = {

@@ -82,7 +82,7 @@ let
     ];
 
   # A guest that has run under microvm.nix keeps its machine ID.
-  hasHistory = cfg.adopted.interfaces ++ cfg.adopted.volumes ++ cfg.adopted.shares != [ ];
+  hasHistory = cfg.adopted.interfaces ++ cfg.adopted.volumes ++ cfg.adopted.shares ++ cfg.adopted.devices != [ ];
 
   # Selects the spec's keys from a set of options.
   only = names: set: lib.getAttrs names set;

@@ -29,7 +29,9 @@ let
   definesInterfaces =
     options.blixard.vm.interfaces.highestPrio < (lib.mkOptionDefault null).priority
     || interfaces.highestPrio < lib.modules.defaultOverridePriority
-    || interfaces.definitions != [ [ ] ];
+    || interfaces.definitions != [ [ ] ]
+    || mayHaveCard;
+  mayHaveCard = cfg.adopted.devices != [ ];
   # Merging fills in the defaults of microvm.nix.
   tap = lib.modules.mergeDefinitions interfaces.loc interfaces.type [
     {
@@ -49,6 +51,7 @@ let
   asTap = own: own // lib.optionalAttrs (own.type == "macvtap") { type = "tap"; declaredType = own.type; };
   withTaps = own: map asTap own ++ map (one: one // { isBlixards = true; }) tap.mergedValue;
   hasOtherLinks = cfg.network.lans != { } || lib.concatLists interfaces.definitions != [ ];
+  mayHaveRoutes = hasOtherLinks || mayHaveCard;
 
   checkedPorts = lib.remove null (lib.catAttrs "port" cfg.health.checks);
   portsOf =
@@ -65,11 +68,11 @@ let
       [ -e blixard.address ] || exit 0
       ${ip} link set ${name} mtu "$(<blixard.mtu)" up
       ${ip} address replace "$(<blixard.address)/32" dev ${name}
-      ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink${lib.optionalString hasOtherLinks " metric 4096"}
+      ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink${lib.optionalString mayHaveRoutes " metric 4096"}
     ''
     # The default route of another link wins. Replies must still leave where their requests have arrived. Network managers
     # leave a rule of the kernel alone.
-    + lib.optionalString hasOtherLinks ''
+    + lib.optionalString mayHaveRoutes ''
       [ ! -e blixard.range ] || ${ip} route replace "$(<blixard.range)" via "$(<blixard.gateway)" dev ${name} onlink
       ${ip} route replace default via "$(<blixard.gateway)" dev ${name} onlink table 213
       ${ip} rule delete priority 213 2>/dev/null || true
@@ -104,7 +107,7 @@ in
       mode = lib.mkOption {
         type = lib.types.nullOr generated.mode.type;
         default = if !definesInterfaces && cfg.identity.enable then "cluster" else null;
-        defaultText = lib.literalMD "cluster, or null if the guest has no identity disk or defines `blixard.vm.interfaces` or `microvm.interfaces`, even as an empty list";
+        defaultText = lib.literalMD "cluster, or null if the guest has no identity disk, has `microvm.devices` of its own, or defines `blixard.vm.interfaces` or `microvm.interfaces`, even as an empty list";
         description = "The VM's network. `cluster` gives it an address and a DNS name that follow it between hosts. `lan` puts it on the host's LAN with a stable MAC address. `none` gives it no network. If null, it has only its `interfaces`; otherwise it has those too.";
       };
     };

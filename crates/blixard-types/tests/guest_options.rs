@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 44] = [
+    const OF_THE_MODULE: [&str; 45] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -70,6 +70,7 @@ mod guest_options {
         "stateShares[]",
         "adopted",
         "identity.comesLast",
+        "agent.addsVsock",
         "drives",
         "drives.files",
         "drives.isSupported",
