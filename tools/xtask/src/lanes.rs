@@ -17,11 +17,12 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 use crate::step;
 
 /// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
-const ALONE: [&str; 13] = [
+const ALONE: [&str; 14] = [
     "systemd_adapter",
     "all_killed_under_load",
     "fence_under_load",
     "server_disk_full",
+    "large_deployment",
     "nix_package_builds",
     "nix_package_tests",
     "kvm_move",
