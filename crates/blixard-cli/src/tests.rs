@@ -30,6 +30,7 @@ mod packaging;
 mod placement;
 mod plan;
 mod reference;
+mod restore;
 mod revert;
 mod rollback;
 mod screen;

@@ -14,11 +14,11 @@ use crate::error::{ErrorKind, Failure, Result};
 use crate::output::Out;
 use crate::output::json::some;
 use crate::resources::operation::Operation;
-use crate::resources::vm;
+use crate::resources::{spec, vm};
 use crate::rollout::wait::Deadline;
 use crate::session::{Session, unconfirmed};
 
-/// How long a restored VM may take to become healthy, unless `--timeout` is given.
+/// How long a restored VM may take to start, unless `--timeout` is given. Its health deadline is added to this.
 const START_TIMEOUT: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -101,18 +101,15 @@ pub(crate) async fn conclude(
         return Err(unconfirmed());
     }
     if waits && deployed {
-        await_start(
-            session,
-            vm,
-            if args.wait.timeout.is_some() { deadline } else { Deadline::after(Some(START_TIMEOUT)) },
-        )
-        .await?;
+        await_start(session, vm, args.wait.timeout.map(|_| deadline)).await?;
     }
     Ok(())
 }
 
-async fn await_start(session: &mut Session<'_>, id: &VmId, deadline: Deadline) -> Result {
+async fn await_start(session: &mut Session<'_>, id: &VmId, mut deadline: Option<Deadline>) -> Result {
     let hint = format!("the data is restored; see `blixard vm show {id}` and `blixard logs {id}`");
+    // Applies until the daemon has returned the VM's spec.
+    let fallback = Deadline::after(Some(START_TIMEOUT));
     loop {
         let found = match vm::get(session, id, false).await {
             Err(failure) if failure.kind == ErrorKind::Unreachable => v1::Vm::default(),
@@ -130,10 +127,13 @@ async fn await_start(session: &mut Session<'_>, id: &VmId, deadline: Deadline) -
             }
             _ => session.reporter.status_line(&text),
         }
+        if let (None, Ok(spec)) = (deadline, serde_json::from_str(&found.spec)) {
+            deadline = Some(Deadline::after(START_TIMEOUT.checked_add(spec::health_deadline(&spec))));
+        }
         tokio::select! {
             () = tokio::time::sleep(session.poll_interval) => {}
             () = session.interrupt.as_mut() => return Err(Failure::new(ErrorKind::Interrupted, format!("stopped waiting for {id}")).hint(hint)),
-            () = deadline.reached() => return Err(Failure::unfinished(format!("{id} is not healthy yet")).hint(hint)),
+            () = deadline.unwrap_or(fallback).reached() => return Err(Failure::unfinished(format!("{id} is not healthy yet")).hint(hint)),
         }
     }
 }

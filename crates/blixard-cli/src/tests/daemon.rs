@@ -16,6 +16,7 @@ use blixard_proto::v1::guest_service_server::GuestServiceServer;
 use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_proto::v1::network_service_server::NetworkServiceServer;
 use blixard_proto::v1::placement_service_server::{PlacementService, PlacementServiceServer};
+use blixard_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use blixard_proto::v1::store_service_server::{StoreService, StoreServiceServer};
 use blixard_proto::v1::vm_service_server::{VmService, VmServiceServer};
 use blixard_proto::v1::volume_service_server::{VolumeService, VolumeServiceServer};
@@ -88,6 +89,8 @@ pub(super) struct Script {
     pub(super) guest: Option<super::guest::Echo>,
     /// Without a network, the daemon predates `NetworkService`.
     pub(super) network: Option<super::network::Network>,
+    /// Without them, the daemon predates `SnapshotService`.
+    pub(super) snapshots: Option<super::restore::Snapshots>,
 }
 
 pub(super) struct Daemon {
@@ -110,6 +113,7 @@ impl Daemon {
             .add_optional_service(services.script.network.map(NetworkServiceServer::new))
             .add_optional_service(has_history.then(|| DeploymentServiceServer::new(services.clone())))
             .add_optional_service(services.script.monitoring.map(MonitoringServiceServer::new))
+            .add_optional_service(services.script.snapshots.map(SnapshotServiceServer::new))
             .add_service(VolumeServiceServer::new(services.clone()))
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))

@@ -14,7 +14,19 @@ async fn start_waits_until_vm_is_healthy() {
     waiting up to 2m for default/hello to start
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.calls(), @"set default/hello Running wait 120000 ms, id of 16 bytes");
+    insta::assert_snapshot!(daemon.calls(), @"
+    get default/hello
+    set default/hello Running wait 120000 ms, id of 16 bytes
+    ");
+}
+
+#[tokio::test]
+async fn start_waits_for_a_longer_health_deadline() {
+    let spec = r#"{"health":{"deadlineMs":1200000}}"#.to_owned();
+    let vms = vec![Vm { spec, ..vm("default/db", VmStatus::Healthy) }];
+    let daemon = Daemon::start(Script { vms, ..Script::default() });
+    assert_eq!(daemon.blixard("vm start db").await.err, "waiting up to 20m for default/db to start\n");
+    assert!(daemon.calls().contains("Running wait 1200000 ms"), "{}", daemon.calls());
 }
 
 #[tokio::test]
@@ -196,7 +208,7 @@ async fn restart_waits_for_stop_and_start() {
 #[tokio::test]
 async fn waiting_start_prints_why_vm_is_pending() {
     let pending = Vm { reason: "no eligible node".to_owned(), ..vm("default/big", VmStatus::Pending) };
-    let frames = vec![vec![pending.clone()], vec![pending], vec![vm("default/big", VmStatus::Healthy)]];
+    let frames = [vec![vec![pending]; 3], vec![vec![vm("default/big", VmStatus::Healthy)]]].concat();
     let ran = Daemon::start(Script { frames, ..Script::default() }).polling("vm start big").await;
     let expected = "waiting up to 2m for default/big to start\ndefault/big: pending: no eligible node\n";
     assert!(ran.err.starts_with(expected) && ran.err.matches("pending").count() == 1, "{ran}");

@@ -29,10 +29,11 @@ pub(super) enum Action {
 
 impl Action {
     fn wait(self, target: &Target) -> Duration {
+        let start = START_WAIT.max(target.health_deadline);
         match self {
-            Self::Start => START_WAIT,
+            Self::Start => start,
             Self::Stop | Self::Kill => target.stop_wait(),
-            Self::Restart => target.stop_wait().saturating_add(START_WAIT.max(target.health_deadline)),
+            Self::Restart => target.stop_wait().saturating_add(start),
         }
     }
 
@@ -59,7 +60,7 @@ impl Action {
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Action) -> Result {
-    let targets = targets::resolve(session, args, action != Action::Start && !args.no_wait).await?;
+    let targets = targets::resolve(session, args, !args.no_wait).await?;
     let rounds = if action == Action::Restart {
         check_restart(args, &targets)?;
         targets::rounds(targets)

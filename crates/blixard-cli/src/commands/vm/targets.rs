@@ -77,12 +77,8 @@ impl Target {
 
 /// Finds the VMs that a command acts on. Several names are all looked up first, so that a typo in one of them changes
 /// nothing.
-pub(super) async fn resolve(
-    session: &Session<'_>,
-    args: &ChangeArgs,
-    waits_for_stop: bool,
-) -> Result<Vec<Target>> {
-    if let Some(id) = args.single().filter(|_| !waits_for_stop) {
+pub(super) async fn resolve(session: &Session<'_>, args: &ChangeArgs, waits: bool) -> Result<Vec<Target>> {
+    if let Some(id) = args.single().filter(|_| !waits) {
         return Ok(vec![Target {
             id: id.clone(),
             group: None,
