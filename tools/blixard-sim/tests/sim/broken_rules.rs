@@ -54,7 +54,7 @@ fn resuming_watch_too_late_is_detected() {
 
 #[test]
 fn reporting_stop_too_early_is_detected() {
-    assert_detected_from(FaultProfile::cluster(), BrokenRule::StopsTooEarly, 7, HOST_SEEDS);
+    assert_detected_from(FaultProfile::cluster(), BrokenRule::StopsTooEarly, 9, HOST_SEEDS);
 }
 
 #[test]
@@ -96,5 +96,5 @@ fn missing_deadline_after_resume_is_detected() {
 
 #[test]
 fn replacement_without_opt_in_is_detected() {
-    assert_detected_from(outages(PARTITIONS), BrokenRule::ReplacesEveryVm, 1, HOST_SEEDS);
+    assert_detected_from(outages(PARTITIONS), BrokenRule::ReplacesEveryVm, 5, HOST_SEEDS);
 }

@@ -103,7 +103,7 @@ fn at_most_one_machine_runs_each_vm_while_it_moves() {
 
 #[test]
 fn oracle_detects_execution_of_reserved_epoch() {
-    is_found(Flaw::ReservedEpochExecutes, 0);
+    is_found(Flaw::ReservedEpochExecutes, 2);
 }
 
 /// In this seed a restore leaves a single host, which has no deadline, and the operator declares it lost.
@@ -194,12 +194,12 @@ fn oracle_detects_start_outliving_its_epoch() {
 
 #[test]
 fn oracle_detects_armed_host_during_pause() {
-    is_found(Flaw::ArmedWhilePaused, 38);
+    is_found(Flaw::ArmedWhilePaused, 18);
 }
 
 #[test]
 fn oracle_detects_arming_without_confirmation() {
-    is_found(Flaw::ArmedAtResume, 35);
+    is_found(Flaw::ArmedAtResume, 43);
 }
 
 #[test]
