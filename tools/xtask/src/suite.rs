@@ -19,7 +19,10 @@ const MAX_LANES: usize = 4;
 pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let partition = shard.map(|shard| format!("--partition=hash:{shard}"));
+    // The transcripts, and the tests of real programs, spend most of their time waiting.
+    let threads = format!("--test-threads={}", cores() + 2);
     let mut nextest = nextest_arguments(&workspace)?;
+    nextest.push(&threads);
     nextest.extend(partition.as_deref());
     if is_root() {
         install_for_root(&workspace)?;
@@ -90,7 +93,11 @@ pub(crate) fn e2e_here(names: &[String]) -> anyhow::Result<ExitCode> {
 
 /// One per core: a guest without KVM uses a full core while it boots.
 fn lanes() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).min(MAX_LANES)
+    cores().min(MAX_LANES)
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Lists the selected scenarios with their areas and tiers.
