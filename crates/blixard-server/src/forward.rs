@@ -3,7 +3,7 @@
 //! Finds the leader, retries when it changes, and fails with one clear error after a timeout. Retrying is safe because
 //! each command carries a request ID and is applied at most once.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blixard_core::ports::BoxStream;
@@ -43,7 +43,7 @@ pub trait PeerChannels: Send + Sync + 'static {
 }
 
 /// How long a call waits for a leader with a quorum. An election takes a fraction of a second, so reaching this timeout
-/// means that this server is partitioned or too many servers are down.
+/// means that this server is partitioned, or too many servers are down or overloaded.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Delay before retrying to forward a request to the leader. It is short compared with an election.
@@ -60,6 +60,9 @@ enum Attempt<T, E> {
     Done(Result<T, E>),
     Retry,
 }
+
+/// Set once the leader has responded. A timeout after that is caused by this server, and not by the quorum.
+type Confirmed = OnceLock<()>;
 
 impl Forwarding {
     #[must_use]
@@ -104,12 +107,15 @@ impl Forwarding {
     }
 
     async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        let confirmed = Confirmed::new();
         let written = self.at_leader(
             |reason| ProposeError::Stopped { reason },
             || self.write_here(command.clone()),
-            |leader| self.write_there(leader, command.clone()),
+            |leader| self.write_there(leader, command.clone(), &confirmed),
         );
-        written.await.unwrap_or(Err(ProposeError::NoQuorum))
+        written
+            .await
+            .unwrap_or_else(|| Err(confirmed.get().map_or(ProposeError::NoQuorum, |()| ProposeError::Behind)))
     }
 
     async fn write_here(&self, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
@@ -119,7 +125,12 @@ impl Forwarding {
         }
     }
 
-    async fn write_there(&self, leader: NodeId, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
+    async fn write_there(
+        &self,
+        leader: NodeId,
+        command: Vec<u8>,
+        confirmed: &Confirmed,
+    ) -> Attempt<Applied, ProposeError> {
         use propose_response::Result as Answer;
         let Ok(channel) = self.peers.channel(leader).await else { return Attempt::Retry };
         let request = ProposeRequest { command: command.into() };
@@ -127,7 +138,7 @@ impl Forwarding {
             Ok(response) => match response.result {
                 Some(Answer::Applied(applied)) => {
                     // Wait until this server has applied the command too, so that callers can read their own writes.
-                    self.applied(applied.index).await;
+                    self.applied(applied.index, confirmed).await;
                     let position = LogPosition { term: applied.term, index: applied.index };
                     Attempt::Done(Ok(Applied { outcome: applied.outcome.to_vec(), position }))
                 }
@@ -141,12 +152,15 @@ impl Forwarding {
     }
 
     async fn read(&self, lease: Lease) -> Result<LogPosition, LinearizeError> {
+        let confirmed = Confirmed::new();
         let read = self.at_leader(
             |reason| LinearizeError::Stopped { reason },
             || self.read_here(lease),
-            |leader| self.read_there(leader),
+            |leader| self.read_there(leader, &confirmed),
         );
-        read.await.unwrap_or(Err(LinearizeError::NoQuorum))
+        read.await.unwrap_or_else(|| {
+            Err(confirmed.get().map_or(LinearizeError::NoQuorum, |()| LinearizeError::Behind))
+        })
     }
 
     async fn read_here(&self, lease: Lease) -> Attempt<LogPosition, LinearizeError> {
@@ -160,12 +174,16 @@ impl Forwarding {
         }
     }
 
-    async fn read_there(&self, leader: NodeId) -> Attempt<LogPosition, LinearizeError> {
+    async fn read_there(
+        &self,
+        leader: NodeId,
+        confirmed: &Confirmed,
+    ) -> Attempt<LogPosition, LinearizeError> {
         use read_index_response::Result as Answer;
         let Ok(channel) = self.peers.channel(leader).await else { return Attempt::Retry };
         let answer = PeerServiceClient::new(channel).read_index(ReadIndexRequest {}).await;
         match answer.map(|response| response.into_inner().result) {
-            Ok(Some(Answer::Index(index))) => match self.applied(index).await {
+            Ok(Some(Answer::Index(index))) => match self.applied(index, confirmed).await {
                 Some(position) => Attempt::Done(Ok(position)),
                 None => Attempt::Retry,
             },
@@ -174,7 +192,8 @@ impl Forwarding {
     }
 
     /// Waits until this server has applied the Raft log entry at `index`. Returns `None` if the Raft node stops first.
-    async fn applied(&self, index: u64) -> Option<LogPosition> {
+    async fn applied(&self, index: u64, confirmed: &Confirmed) -> Option<LogPosition> {
+        confirmed.get_or_init(|| ());
         let mut raft_statuses = self.log.raft_statuses();
         while let Some(raft_status) = raft_statuses.next().await {
             if let Some(applied) = raft_status.applied.filter(|applied| applied.index >= index) {

@@ -147,13 +147,16 @@ fn log(error: &ProposeError) -> Status {
             with_hint(Status::aborted(text), "check `blixard vm list`; it is safe to run the command again")
         }
         ProposeError::NoQuorum => with_hint(Status::unavailable(text), QUORUM_HINT),
+        ProposeError::Behind => with_hint(Status::unavailable(text), BEHIND_HINT),
         ProposeError::Refused { .. } => Status::invalid_argument(text),
         ProposeError::Stopped { .. } => with_hint(Status::unavailable(text), DAEMON_HINT),
     }
 }
 
-const QUORUM_HINT: &str = "this server is partitioned or too many servers are down; run `blixard cluster status`, or pass \
-     `--stale` to read this server's last known state";
+const QUORUM_HINT: &str =
+    "this server is partitioned, or too many servers are down or overloaded; run `blixard cluster status`";
+
+const BEHIND_HINT: &str = "this server is overloaded, or the leader cannot connect to it; use another server";
 
 pub(crate) const SPLIT_HINT: &str = "deploy the flake in parts with `blixard deploy .#name`";
 
@@ -181,9 +184,11 @@ const DAEMON_HINT: &str = "see `journalctl -u blixardd` for details";
 
 pub(crate) fn linearize(error: &LinearizeError) -> Status {
     let text = error.to_string();
+    let or_stale = |hint| format!("{hint}, or pass `--stale` to read this server's last known state");
     match error {
         LinearizeError::NotLeader { .. } => Status::unavailable(text),
-        LinearizeError::NoQuorum => with_hint(Status::unavailable(text), QUORUM_HINT),
+        LinearizeError::NoQuorum => with_hint(Status::unavailable(text), &or_stale(QUORUM_HINT)),
+        LinearizeError::Behind => with_hint(Status::unavailable(text), &or_stale(BEHIND_HINT)),
         LinearizeError::Stopped { .. } => with_hint(Status::unavailable(text), DAEMON_HINT),
     }
 }

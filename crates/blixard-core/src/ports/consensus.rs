@@ -123,11 +123,11 @@ pub enum ProposeError {
     #[error("the outcome is unknown: the leader changed before the entry was committed")]
     OutcomeUnknown,
     /// No leader with a quorum was found in time. As with [`Self::OutcomeUnknown`], the entry may still be committed.
-    #[error(
-        "no quorum: a majority of the servers is unreachable; the change may still be applied when they \
-         return"
-    )]
+    #[error("no quorum: a majority of the servers did not respond in time; the change may still be applied")]
     NoQuorum,
+    /// The leader has applied the entry, but this node has not done so in time. The outcome may be a rejection.
+    #[error("this server is behind the leader; the leader has processed the request")]
+    Behind,
     #[error("the leader rejected the command: {reason}")]
     Refused { reason: String },
     /// The local Raft node has stopped. As with [`Self::OutcomeUnknown`], the log entry may be applied after a restart.
@@ -143,8 +143,11 @@ pub enum LinearizeError {
         /// The current Raft leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    #[error("no quorum: a majority of the servers is unreachable")]
+    #[error("no quorum: a majority of the servers did not respond in time")]
     NoQuorum,
+    /// A quorum has confirmed the leader, but this node has not applied its log in time.
+    #[error("this server is behind the leader")]
+    Behind,
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

@@ -71,9 +71,12 @@ impl PeerService for PeerApi {
             Err(ProposeError::NotLeader { leader }) => {
                 Proposed::NotLeader(NotLeader { leader: leader.map(|leader| leader.0) })
             }
-            Err(ProposeError::OutcomeUnknown | ProposeError::NoQuorum | ProposeError::Stopped { .. }) => {
-                Proposed::OutcomeUnknown(OutcomeUnknown {})
-            }
+            Err(
+                ProposeError::OutcomeUnknown
+                | ProposeError::NoQuorum
+                | ProposeError::Behind
+                | ProposeError::Stopped { .. },
+            ) => Proposed::OutcomeUnknown(OutcomeUnknown {}),
             Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Refused { .. })) => {
                 return Err(Status::invalid_argument(error.to_string()));
             }
@@ -91,7 +94,9 @@ impl PeerService for PeerApi {
             Err(LinearizeError::NotLeader { leader }) => {
                 Read::NotLeader(NotLeader { leader: leader.map(|leader| leader.0) })
             }
-            Err(LinearizeError::NoQuorum | LinearizeError::Stopped { .. }) => Read::NoQuorum(NoQuorum {}),
+            Err(LinearizeError::NoQuorum | LinearizeError::Behind | LinearizeError::Stopped { .. }) => {
+                Read::NoQuorum(NoQuorum {})
+            }
         };
         Ok(Response::new(ReadIndexResponse { result: Some(result) }))
     }

@@ -221,10 +221,15 @@ pub(super) fn await_equal_states(hosts: &[Host]) -> anyhow::Result<String> {
 
 /// Checks that a command fails with exactly one "no quorum" error and exit code 3.
 pub(super) fn check_no_quorum(host: &Host, argv: &[&str]) -> anyhow::Result<()> {
+    check_unavailable(host, argv, "no quorum")
+}
+
+/// Checks that a command fails with exit code 3 and exactly one error, which names the `cause`.
+fn check_unavailable(host: &Host, argv: &[&str], cause: &str) -> anyhow::Result<()> {
     let output = host.run(argv)?;
     let (code, all) = (output.status.code(), output.unexpected("should have been rejected"));
     let stderr = output.refused()?;
-    ensure!(stderr.contains("no quorum"), "{all}");
+    ensure!(stderr.contains(cause), "{all}");
     ensure!(code == Some(3), "{code:?}: {all}");
     let errors = stderr.lines().filter(|line| line.starts_with("error")).count();
     ensure!(errors == 1, "{errors} errors: {all}");

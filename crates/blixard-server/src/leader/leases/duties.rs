@@ -102,7 +102,9 @@ async fn propose_until_known(proposer: &Proposer, duty: &FenceCommand) {
     loop {
         match proposer.propose_with_retry(request, Command::Fence(duty.clone())).await {
             Ok(_) => return tracing::info!(?duty, "applied fencing command"),
-            Err(ProposeFailure::Log(ProposeError::OutcomeUnknown | ProposeError::NoQuorum)) => {
+            Err(ProposeFailure::Log(
+                ProposeError::OutcomeUnknown | ProposeError::NoQuorum | ProposeError::Behind,
+            )) => {
                 tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
             }
             // The command was rejected or never reached the log.

@@ -2,7 +2,11 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{await_equal_states, await_voters, check_no_quorum, leader, members, text, three, writers};
+use super::{
+    await_equal_states, await_voters, check_no_quorum, check_unavailable, leader, members, text, three,
+    writers,
+};
+use crate::host::Host;
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
@@ -47,5 +51,22 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     await_voters(cut, hosts.len())?;
     let shown = cut.run_ok(&["blixard", "vm", "show", "-o", "json", "sleeper-1"])?;
     ensure!(shown.contains("\"desired\": \"stopped\""), "the server has not caught up: {shown}");
+    await_equal_states(&hosts)?;
+
+    follower_without_replication_is_behind(&hosts, leader(&hosts, first)?)?;
     await_equal_states(&hosts).map(drop)
+}
+
+/// A follower reaches the leader, but receives no log. The cluster has a quorum, so its errors must not deny that.
+fn follower_without_replication_is_behind(hosts: &[Host], leader: &Host) -> anyhow::Result<()> {
+    const BEHIND: &str = "this server is behind the leader";
+    let follower = hosts.iter().find(|host| host.name() != leader.name()).context("no follower")?;
+    follower.shell(
+        "nft 'table inet test { chain input { type filter hook input priority 0; tcp dport 7440 drop; }; }'",
+    )?;
+    check_unavailable(follower, &["blixard", "vm", "start", "--no-wait", "sleeper-1"], BEHIND)?;
+    check_unavailable(follower, &["blixard", "vm", "list"], BEHIND)?;
+    let shown = leader.run_ok(&["blixard", "vm", "show", "-o", "json", "sleeper-1"])?;
+    ensure!(shown.contains("\"desired\": \"running\""), "the leader has not applied the write: {shown}");
+    follower.shell("nft delete table inet test").map(drop)
 }
