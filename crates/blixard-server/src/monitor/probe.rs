@@ -127,7 +127,7 @@ async fn staleness(server: &Server) -> Option<String> {
         Ok(Ok(())) => None,
         Ok(Err(status)) => Some(status::first_line(&status)),
         Err(_) if server.log.raft_status().leader.is_some() => {
-            Some(format!("could not confirm within {} s that the state is current", limit.as_secs()))
+            Some(format!("no quorum confirmed the leader within {} s", limit.as_secs()))
         }
         Err(_) => Some("no quorum: the cluster has no leader".to_owned()),
     }
