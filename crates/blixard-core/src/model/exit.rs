@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+pub use blixard_model::codec::exit::{CONSOLE_TAIL, split_console};
 use blixard_types::GenerationNumber;
 
 use crate::model::{EventKind, Run, Unplaced, Vm};
@@ -15,9 +16,6 @@ use crate::model::{EventKind, Run, Unplaced, Vm};
 /// change.
 const EXITED: &str = "exited with status ";
 
-/// The text between a VM's failure reason and the last lines of the guest's console.
-pub const CONSOLE_TAIL: &str = "; last console output:\n";
-
 /// Maximum length of the failure reason in the record of a run or a deployment, in characters.
 const RECORDED_REASON_MAX: usize = 200;
 
@@ -25,18 +23,6 @@ const RECORDED_REASON_MAX: usize = 200;
 pub(crate) fn without_console(reason: &str) -> String {
     let cause = reason.split(CONSOLE_TAIL).next().and_then(|cause| cause.lines().next());
     cause.unwrap_or_default().chars().take(RECORDED_REASON_MAX).collect()
-}
-
-/// The text that older hosts put between a VM's failure reason and its last console lines.
-const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
-
-/// Splits a reason into its cause and the guest's last console lines, if it has any.
-#[must_use]
-pub fn split_console(reason: &str) -> (&str, Option<&str>) {
-    let splits = [CONSOLE_TAIL, OLD_CONSOLE_TAIL].into_iter().filter_map(|tail| reason.split_once(tail));
-    splits
-        .min_by_key(|(cause, _)| cause.len())
-        .map_or((reason, None), |(cause, console)| (cause, Some(console)))
 }
 
 /// How a process ended.

@@ -8,21 +8,17 @@
 //! InitCluster ──▶ the bootstrap node's version ── AnnounceVersion by every server ──▶ the newest that all support
 //! ```
 
+pub use blixard_model::StateMachineVersion;
 use blixard_types::NodeId;
-use serde::{Deserialize, Serialize};
 
 use crate::model::ClusterState;
-
-/// A version of the state machine's behaviour: how it applies commands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub struct StateMachineVersion(pub u32);
 
 /// The state machine versions that this program supports.
 ///
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with a [`super::Feature`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V11 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V12 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,35 +41,6 @@ pub enum UnsupportedVersion {
          run an intermediate release on every server"
     )]
     Forgotten { active: StateMachineVersion, oldest: StateMachineVersion },
-}
-
-impl StateMachineVersion {
-    /// No state machine version: a server that has not announced one, or a log that predates versions. Programs may
-    /// apply such a log differently.
-    pub const UNNUMBERED: Self = Self(0);
-
-    // The versions that tests replay. `Feature` lists what each adds.
-    pub const V2: Self = Self(2);
-    pub const V3: Self = Self(3);
-    pub const V4: Self = Self(4);
-    pub const V5: Self = Self(5);
-    pub const V6: Self = Self(6);
-    pub const V7: Self = Self(7);
-    pub const V8: Self = Self(8);
-    pub const V9: Self = Self(9);
-    pub const V10: Self = Self(10);
-    pub const V11: Self = Self(11);
-
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
-    pub(crate) fn is_unnumbered(&self) -> bool {
-        *self == Self::UNNUMBERED
-    }
-}
-
-impl std::fmt::Display for StateMachineVersion {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(out)
-    }
 }
 
 impl SupportedVersions {

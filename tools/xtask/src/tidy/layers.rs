@@ -1,7 +1,7 @@
 //! Layering rules: dependencies point down only.
 //!
 //! ```text
-//! apps ──▶ services ──▶ adapters ──▶ core ──▶ types        tooling may use all layers and is never shipped
+//! apps ──▶ services ──▶ adapters ──▶ core ──▶ model ──▶ types    tooling may use all layers and is never shipped
 //! ```
 //!
 //! In addition, an adapter may depend on no other adapter except `blixard-proto`, services may not depend on each
@@ -13,6 +13,7 @@ use super::manifest::Manifest;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Layer {
     Types,
+    Model,
     Core,
     Adapter,
     Service,
@@ -24,6 +25,7 @@ enum Layer {
 const LAYERS: &[(&str, Layer)] = &[
     ("base2histogram", Layer::Types),
     ("blixard-types", Layer::Types),
+    ("blixard-model", Layer::Model),
     ("blixard-core", Layer::Core),
     ("blixard-raft", Layer::Adapter),
     ("blixard-launcher", Layer::Adapter),

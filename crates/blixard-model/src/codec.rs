@@ -1,0 +1,3 @@
+//! The encodings that released programs store and exchange. They must never change.
+
+pub mod exit;

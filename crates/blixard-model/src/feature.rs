@@ -1,0 +1,198 @@
+//! The features of Blixard, each with the state machine version that introduced it.
+//!
+//! This table is the only place that compares versions with numbers. Replaying a log depends on it, so the version of a
+//! released feature never changes. Versions 1 and 9 to 11 were released, and 2 to 8 occur only in logs of test clusters.
+
+use blixard_types::Spec;
+use blixard_types::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind, is_own_image};
+
+use crate::StateMachineVersion;
+
+macro_rules! features {
+    ($($version:literal => { $($name:ident: $label:literal,)* })*) => {
+        /// A behaviour that the oldest supported programs lack.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[doc = $label] $name,)*)*
+        }
+
+        impl Feature {
+            /// The first version that has the feature.
+            #[must_use]
+            pub const fn since(self) -> StateMachineVersion {
+                match self {
+                    $($(Self::$name)|* => StateMachineVersion($version),)*
+                }
+            }
+
+            /// The feature's name in messages.
+            #[must_use]
+            pub const fn label(self) -> &'static str {
+                match self {
+                    $($(Self::$name => $label,)*)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    2 => {
+        JoinTokenRevocation: "revoking a join token",
+        ForcedStop: "a forced stop",
+        StartTime: "recording when a VM started",
+        RollbackCleared: "clearing a rollback when the flake is reverted",
+    }
+    3 => {
+        FailoverPause: "pausing failover",
+        LeaseExtension: "the longer lease of a daemon that restarts",
+        HostVersions: "recording the version of each host",
+        AutoOnPartition: "`placement.onPartition = \"auto\"`",
+        ReplaceOnPartition: "`placement.onPartition = \"replace\"`",
+        ForgetOnLostHost: "abandoning a volume that is in use on a lost host",
+        PromptRollback: "a rollback after the first failure of a guest",
+        RetryOnDeploy: "retrying a VM with a host failure when it is deployed again",
+        CaRotation: "rotating the certificate authority",
+        RevocationOnRemoval: "revoking the unused join tokens when a server is removed",
+    }
+    4 => {
+        HostFailureRollback: "a rollback after two host failures",
+        AgentKeys: "the guest agent (`agent.enable`), the identity disk (`identity.enable`) or `health.restartAfterMs`",
+    }
+    5 => {
+        ClusterNetwork: "the cluster network",
+        NetworkKeys: "`network` or `ports` (a guest with explicit `interfaces` has neither)",
+    }
+    6 => {
+        Secrets: "storing secrets in the cluster",
+        SecretKeys: "`secrets` or `hostKey`",
+        Macvtap: "a macvtap interface",
+        LanLabel: "reporting a host's LAN interface",
+        FlakeName: "the flake output `blixard.name`",
+    }
+    7 => {
+        AccessControl: "access control with users, API tokens and auditing",
+        SecretEvents: "recording events for secrets",
+    }
+    8 => {
+        TaskRuns: "`blixard task`",
+        Schedule: "`schedule`",
+    }
+    9 => {
+        Rollouts: "the history and rollback of deployments",
+        CompressedEntries: "compressing log entries",
+        ClusterBackup: "`blixard cluster backup`",
+        GuestAccess: "reaching guest agents",
+        Dashboard: "the dashboard",
+        Top: "`blixard top`",
+    }
+    10 => {
+        StaleEvaluations: "recording a wrongly reused evaluation",
+        DeferredScaleDown: "deleting surplus replicas after their deployment has succeeded",
+        WithdrawalOnRestart: "withdrawing a replica before its restart",
+        RollbackProtection: "rejecting a deployment that would overwrite a newer rollback",
+        SpareCopies: "standby hosts for tasks and unplaced VMs",
+        NamedJoinToken: "a token for one node",
+        NodePolicy: "`blixard.cluster.nodes`",
+        NetworkReport: "a report of a node's network",
+        KeyRotation: "rotating a key",
+        TokenRenewal: "renewing an API token",
+        TokenUse: "listing users and the last use of API tokens",
+        EventHistory: "keeping important events for longer",
+        Operations: "operations, snapshots and backups of volumes",
+        Isolation: "`isolated`",
+        Ingress: "the ingress",
+        Egress: "`network.egress`",
+        CheckHost: "`host` in a health check",
+        Surge: "`update.strategy`",
+        InPlaceUpdates: "updating a VM without a restart",
+        SecretRollouts: "staging and rolling back secrets",
+        Scaling: "`blixard vm scale`",
+        TaskTimeout: "`timeoutMs`",
+        TaskArguments: "`arguments`",
+        JournalQueries: "reading a journal other than by one unit's name",
+        Gitops: "GitOps",
+        Notifications: "sending notifications",
+        FailedBuilds: "recording failed builds",
+        Moves: "moving a VM with its volumes",
+        Rbd: "a volume of the kind `rbd`",
+        MoveKeys: "`placement.move` or `liveMigration`",
+    }
+    11 => {
+        Diagnoses: "checking ports and reporting a guest's problems",
+        DataIdentity: "identities of data, pinned backups, `volume choose` and `vm move --leave-directories`",
+        Handovers: "`renamedFrom`, and pruning at the end of a deployment",
+        Problems: "reporting crash loops and failed retention, and notifications of every problem",
+        MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
+        Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
+        HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
+        Places: "a share that holds state, or an image at an absolute path",
+        Lans: "`network.lans`, `network.ipv6`, or `interfaces` beside `network`",
+        Switch: "`update.strategy = \"switch\"`",
+        GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
+    }
+    12 => {
+        ApiFields: "the API's fields that replace separate calls and metadata",
+    }
+}
+
+/// Whether a spec has the keys of a feature.
+type UsedBy = fn(&Spec) -> bool;
+
+/// The keys of a spec that older programs cannot decode, newest first.
+const SPEC_KEYS: [(Feature, UsedBy); 16] = [
+    (Feature::Switch, Spec::switches),
+    (Feature::Places, |spec| spec.volumes_of(VolumeKind::Local).any(|(_, own)| !is_own_image(&own.image))),
+    (Feature::Lans, |spec| {
+        spec.has_ipv6()
+            || spec.lans().next().is_some()
+            || spec.host_interfaces().next().is_some()
+                && spec.network_mode().is_some_and(|mode| mode != NetworkMode::None)
+    }),
+    (Feature::Rbd, |spec| spec.volumes_of(VolumeKind::Rbd).next().is_some()),
+    (Feature::MoveKeys, |spec| spec.live_migration || spec.placement.move_policy != MovePolicy::Auto),
+    (Feature::TaskArguments, |spec| spec.arguments.is_some()),
+    (Feature::TaskTimeout, |spec| spec.timeout_ms.is_some()),
+    (Feature::Egress, |spec| !spec.egress().is_all()),
+    (Feature::CheckHost, |spec| spec.health.checks.iter().any(Check::has_host)),
+    (Feature::Isolation, |spec| spec.isolated),
+    (Feature::Schedule, |spec| spec.schedule.is_some()),
+    (Feature::Macvtap, Spec::has_macvtap),
+    (Feature::SecretKeys, Spec::has_secret_keys),
+    (Feature::NetworkKeys, Spec::has_network_keys),
+    (Feature::AgentKeys, Spec::has_agent_keys),
+    (Feature::ReplaceOnPartition, |spec| spec.placement.on_partition == OnPartition::Replace),
+];
+
+impl Feature {
+    /// The features that every server must support before this spec is deployed, newest first.
+    pub fn of_spec(spec: &Spec) -> impl Iterator<Item = Self> {
+        SPEC_KEYS.into_iter().filter(|(_, is_used)| is_used(spec)).map(|(feature, _)| feature)
+    }
+
+    /// The version that a host's daemon must support to read this spec. Hosts get `onPartition` only as `stop` or `keep`,
+    /// and no keys for moves.
+    #[must_use]
+    pub fn host_version(spec: &Spec) -> StateMachineVersion {
+        let newest =
+            Self::of_spec(spec).find(|feature| !matches!(feature, Self::ReplaceOnPartition | Self::MoveKeys));
+        newest.map_or(StateMachineVersion::UNNUMBERED, Self::since)
+    }
+}
+
+impl StateMachineVersion {
+    #[must_use]
+    pub fn has(self, feature: Feature) -> bool {
+        self >= feature.since()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spec_keys_are_listed_newest_first() {
+        assert!(SPEC_KEYS.is_sorted_by_key(|(feature, _)| std::cmp::Reverse(feature.since())));
+    }
+}
