@@ -106,7 +106,7 @@ impl Opened {
         // Read all D-Bus messages from one stream, so that a change of systemd's bus name is seen in the right order
         // relative to systemd's signals.
         let mut messages = MessageStream::from(&connection);
-        let link = BusLink::new(connection);
+        let link = BusLink::new(connection).await?;
         let systemd = reading(&mut messages, link.listen()).await?;
         Ok(Self { link, messages, systemd: Some(systemd) })
     }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::ser::Serialize;
+use systemd_zbus::{ManagerProxy, Mode};
 use tokio::sync::Semaphore;
 use zbus::Connection;
+use zbus::proxy::CacheProperties;
 use zbus::zvariant::{DynamicType, OwnedFd, OwnedObjectPath, OwnedValue, Type};
 
 use super::jobs::{JobEvent, Jobs, Ticket};
@@ -23,7 +25,7 @@ const LOGIND_MANAGER: &str = "org.freedesktop.login1.Manager";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 
 /// An entry of `ListUnitsByPatterns`: name, description, load, active and sub state, followed unit, object path, job
-/// ID, job type, job path. States are strings, so that an unknown one from a newer systemd does not break the list.
+/// ID, job type, job path. `systemd_zbus::Unit` has enums for the states, so a new state would break the whole list.
 type ListedUnit =
     (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
@@ -62,13 +64,21 @@ const CALLS_AT_ONCE: usize = 64;
 #[derive(Debug, Clone)]
 pub(crate) struct BusLink {
     connection: Connection,
+    manager: ManagerProxy<'static>,
     calls: Arc<Semaphore>,
     jobs: Arc<Jobs>,
 }
 
 impl BusLink {
-    pub(super) fn new(connection: Connection) -> Self {
-        Self { connection, calls: Arc::new(Semaphore::new(CALLS_AT_ONCE)), jobs: Arc::new(Jobs::new()) }
+    pub(super) async fn new(connection: Connection) -> Result<Self, CallError> {
+        let manager =
+            ManagerProxy::builder(&connection).cache_properties(CacheProperties::No).build().await?;
+        Ok(Self {
+            connection,
+            manager,
+            calls: Arc::new(Semaphore::new(CALLS_AT_ONCE)),
+            jobs: Arc::new(Jobs::new()),
+        })
     }
 
     pub(super) fn jobs(&self) -> &Jobs {
@@ -86,7 +96,7 @@ impl BusLink {
 
     /// Asks systemd to emit D-Bus signals, which it does only once a client has subscribed.
     pub(super) async fn subscribe(&self) -> Result<(), CallError> {
-        match self.manage("Subscribe", &()).await {
+        match self.limited(self.manager.subscribe()).await {
             Err(CallError::AlreadySubscribed) => Ok(()),
             result => result,
         }
@@ -105,29 +115,29 @@ impl BusLink {
     ) -> Result<JobPath, CallError> {
         let auxiliary: Vec<_> =
             auxiliary.iter().map(|unit| (unit.name.as_str(), unit.settings.as_slice())).collect();
-        // With the mode `fail`, the call fails instead of replacing a job that is already queued for the unit.
-        let job = self.path("StartTransientUnit", &(unit, "fail", settings, auxiliary)).await?;
-        Ok(JobPath(job.to_string()))
+        // With `Mode::Fail`, the call fails instead of replacing a job that is already queued for the unit.
+        let call = self.manager.start_transient_unit(unit, Mode::Fail, settings, &auxiliary);
+        Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
     /// Starts a systemd unit that has a unit file, as opposed to a transient one.
     pub(crate) async fn start(&self, unit: &str) -> Result<JobPath, CallError> {
-        let job = self.path("StartUnit", &(unit, "replace")).await?;
-        Ok(JobPath(job.to_string()))
+        let call = self.manager.start_unit(unit, Mode::Replace);
+        Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
     pub(crate) async fn stop(&self, unit: &str) -> Result<JobPath, CallError> {
-        let job = self.path("StopUnit", &(unit, "replace")).await?;
-        Ok(JobPath(job.to_string()))
+        let call = self.manager.stop_unit(unit, Mode::Replace);
+        Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
     pub(crate) async fn reset_failed(&self, unit: &str) -> Result<(), CallError> {
-        self.manage("ResetFailedUnit", &unit).await
+        self.limited(self.manager.reset_failed_unit(unit)).await
     }
 
     /// Releases the reference that keeps a systemd unit loaded, which was taken at its start (`AddRef`).
     pub(crate) async fn unreference(&self, unit: &str) -> Result<(), CallError> {
-        self.manage("UnrefUnit", &unit).await
+        self.limited(self.manager.unref_unit(unit)).await
     }
 
     /// Reads one D-Bus property of a loaded systemd service.
@@ -135,7 +145,7 @@ impl BusLink {
     where
         T: TryFrom<OwnedValue, Error: std::fmt::Display>,
     {
-        let path = self.path("GetUnit", &unit).await?;
+        let path = self.limited(self.manager.get_unit(unit)).await?;
         let value: OwnedValue = self.call(SYSTEMD, &path, PROPERTIES, "Get", &(SERVICE, name)).await?;
         T::try_from(value).map_err(|cause| CallError::Refused { reason: format!("{name}: {cause}") })
     }
@@ -163,7 +173,7 @@ impl BusLink {
 
     async fn has_job(&self, job: &JobPath) -> Result<bool, CallError> {
         let Some(id) = job.id() else { return Ok(false) };
-        match self.path("GetJob", &id).await {
+        match self.limited(self.manager.get_job(id)).await {
             Ok(_) => Ok(true),
             Err(CallError::NoSuchJob) => Ok(false),
             Err(error) => Err(error),
@@ -172,7 +182,7 @@ impl BusLink {
 
     /// The properties of a systemd unit; `None` if the unit is not loaded.
     pub(crate) async fn unit(&self, name: &str) -> Result<Option<UnitProperties>, CallError> {
-        match self.path("GetUnit", &name).await {
+        match self.limited(self.manager.get_unit(name)).await {
             Ok(path) => self.properties(&path).await,
             Err(CallError::NoSuchUnit) => Ok(None),
             Err(error) => Err(error),
@@ -181,7 +191,7 @@ impl BusLink {
 
     /// Whether a unit of that name is loaded.
     pub(crate) async fn is_loaded(&self, name: &str) -> Result<bool, CallError> {
-        match self.path("GetUnit", &name).await {
+        match self.limited(self.manager.get_unit(name)).await {
             Ok(_) => Ok(true),
             Err(CallError::NoSuchUnit) => Ok(false),
             Err(error) => Err(error),
@@ -191,7 +201,8 @@ impl BusLink {
     /// The names and D-Bus object paths of the loaded systemd units that match a shell pattern.
     pub(crate) async fn units(&self, pattern: &str) -> Result<Vec<(String, OwnedObjectPath)>, CallError> {
         let arguments = (Vec::<&str>::new(), vec![pattern]);
-        let listed: Vec<ListedUnit> = self.manage("ListUnitsByPatterns", &arguments).await?;
+        let listed: Vec<ListedUnit> =
+            self.call(SYSTEMD, MANAGER_PATH, MANAGER, "ListUnitsByPatterns", &arguments).await?;
         Ok(listed.into_iter().map(|unit| (unit.0, unit.6)).collect())
     }
 
@@ -215,24 +226,6 @@ impl BusLink {
         }
     }
 
-    /// Calls a method of the manager that returns a job or a unit.
-    async fn path(
-        &self,
-        method: &str,
-        body: &(impl Serialize + DynamicType),
-    ) -> Result<OwnedObjectPath, CallError> {
-        self.manage(method, body).await
-    }
-
-    async fn manage<R: DeserializeOwned + Type>(
-        &self,
-        method: &str,
-        body: &(impl Serialize + DynamicType),
-    ) -> Result<R, CallError> {
-        self.call(SYSTEMD, MANAGER_PATH, MANAGER, method, body).await
-    }
-
-    /// Makes a D-Bus call once fewer than [`CALLS_AT_ONCE`] are in flight.
     async fn call<B, R>(
         &self,
         destination: &str,
@@ -245,10 +238,15 @@ impl BusLink {
         B: Serialize + DynamicType,
         R: DeserializeOwned + Type,
     {
-        // Acquiring a permit fails only if the semaphore is closed, which never happens.
-        let _turn = self.calls.acquire().await;
-        let reply =
-            self.connection.call_method(Some(destination), path, Some(interface), method, body).await?;
+        let call = self.connection.call_method(Some(destination), path, Some(interface), method, body);
+        let reply = self.limited(call).await?;
         Ok(reply.body().deserialize()?)
+    }
+
+    /// Makes a D-Bus call once fewer than [`CALLS_AT_ONCE`] are in flight.
+    async fn limited<T>(&self, call: impl Future<Output = zbus::Result<T>>) -> Result<T, CallError> {
+        // Acquiring a permit fails only if the semaphore is closed, which never happens, so the result is not checked.
+        let _turn = self.calls.acquire().await;
+        Ok(call.await?)
     }
 }

@@ -12,6 +12,7 @@ use blixard_systemd::{UserRecords, run_unit_settings};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt as _;
+use systemd_zbus::{ManagerProxy, Mode};
 
 /// Parent of the units' directories, with one subdirectory per tenant.
 const HOMES: &str = "/var/lib/blixard-bare";
@@ -21,13 +22,7 @@ const CALLS_AT_ONCE: usize = 64;
 
 pub(crate) async fn run(count: u32, program: &[String]) -> anyhow::Result<()> {
     let connection = zbus::connection::Builder::system()?.build().await?;
-    let manager = zbus::Proxy::new(
-        &connection,
-        "org.freedesktop.systemd1",
-        "/org/freedesktop/systemd1",
-        "org.freedesktop.systemd1.Manager",
-    )
-    .await?;
+    let manager = ManagerProxy::new(&connection).await?;
     let accounts = UserRecords::new(HOMES);
     accounts.check()?;
     let mut units = Vec::new();
@@ -38,10 +33,7 @@ pub(crate) async fn run(count: u32, program: &[String]) -> anyhow::Result<()> {
         let manager = &manager;
         async move {
             let settings = run_unit_settings(unit).await?;
-            let auxiliary = Vec::<(&str, Vec<(&str, zbus::zvariant::Value<'_>)>)>::new();
-            manager
-                .call_method("StartTransientUnit", &(unit.name.as_str(), "fail", settings, auxiliary))
-                .await?;
+            manager.start_transient_unit(unit.name.as_str(), Mode::Fail, &settings, &[]).await?;
             anyhow::Ok(())
         }
     });
