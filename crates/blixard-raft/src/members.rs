@@ -87,10 +87,10 @@ impl RaftNode {
         let me = BTreeMap::from([(self.number(), self.peer().clone())]);
         match self.raft().initialize(me).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            // This openraft error cannot occur, because this node is in the initial set of members.
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(MembershipError::Stopped { reason: error.to_string() })
-            }
+            // These openraft errors cannot occur, because this node is the only initial member.
+            Err(RaftError::APIError(
+                error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
+            )) => Err(MembershipError::Stopped { reason: error.to_string() }),
             Err(RaftError::Fatal(fatal)) => {
                 Err(MembershipError::Stopped { reason: self.stopped(&fatal).reason })
             }
@@ -107,15 +107,17 @@ impl RaftNode {
         }
     }
 
-    /// Waits until the last membership change is committed or this node is not the leader. A new leader cannot change
-    /// membership right away.
+    /// Waits until the last membership change and an entry of the current term are committed, or this node is not the
+    /// leader. openraft rejects a membership change before that.
     async fn last_change_committed(&self) {
         let mut metrics = self.status_source().metrics;
         loop {
             let settled = {
                 let now = metrics.borrow_and_update();
-                let ids = (now.membership_config.log_id(), now.committed_membership_config.log_id());
-                now.replication.is_none() || ids.0 == ids.1
+                let is_committed = now.membership_config.log_id() == now.committed_membership_config.log_id();
+                let has_applied_in_term =
+                    now.last_applied.is_some_and(|id| id.leader_id.term == now.current_term);
+                now.replication.is_none() || is_committed && has_applied_in_term
             };
             if settled || metrics.changed().await.is_err() {
                 return;
@@ -140,7 +142,10 @@ impl RaftNode {
                 // These openraft errors cannot result from the requests made here. `OutcomeUnknown` is always a safe
                 // answer.
                 ChangeMembershipError::UnsupportedMembershipTransition(_)
-                | ChangeMembershipError::NodeMetadataChanged(_) => MembershipError::OutcomeUnknown,
+                | ChangeMembershipError::NodeMetadataChanged(_)
+                | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+                | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+                | ChangeMembershipError::UserDefined(_) => MembershipError::OutcomeUnknown,
             },
             RaftError::APIError(
                 ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_),
@@ -211,7 +216,7 @@ impl RaftNode {
         self.raft().trigger().transfer_leader(to.0).await.map_err(stopped)?;
         let limit = self.longest_timeout() * TRANSFER_TIMEOUTS;
         // During a leadership transfer, openraft accepts no writes and sends no heartbeats. If the target does not take
-        // over, the others soon hold an election.
+        // over within an election timeout, this node campaigns again.
         tokio::time::timeout(limit, self.taken_over(to)).await.unwrap_or_else(|_| {
             let reason = format!("it did not become leader within {} ms", limit.as_millis());
             Err(MembershipError::NotTakenOver { node: to, reason })

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::peer::{Incoming, Outgoing, PeerAddress, PeerCall, PeerError, SharedPeerTransport};
 use blixard_types::NodeId;
 use bytes::Bytes;
@@ -23,14 +24,14 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use tokio::sync::oneshot;
 
 use crate::checkpoint::CheckpointBody;
 use crate::types::{Peer, TypeConfig, Vote, node_id};
-use crate::wire::{self, Message, Route};
+use crate::wire::{self, Candidacy, Message, Route};
 
 /// Bounds of the exponential backoff for an unreachable peer.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -39,15 +40,17 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// the whole state, and a full disk tends to stay full.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Creates the clients with which Raft sends messages to other servers.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct PeerNetwork {
-    pub(crate) transport: SharedPeerTransport,
-    pub(crate) me: u64,
+    transport: SharedPeerTransport,
+    me: u64,
     /// Timeout for a peer's response. See [`RaftOptions`](crate::RaftOptions).
-    pub(crate) answer_limit: Duration,
+    answer_limit: Duration,
+    /// Never notified. openraft drops it when the node stops, which ends the clients' streams.
+    running: ChangeNotifier,
 }
 
 /// The kind of Raft traffic that a connection to another server carries.
@@ -65,9 +68,14 @@ pub(crate) struct PeerClient {
     peer: PeerAddress,
     purpose: Purpose,
     answer_limit: Duration,
+    running: Changes,
 }
 
 impl PeerNetwork {
+    pub(crate) fn new(transport: SharedPeerTransport, me: u64, answer_limit: Duration) -> Self {
+        Self { transport, me, answer_limit, running: ChangeNotifier::default() }
+    }
+
     fn client(&self, target: u64, peer: &Peer, purpose: Purpose) -> PeerClient {
         PeerClient {
             transport: self.transport.clone(),
@@ -75,6 +83,7 @@ impl PeerNetwork {
             peer: PeerAddress { node: node_id(target), address: peer.address.clone() },
             purpose,
             answer_limit: self.answer_limit,
+            running: self.running.listen(),
         }
     }
 }
@@ -114,7 +123,7 @@ impl PeerClient {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.ask(PeerCall::Heartbeat, &request, limit).await
     }
 }
@@ -165,8 +174,7 @@ impl PeerClient {
         requests.then(move |request| self.beat(request, limit)).boxed()
     }
 
-    /// Waits for the first request before opening the stream, because that is where openraft applies its backoff.
-    /// Otherwise a peer that fails immediately would be retried in a busy loop.
+    /// Waits for the first request before opening the stream, so that a peer is contacted only with a message to send.
     async fn open_stream<S>(&self, mut requests: S) -> Result<Answers<'_>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -180,15 +188,21 @@ impl PeerClient {
             asked.fetch_add(1, Ordering::Relaxed);
             wire::request(route, &request)
         }));
-        let answers: Incoming =
-            self.transport.append(&self.peer, messages).await.map_err(|error| failed(&error))?;
+        // openraft polls a stream to its end, and keeps the log open meanwhile. A hung peer must not delay a shutdown.
+        let mut running = self.running.clone();
+        let mut stopped = async move { running.changed().await }.boxed();
+        let answers = tokio::select! {
+            biased;
+            _ = &mut stopped => return Ok(stream::empty().boxed()),
+            opened = self.transport.append(&self.peer, messages) => opened.map_err(|error| failed(&error))?,
+        };
         let pending_appends =
             PendingAppends { answers, outstanding, peer: self.peer.node, limit: self.answer_limit };
         let answers = pending_appends.with_timeout().map(move |answer| {
             let _held = &guard;
             decode(answer)
         });
-        Ok(answers.boxed())
+        Ok(answers.take_until(stopped).boxed())
     }
 }
 
@@ -265,7 +279,7 @@ impl NetVote<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(PeerCall::Vote, &request, option.hard_ttl()).await
+        self.ask(PeerCall::Vote, &Candidacy::from(request), option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -273,7 +287,7 @@ impl NetVote<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(PeerCall::PreVote, &request, option.hard_ttl()).await
+        self.ask(PeerCall::PreVote, &Candidacy::from(request), option.hard_ttl()).await
     }
 }
 
@@ -327,7 +341,7 @@ mod tests {
     #[tokio::test]
     async fn stream_opens_only_after_first_request() {
         let answer_limit = Duration::from_secs(10);
-        let network = PeerNetwork { transport: Arc::new(NoPeers), me: 1, answer_limit };
+        let network = PeerNetwork::new(Arc::new(NoPeers), 1, answer_limit);
         let mut client = network.client(2, &Peer::default(), Purpose::Replication);
         let option = || RPCOption::new(Duration::from_secs(1));
         let request = AppendEntriesRequest {
@@ -338,7 +352,7 @@ mod tests {
         };
 
         let waits = client.stream_append(stream::pending(), option()).now_or_never().is_none();
-        assert!(waits, "the peer was contacted during openraft's backoff");
+        assert!(waits, "the peer was contacted without a request");
         let tried = client.stream_append(stream::iter([request]), option()).now_or_never();
         assert!(matches!(tried, Some(Err(RPCError::Unreachable(_)))));
     }

@@ -155,7 +155,7 @@ impl RaftNode {
 
     /// Stops the node and waits until its files are closed. Idempotent.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.0.raft.shutdown().await {
+        if let Err(error) = self.0.raft.try_shutdown().await {
             tracing::error!(%error, "the Raft task did not stop cleanly");
         }
         let teardown = self.0.teardown.lock().unwrap_or_else(PoisonError::into_inner).take();

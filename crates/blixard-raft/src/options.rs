@@ -58,10 +58,6 @@ pub struct RaftOptions {
     pub answer_limit: Duration,
     /// Which async runtime the Raft node's tasks run on.
     pub place: Place,
-    /// Whether a restarted leader resumes its term without an election. Deliberately unsafe. Only simulations set it,
-    /// to show that they detect the resulting divergence.
-    #[doc(hidden)]
-    pub restore_leadership: bool,
 }
 
 impl RaftOptions {
@@ -82,7 +78,6 @@ impl RaftOptions {
             elections: ElectionTiming::default(),
             answer_limit: Duration::from_secs(10),
             place: Place::default(),
-            restore_leadership: false,
         }
     }
 
@@ -94,11 +89,11 @@ impl RaftOptions {
             heartbeat_interval: millis(self.elections.heartbeat),
             // Short election timeouts need pre-vote, or a node that returns from a partition would depose the leader.
             enable_pre_vote: Some(true),
-            // openraft's default, true, lets a restarted leader resume its old term without an election. Followers may
-            // hold entries that its disk lacks, and it then reuses their (term, index) for other entries. Killing all
-            // three nodes under load left them with different data in 4 of 65 runs with true, and in 0 of 35 with
-            // false.
-            enable_leader_restore: Some(self.restore_leadership),
+            // By default a restarted leader campaigns at once and without a pre-vote, which can depose its successor.
+            enable_leader_restore: Some(false),
+            // A lease grant needs a quorum round and the log up to the read index. Each of these modes skips one of them.
+            enable_local_lease_read: Some(false),
+            enable_relaxed_read: Some(false),
             // A follower restored from an older backup has lost acknowledged entries, which the next leader may lack
             // too. By default the leader never resends them. Resending restores safety as early as possible.
             allow_log_reversion: Some(true),
@@ -111,7 +106,7 @@ impl RaftOptions {
             // The `compaction` module purges instead.
             max_in_snapshot_log_to_keep: u64::MAX,
             // openraft's default backoff of 200 ms delays reconnecting to a peer that is reachable again.
-            backoff: "50ms".to_owned(),
+            backoff: Some("50ms".to_owned()),
             ..Config::default()
         }
         .validate()

@@ -9,7 +9,7 @@ use blixard_core::ports::{BoxFuture, BoxStream};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::Snapshot;
 
 use crate::node::RaftNode;
@@ -56,12 +56,12 @@ impl PeerEndpoint for RaftNode {
             match call {
                 PeerCall::Heartbeat => node.answer_heartbeat(message).await,
                 PeerCall::Vote => {
-                    let request = wire::read_request(node.number(), message)?;
+                    let request = node.read_vote_request(message).await?;
                     let answer = node.raft().vote(request).await;
                     Ok(wire::answer(&answer.map_err(|error| node.refuse_error(error))?)?)
                 }
                 PeerCall::PreVote => {
-                    let request = wire::read_request(node.number(), message)?;
+                    let request = node.read_vote_request(message).await?;
                     let answer = node.raft().pre_vote(request).await;
                     Ok(wire::answer(&answer.map_err(|error| node.refuse_error(error))?)?)
                 }
@@ -102,12 +102,17 @@ impl PeerEndpoint for RaftNode {
 }
 
 impl RaftNode {
+    async fn read_vote_request(&self, message: Bytes) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
+        let candidacy: wire::Candidacy = wire::read_request(self.number(), message)?;
+        // If the vote changes before openraft handles the request, it treats a transfer as an ordinary election.
+        let local_vote = self.raft().with_raft_state(|state| *state.vote_ref()).await;
+        Ok(candidacy.into_request(local_vote.map_err(|fatal| self.refuse(&fatal))?))
+    }
+
     async fn answer_heartbeat(&self, message: Bytes) -> Result<Bytes, PeerRefusal> {
         let request: AppendEntriesRequest<TypeConfig> = wire::read_request(self.number(), message)?;
-        let before = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(before);
         let answer = self.raft().append_entries(request).await.map_err(|error| self.refuse_error(error))?;
-        Ok(wire::answer(&answer.into_stream_result(before, last))?)
+        Ok(wire::answer(&answer)?)
     }
 
     fn refuse(&self, fatal: &Fatal<TypeConfig>) -> PeerRefusal {

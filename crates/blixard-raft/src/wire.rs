@@ -15,7 +15,7 @@ use blixard_core::ports::peer::PeerRefusal;
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -258,18 +258,19 @@ const MATCHED: u8 = 0;
 const CONFLICT: u8 = 1;
 const HIGHER_VOTE: u8 = 2;
 
-impl Message for StreamAppendResult<TypeConfig> {
+impl Message for AppendResult<TypeConfig> {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), BadMessage> {
         match self {
             Ok(matched) => {
                 out.put_u8(MATCHED);
                 matched.put(out)
             }
-            Err(StreamAppendError::Conflict(at)) => {
+            // The format has no field for the hint. Without it, the leader finds the last common entry by bisection.
+            Err(AppendError::Conflict { log_id, hint: _ }) => {
                 out.put_u8(CONFLICT);
-                Some(*at).put(out)
+                Some(*log_id).put(out)
             }
-            Err(StreamAppendError::HigherVote(vote)) => {
+            Err(AppendError::HigherVote(vote)) => {
                 out.put_u8(HIGHER_VOTE);
                 vote.put(out)
             }
@@ -280,27 +281,60 @@ impl Message for StreamAppendResult<TypeConfig> {
         match bytes.try_get_u8()? {
             MATCHED => Ok(Ok(Message::get(bytes)?)),
             CONFLICT => {
-                let at = <Option<LogId>>::get(bytes)?.ok_or(BadMessage::Short)?;
-                Ok(Err(StreamAppendError::Conflict(at)))
+                let log_id = <Option<LogId>>::get(bytes)?.ok_or(BadMessage::Short)?;
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
-            HIGHER_VOTE => Ok(Err(StreamAppendError::HigherVote(Vote::get(bytes)?))),
+            HIGHER_VOTE => Ok(Err(AppendError::HigherVote(Vote::get(bytes)?))),
             found => Err(BadMessage::Kind { what: "an append response", found }),
         }
     }
 }
 
-impl Message for VoteRequest<TypeConfig> {
+/// A request for a vote or a pre-vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Candidacy {
+    vote: Vote,
+    last_log_id: Option<LogId>,
+    /// Whether the leader of the previous term has transferred its leadership to the candidate.
+    is_transfer: bool,
+}
+
+impl From<VoteRequest<TypeConfig>> for Candidacy {
+    fn from(request: VoteRequest<TypeConfig>) -> Self {
+        let is_transfer = request.leadership_transfer_from.is_some();
+        Self { vote: request.vote, last_log_id: request.last_log_id, is_transfer }
+    }
+}
+
+impl Candidacy {
+    /// Converts the request for a receiver whose current vote is `local_vote`.
+    ///
+    /// A transfer overrides only the lease of the leader that ordered it, but the format does not name that leader.
+    /// Its term identifies it: the target campaigns in the next term, and a term has at most one leader.
+    pub(crate) fn into_request(self, local_vote: Vote) -> VoteRequest<TypeConfig> {
+        let mut request = VoteRequest::new(self.vote, self.last_log_id);
+        let is_next_term = local_vote.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
+        if self.is_transfer && local_vote.committed && is_next_term {
+            request.leadership_transfer_from = Some(local_vote);
+        }
+        request
+    }
+}
+
+impl Message for Candidacy {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), BadMessage> {
         self.vote.put(out)?;
         self.last_log_id.put(out)?;
-        out.put_u8(u8::from(self.leadership_transfer));
+        out.put_u8(u8::from(self.is_transfer));
         Ok(())
     }
 
     fn get(bytes: &mut Bytes) -> Result<Self, BadMessage> {
-        let mut request = Self::new(Message::get(bytes)?, Message::get(bytes)?);
-        request.leadership_transfer = flag("a vote request", bytes)?;
-        Ok(request)
+        Ok(Self {
+            vote: Message::get(bytes)?,
+            last_log_id: Message::get(bytes)?,
+            is_transfer: flag("a vote request", bytes)?,
+        })
     }
 }
 

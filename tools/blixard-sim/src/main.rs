@@ -44,8 +44,6 @@ enum Rule {
     Fsync,
     /// Forget the vote across a restart
     Vote,
-    /// Let a restarted leader continue in its old term
-    Restore,
     /// Give every forwarding attempt a new request ID
     Forward,
     /// Resume a watch one revision too late
@@ -65,7 +63,6 @@ impl Rule {
         match self {
             Self::Fsync => BrokenRule::AcknowledgesBeforeSync,
             Self::Vote => BrokenRule::ForgetsItsVote,
-            Self::Restore => BrokenRule::RestoresLeadership,
             Self::Forward => BrokenRule::ForwardsAsNewCalls,
             Self::Watch => BrokenRule::ResumesTooLate,
             Self::Grant => BrokenRule::GrantsUnasked,

@@ -147,7 +147,6 @@ fn options(shared: &Shared, id: NodeId) -> RaftOptions {
     options.wal_sectors = WAL_SECTORS;
     options.checkpoint_every = shared.profile.checkpoint_every;
     options.keep_entries = shared.profile.checkpoint_every / 4;
-    options.restore_leadership = shared.profile.restores_leadership();
     options
 }
 

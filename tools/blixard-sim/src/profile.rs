@@ -137,8 +137,6 @@ pub enum BrokenRule {
     AcknowledgesBeforeSync,
     /// A restarted node forgets its vote.
     ForgetsItsVote,
-    /// A restarted leader continues in its old term.
-    RestoresLeadership,
     /// A retried proposal gets a new request ID.
     ForwardsAsNewCalls,
     /// A watcher resumes one revision too late.
@@ -164,11 +162,6 @@ pub enum BrokenRule {
 }
 
 impl FaultProfile {
-    /// Returns whether to use openraft's default of restoring leadership, which Blixard disables.
-    pub(crate) fn restores_leadership(&self) -> bool {
-        self.broken == Some(BrokenRule::RestoresLeadership)
-    }
-
     /// Returns whether daemons are stopped on purpose, and failover is paused.
     pub(crate) fn has_planned_outages(&self) -> bool {
         self.faults.iter().any(|&(fault, _)| fault == Stop)

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use blixard_core::ports::consensus::{ReplicatedMachine, RestoreError};
-use futures_util::{FutureExt as _, TryFutureExt as _};
+use futures_util::TryFutureExt as _;
 use openraft::Raft;
-use openraft::errors::Fatal;
+use openraft::errors::RaftError;
+use openraft::raft::WriteOption;
 use tokio::sync::{Notify, mpsc};
 
 use super::{Inner, NodeStopped, Proposals, RaftNode, Teardown};
@@ -28,6 +29,7 @@ use crate::ticks;
 use crate::types::{SnapshotMeta, TypeConfig, position};
 
 type Started = Raft<TypeConfig, Machine>;
+type StartError = RaftError<TypeConfig, openraft::ConfigError>;
 
 pub(super) const LOG_FILE: &str = "log";
 const CHECKPOINT_DIRECTORY: &str = "checkpoints";
@@ -127,17 +129,17 @@ pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
 
 /// Starts openraft, and the tasks that batch proposals and compact the log.
 async fn start(
-    opening: impl Future<Output = Result<Started, Fatal<TypeConfig>>> + Send,
+    opening: impl Future<Output = Result<Started, StartError>> + Send,
     due: mpsc::Receiver<Due>,
     unreadable: Arc<Notify>,
-) -> Result<(Started, Proposals), Fatal<TypeConfig>> {
+) -> Result<(Started, Proposals), StartError> {
     let raft = opening.await?;
     #[expect(clippy::disallowed_methods, reason = "it ends when the state machine is dropped")]
     tokio::task::spawn(compaction::follow(raft.clone(), due, unreadable));
     let core = raft.clone();
     let submit = move |commands| {
         let core = core.clone();
-        async move { core.client_write_many(commands).await }.try_flatten_stream()
+        async move { core.client_write_many(commands, WriteOption::default()).await }.try_flatten_stream()
     };
     Ok((raft, Proposals::start(submit)))
 }
@@ -154,8 +156,7 @@ pub(super) async fn open(
     let node = options.node.0;
     let executor = RaftRuntime::open(options.place).map_err(OpenError::Thread)?;
     let peer = options.peer.clone();
-    let (transport, answer_limit) = (options.transport.clone(), options.answer_limit);
-    let network = PeerNetwork { transport, me: node, answer_limit };
+    let network = PeerNetwork::new(options.transport.clone(), node, options.answer_limit);
     let log_file = options.data_dir.join(LOG_FILE);
     let elections = options.elections;
     let (files, offload) = (options.files.clone(), options.offload.clone());
@@ -172,15 +173,15 @@ pub(super) async fn open(
         start(Raft::new(node, Arc::new(config), network, log, machine), due, checkpoints.unreadable());
     let (raft, proposals) = match executor.run(start).await.map_err(OpenError::Task)? {
         Ok(started) => started,
-        Err(fatal) => {
+        Err(error) => {
             // Close the log and checkpoint files before returning the error.
             Teardown { gone, writer, executor }.wait().await;
-            return Err(OpenError::Recover { reason: stop.or(&fatal) });
+            return Err(OpenError::Recover { reason: stop.or(&error) });
         }
     };
     let (raft_statuses, notify) = StatusSource::new(raft.metrics(), tail, stop);
     executor.spawn(notify);
-    executor.spawn(ticks::run(raft.clone(), elections).map(drop));
+    executor.spawn(ticks::run(raft.clone()));
     let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
         proposals,

@@ -40,18 +40,17 @@ fn all_messages_round_trip() {
 
     for vote in [Vote::new(4, 2), Vote::new_committed(5, 3)] {
         assert_eq!(sent(&vote), (vote, vote));
-        let mut request = VoteRequest::new(vote, Some(log_id(1, 1)));
-        request.leadership_transfer = true;
+        let request = Candidacy { vote, last_log_id: Some(log_id(1, 1)), is_transfer: true };
         assert_eq!(sent(&request).0, request);
         let response = VoteResponse::new(vote, None, true);
         assert_eq!(sent(&response).0, response);
         let transfer = TransferLeaderRequest::new(vote, 3, Some(log_id(4, 4)));
         assert_eq!(sent(&transfer).0, transfer);
-        let answers: [StreamAppendResult<TypeConfig>; 4] = [
+        let answers: [AppendResult<TypeConfig>; 4] = [
             Ok(None),
             Ok(Some(log_id(1, 2))),
-            Err(StreamAppendError::Conflict(log_id(1, 1))),
-            Err(StreamAppendError::HigherVote(vote)),
+            Err(AppendError::Conflict { log_id: log_id(1, 1), hint: None }),
+            Err(AppendError::HigherVote(vote)),
         ];
         for answer in answers {
             assert_eq!(sent(&answer).0, answer);
@@ -122,4 +121,18 @@ fn non_consecutive_entries_are_rejected() {
     entries[0].log_id.index = u64::MAX;
     let bytes = request(ROUTE, &AppendEntriesRequest { entries, ..message }).unwrap();
     assert!(read_request::<AppendEntriesRequest<TypeConfig>>(2, bytes).is_err());
+}
+
+#[test]
+fn transfer_overrides_only_previous_leaders_lease() {
+    let leader = Vote::new_committed(4, 1);
+    let election = VoteRequest::new(Vote::new(5, 2), None);
+    let transfer = VoteRequest { leadership_transfer_from: Some(leader), ..election.clone() };
+    let received = sent(&Candidacy::from(transfer.clone())).0;
+
+    assert_eq!(received.into_request(leader), transfer);
+    for local_vote in [Vote::new_committed(3, 1), Vote::new(4, 3), Vote::new_committed(5, 3)] {
+        assert_eq!(received.into_request(local_vote), election);
+    }
+    assert_eq!(Candidacy::from(election.clone()).into_request(leader), election);
 }

@@ -38,11 +38,6 @@ fn forgetting_vote_across_restart_is_detected() {
 }
 
 #[test]
-fn restored_leadership_after_restart_is_detected() {
-    assert_detected(BrokenRule::RestoresLeadership);
-}
-
-#[test]
 fn forwarding_with_new_request_id_is_detected() {
     assert_detected_in(FaultProfile::servers(), BrokenRule::ForwardsAsNewCalls, SERVER_SEEDS);
 }

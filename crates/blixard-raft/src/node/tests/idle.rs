@@ -60,7 +60,7 @@ async fn idle_nodes_wake_only_for_heartbeats() {
     let (leader, follower) = (wake_ups(cluster.node(1)).await, wake_ups(cluster.node(2)).await);
 
     assert!((120..=130).contains(&leader), "the leader woke {leader} times");
-    assert!((120..=210).contains(&follower), "a follower woke {follower} times");
+    assert!((120..=130).contains(&follower), "a follower woke {follower} times");
     assert_eq!(cluster.node(1).raft_status().term, term);
     cluster.shutdown().await;
 }
@@ -123,5 +123,16 @@ async fn idle_follower_keeps_transferred_leadership() {
     sleep(IDLE).await;
 
     assert_eq!((cluster.leader_among(&ALL).await, cluster.node(2).raft_status().term), (2, term));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_peer_does_not_delay_shutdown() {
+    let cluster = idle_cluster(0).await;
+    cluster.hub.delay(NodeId(1), NodeId(3), IDLE);
+    cluster.propose(&[1, 2], "unacknowledged by node 3").await;
+
+    timeout(Duration::from_secs(1), cluster.node(1).shutdown()).await.expect("a prompt shutdown");
+
     cluster.shutdown().await;
 }
