@@ -19,6 +19,9 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         step::step("tidy", || tidy::check_workspace(workspace.root())),
         cargo(&["fmt", "--all", "--check"]),
         step::step("Python, shell and workflow linters", || linters::check(&workspace)),
+        step::step("licences, sources and bans of dependencies", || {
+            linters::run(&workspace, "cargo-deny", &["--locked", "check", "licenses", "sources", "bans"])
+        }),
         step::step("compatibility of the proto files", || api::check(&workspace)),
         step::step("the manual and its links", || site::build(&workspace).map(drop)),
         cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]),
