@@ -1,5 +1,6 @@
 //! Opens the data directories in `testdata`, which released versions wrote, and the same data marked as newer.
 
+mod fourth_release;
 mod second_release;
 mod third_release;
 
