@@ -1,43 +1,23 @@
-//! Compiles `proto/` with protox, so that protoc is not needed.
+//! Generates the messages and services from the descriptors of release 0.3.0.
+
+#[path = "../blixard-api/build/stubs.rs"]
+mod stubs;
 
 use std::path::PathBuf;
 
-use protox::prost::Message as _;
+use prost::Message as _;
+use tonic_prost_build::FileDescriptorSet;
+
+const RELEASED: &[u8] = include_bytes!("../../checks/api/f21e1859.binpb");
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Read the crate's directory at run time, because a target directory may be moved after this script is compiled.
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
-    let dir = root.join("blixard/v1");
-    println!("cargo::rerun-if-changed={}", dir.display());
-    let mut files: Vec<_> =
-        std::fs::read_dir(&dir)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
-    files.sort();
-    let descriptors = protox::compile(&files, [&root])?;
-    // The copy for reflection has no comments, because the daemon keeps it decoded in memory.
-    let mut reflected = descriptors.clone();
-    for file in &mut reflected.file {
-        file.source_code_info = None;
-    }
+    println!("cargo::rerun-if-changed=build.rs");
+    let descriptors = FileDescriptorSet::decode(RELEASED)?;
     let out_dir = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out_dir.join("descriptors.bin"), reflected.encode_to_vec())?;
+    // Encoding them again drops buf's extensions.
+    std::fs::write(out_dir.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(descriptors)?;
     let generated = out_dir.join("blixard.v1.rs");
-    std::fs::write(&generated, with_default_stubs(&std::fs::read_to_string(&generated)?))?;
+    std::fs::write(&generated, stubs::with_default_stubs(&std::fs::read_to_string(&generated)?))?;
     Ok(())
-}
-
-/// Gives each method of the server traits a default body, so that a new method breaks no implementation.
-///
-/// tonic's `generate_default_stubs` also removes the associated stream types, which released implementations define.
-fn with_default_stubs(code: &str) -> String {
-    const METHOD: &str = "\n        async fn ";
-    const BODY: &str =
-        r#"{ drop(request); Err(tonic::Status::unimplemented("this server lacks the method")) }"#;
-    let mut parts = code.split(METHOD);
-    let mut stubbed = parts.next().unwrap_or_default().to_owned();
-    for method in parts {
-        stubbed += METHOD;
-        stubbed += &method.replacen(';', BODY, 1);
-    }
-    stubbed
 }

@@ -1,7 +1,7 @@
 //! The error for a daemon that is too old for a command.
 
-use blixard_core::model::Feature;
-use blixard_proto::hint::{hint_of, with_hint};
+use blixard_api::hint::{hint_of, with_hint};
+use blixard_model::Feature;
 use tonic::{Code, Response, Status};
 
 pub(crate) const UPGRADE_HINT: &str = "upgrade blixardd on this node and on every server";

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::http2::SESSION_WINDOW_BYTES;
+use blixard_api::v1::StatusRequest;
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_pki::AccessToken;
-use blixard_proto::http2::SESSION_WINDOW_BYTES;
-use blixard_proto::v1::StatusRequest;
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;

@@ -6,8 +6,8 @@ use std::error::Error;
 use std::io::{self, Write};
 
 use anstyle::AnsiColor;
+use blixard_api::hint::hint_of;
 use blixard_pki::AccessToken;
-use blixard_proto::hint::hint_of;
 use blixard_view::{excerpt, lines, one_line};
 use tonic::{Code, Status};
 
@@ -321,7 +321,7 @@ pub(crate) const RETRY_AFTER: &str = "retry-after-ms";
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::hint::with_hint;
+    use blixard_api::hint::with_hint;
 
     use super::*;
 

@@ -6,7 +6,7 @@ pub(crate) mod restore;
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::{self, GetOperationRequest, OperationStatus};
+use blixard_api::v1::{self, GetOperationRequest, OperationStatus};
 use blixard_view::Label as _;
 use clap::Args;
 

@@ -13,8 +13,8 @@ pub(crate) mod wait;
 
 use std::time::Duration;
 
-use blixard_proto::v1::deploy_event::Event;
-use blixard_proto::v1::{DeployEvent, DeploymentStatus, GetDeploymentRequest};
+use blixard_api::v1::deploy_event::Event;
+use blixard_api::v1::{DeployEvent, DeploymentStatus, GetDeploymentRequest};
 use blixard_view::count;
 use tokio::time::MissedTickBehavior;
 use tonic::{Status, Streaming};

@@ -1,8 +1,8 @@
 //! Entry points for `cargo fuzz`, covering every parser of untrusted input. Each panics when an invariant is violated.
 
+use blixard_api::v1::ManifestPart;
+use blixard_convert::ManifestReader;
 use blixard_core::model::signature::NodeKey;
-use blixard_proto::ManifestReader;
-use blixard_proto::v1::ManifestPart;
 use blixard_types::{ClosureRef, Sha256Hash};
 use bytes::Bytes;
 use prost::Message as _;

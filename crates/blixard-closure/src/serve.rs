@@ -12,14 +12,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
+use blixard_api::v1::block_service_server::BlockServiceServer;
+use blixard_api::v1::closure_service_server::{ClosureService, ClosureServiceServer};
+use blixard_api::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
+use blixard_convert::{closure_from, manifest_parts};
 use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::relay::RelayChains;
 use blixard_core::store::transfer::may_serve;
-use blixard_proto::v1::block_service_server::BlockServiceServer;
-use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
-use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
-use blixard_proto::{closure_from, manifest_parts};
 use blixard_types::{ClosureRef, Manifest, NodeId};
 use futures_util::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};

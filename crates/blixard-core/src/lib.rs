@@ -45,4 +45,5 @@ pub mod schedule;
 pub mod scheduler;
 pub mod status;
 pub mod store;
-pub mod time;
+
+pub use blixard_model::time;

@@ -28,10 +28,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::HostMessage;
 use blixard_core::fencing::grant::GrantGate;
 use blixard_core::model::VmReport;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_proto::v1::HostMessage;
 use blixard_types::{Epoch, VmId};
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{Notify, mpsc, oneshot};

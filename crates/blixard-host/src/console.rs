@@ -4,12 +4,12 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
+use blixard_api::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
+use blixard_convert::vm_id;
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::journal::{Journal, LogQuery};
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
-use blixard_proto::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
-use blixard_proto::vm_id;
 use blixard_types::unit::RunUnitName;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};

@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::{HostMessage, host_message};
-use blixard_proto::{Hello, encode_hello};
+use blixard_api::v1::{HostMessage, host_message};
+use blixard_convert::{Hello, encode_hello};
 use tokio::sync::mpsc;
 
 use crate::DiskGauge;

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_convert::Hello;
 use blixard_core::fencing::assignment::{RunIntent, VolumeInstance};
 use blixard_core::host::unit::HostLayout;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
@@ -22,8 +24,6 @@ use blixard_fakes::nix::{FakeNix, fake_store_path};
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_proto::Hello;
-use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_types::spec::{Check, Spec, Volume, VolumeKind};
 use blixard_types::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tokio_util::sync::CancellationToken;

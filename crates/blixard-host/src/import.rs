@@ -3,12 +3,12 @@
 //! The caller reads the file and sends its contents, so the daemon never opens a path on a caller's behalf. The
 //! cluster is not involved: the volume gets its record when the VM is placed.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::import_volume_request::{Extent, Header, Part};
+use blixard_api::v1::volume_import_service_server::{VolumeImportService, VolumeImportServiceServer};
+use blixard_api::v1::{ImportVolumeRequest, ImportVolumeResponse};
+use blixard_convert::volume_id;
 use blixard_core::ports::volumes::{Import, VolumeError};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::import_volume_request::{Extent, Header, Part};
-use blixard_proto::v1::volume_import_service_server::{VolumeImportService, VolumeImportServiceServer};
-use blixard_proto::v1::{ImportVolumeRequest, ImportVolumeResponse};
-use blixard_proto::volume_id;
 use blixard_types::{VmId, chain};
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -118,11 +118,11 @@ fn status(error: &VolumeError) -> Status {
 mod tests {
     use std::sync::Arc;
 
+    use blixard_api::hint::hint_of;
+    use blixard_api::v1::import_volume_request::End;
     use blixard_core::ports::units::{ObservedUnit, UnitState};
     use blixard_fakes::units::FakeUnits;
     use blixard_fakes::volumes::FakeVolumes;
-    use blixard_proto::hint::hint_of;
-    use blixard_proto::v1::import_volume_request::End;
     use tonic::Code;
 
     use super::*;

@@ -28,6 +28,10 @@ mod state_dir;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
+use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
+use blixard_convert::Hello;
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::accounts::Accounts;
 use blixard_core::ports::closure::ClosureFetcher;
@@ -42,10 +46,6 @@ use blixard_core::ports::taps::Networks;
 use blixard_core::ports::units::UnitManager;
 use blixard_core::ports::volumes::Volumes;
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_proto::Hello;
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
-use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_types::spec::Account;
 use tonic::transport::Channel;
 

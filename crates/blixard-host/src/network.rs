@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use blixard_api::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
+use blixard_api::v1::{
+    AnnounceTunnelRequest, AwaitRoutesRequest, AwaitRoutesResponse, InspectNetworkRequest,
+    InspectNetworkResponse, PeerProbe, ReadRequestsRequest, ReadRequestsResponse, WatchNetworkRequest,
+};
+use blixard_convert::{decode_map_change, encode_network_report};
 use blixard_core::fencing::assignment::Attachment;
 use blixard_core::model::NodeReport;
 use blixard_core::network::map::{NetworkMap, OutboundLimit};
 use blixard_core::network::report::ReportBudget;
 use blixard_core::ports::host_network::{HostNetwork, HostNetworkError};
 use blixard_core::ports::ingress::Proxy;
-use blixard_proto::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
-use blixard_proto::v1::{
-    AnnounceTunnelRequest, AwaitRoutesRequest, AwaitRoutesResponse, InspectNetworkRequest,
-    InspectNetworkResponse, PeerProbe, ReadRequestsRequest, ReadRequestsResponse, WatchNetworkRequest,
-};
-use blixard_proto::{decode_map_change, encode_network_report};
 use blixard_types::network::GUEST_MTU;
 use blixard_types::{NodeId, Spec, VmId, chain};
 use futures_util::future::OptionFuture;

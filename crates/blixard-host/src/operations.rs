@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::OperationReport;
+use blixard_convert::encode_json;
 use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
 use blixard_core::model::data::{OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::{Copies, Job};
 use blixard_core::ports::files::VolumeFiles;
-use blixard_proto::encode_json;
-use blixard_proto::v1::OperationReport;
 use blixard_types::{Epoch, VmId, VolumeId, chain};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::{Hello, HostMessage, ServerMessage, host_message, server_message};
-use blixard_proto::{SESSION_TAKEN, encode_hello};
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::{Hello, HostMessage, ServerMessage, host_message, server_message};
+use blixard_convert::{SESSION_TAKEN, encode_hello};
 use blixard_types::chain;
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, mpsc};
@@ -103,7 +103,7 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
 async fn attend(
     servers: &dyn ServerAccess,
     gauge: Option<&dyn DiskGauge>,
-    hello: &mut blixard_proto::Hello,
+    hello: &mut blixard_convert::Hello,
     events: &mpsc::Sender<LinkEvent>,
     lost: &Notify,
 ) -> Ended {
@@ -185,12 +185,12 @@ fn describe(status: &tonic::Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::ports::BoxFuture;
-    use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
-    use blixard_proto::v1::{
+    use blixard_api::v1::host_service_server::{HostService, HostServiceServer};
+    use blixard_api::v1::{
         AnnounceTunnelRequest, AnnounceTunnelResponse, AssignmentSet, Grant, NetworkMapChange, Retained,
         WatchNetworkRequest, grant,
     };
+    use blixard_core::ports::BoxFuture;
     use futures_util::stream::BoxStream;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;

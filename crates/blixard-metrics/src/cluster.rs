@@ -5,6 +5,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use blixard_api::v1::VmStatus;
+use blixard_convert::vm_status;
 use blixard_core::model::access::QuotaResource;
 use blixard_core::model::data::Snapshot;
 use blixard_core::model::ingress::Site;
@@ -12,9 +14,8 @@ use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility
 use blixard_core::ports::members::MemberProgress;
 use blixard_core::problems::{Problem, Severity};
 use blixard_core::schedule::backups;
+use blixard_core::status::ingress::certificate_problem;
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::VmStatus;
-use blixard_proto::{certificate_problem, vm_status};
 use blixard_types::{NodeId, TenantName};
 
 use crate::Samples;

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
+use blixard_api::v1::{DiskUsage, HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
 use blixard_core::ports::meter::{GuestMeter, Meter};
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
-use blixard_proto::v1::{DiskUsage, HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
 use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 

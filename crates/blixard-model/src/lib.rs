@@ -2,8 +2,11 @@
 //!
 //! This crate uses no I/O, async, time or randomness.
 
+pub mod certificate;
 pub mod codec;
 mod feature;
+pub mod rollout_wait;
+pub mod time;
 mod version;
 
 pub use feature::Feature;

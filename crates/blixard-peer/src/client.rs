@@ -7,10 +7,10 @@ use std::error::Error as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use blixard_api::v1::PeerMessage;
+use blixard_api::v1::raft_service_client::RaftServiceClient;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{Incoming, Outgoing, PeerAddress, PeerCall, PeerError, PeerTransport};
-use blixard_proto::v1::PeerMessage;
-use blixard_proto::v1::raft_service_client::RaftServiceClient;
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::stream::{Fuse, StreamExt as _};

@@ -3,11 +3,11 @@
 //!
 //! The listener that hosts this service must authorise callers.
 
+use blixard_api::http2::SESSION_WINDOW_BYTES;
+use blixard_api::v1::PeerMessage;
+use blixard_api::v1::raft_service_server::{RaftService, RaftServiceServer};
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::peer::{PeerCall, PeerRefusal, ReceivedMessages, SenderGone, SharedPeerEndpoint};
-use blixard_proto::http2::SESSION_WINDOW_BYTES;
-use blixard_proto::v1::PeerMessage;
-use blixard_proto::v1::raft_service_server::{RaftService, RaftServiceServer};
 use futures_util::stream::{self, StreamExt as _};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use blixard_core::time::UnixMillis;
+use blixard_model::time::UnixMillis;
 use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,

@@ -1,6 +1,6 @@
 //! The identity in a peer's certificate.
 
-use blixard_core::time::UnixMillis;
+use blixard_model::time::UnixMillis;
 use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;

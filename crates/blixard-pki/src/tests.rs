@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use blixard_core::time::UnixMillis;
+use blixard_model::time::UnixMillis;
 use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 

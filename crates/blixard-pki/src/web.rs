@@ -6,8 +6,8 @@ mod acceptance;
 
 use std::sync::Arc;
 
-use blixard_core::model::ingress::{CHAIN_MAX_BYTES, Issued, Origin};
-use blixard_core::time::UnixMillis;
+use blixard_model::certificate::{CHAIN_MAX_BYTES, Issued, Origin};
+use blixard_model::time::UnixMillis;
 use blixard_types::{Domain, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
 use rcgen::{CertificateParams, DistinguishedName, PublicKeyData as _};

@@ -24,8 +24,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use blixard_api::v1::AuditBatch;
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::AuditBatch;
 use blixard_types::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::v1::host_data_service_client::HostDataServiceClient;
+use blixard_api::v1::{HostBackupQuery, HostBackupRequest, HostBackupsRequest, OpenRepository};
+use blixard_convert::{decode_json, encode_json};
 use blixard_core::backups::ListedBackup;
 use blixard_core::model::data::{Images, NameSpan, StoredBackup};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
-use blixard_proto::v1::{HostBackupQuery, HostBackupRequest, HostBackupsRequest, OpenRepository};
-use blixard_proto::{decode_json, encode_json};
 use blixard_types::{RepositoryName, VmId};
 use tonic::transport::Channel;
 use tonic::{Code, Status};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use blixard_api::v1::AnnounceRequest;
+use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::rejection::{MembershipRejection, Rejection};
 use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 use blixard_core::model::{ClusterState, Roles};
-use blixard_proto::v1::AnnounceRequest;
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::Server;

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::LeaderRequest;
+use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::{ClusterState, Departure, Node, Role};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::LeaderRequest;
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_types::{NodeId, NodeName};
 use tokio::time::timeout;
 use tonic::Status;

@@ -6,12 +6,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use blixard_api::v1::peer_service_client::PeerServiceClient;
+use blixard_api::v1::{ProposeRequest, ReadIndexRequest, propose_response, read_index_response};
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{
     Applied, Consensus, LinearizeError, ProposeError, RaftStatus, SharedConsensus,
 };
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
-use blixard_proto::v1::{ProposeRequest, ReadIndexRequest, propose_response, read_index_response};
 use blixard_types::{LogPosition, NodeId};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;

@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use blixard_api::hint::hint_of;
 use blixard_core::model::Feature;
 use blixard_core::model::command::{
     AutomationCommand, Command, GitopsReport, GitopsRound, Outcome, TakeOver,
@@ -14,7 +15,6 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched};
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixProgress, Selection};
 use blixard_core::store::gc_roots::upload_root;
-use blixard_proto::hint::hint_of;
 use blixard_types::{GitopsName, RequestId, UploadId, chain};
 use tonic::Status;
 

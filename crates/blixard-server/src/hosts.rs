@@ -1,11 +1,11 @@
 //! Access to the console, guest, network, monitoring and data services of a node.
 
-use blixard_proto::v1::console_service_client::ConsoleServiceClient;
-use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
-use blixard_proto::v1::host_file_service_client::HostFileServiceClient;
-use blixard_proto::v1::host_guest_service_client::HostGuestServiceClient;
-use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
-use blixard_proto::v1::host_network_service_client::HostNetworkServiceClient;
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
+use blixard_api::v1::host_data_service_client::HostDataServiceClient;
+use blixard_api::v1::host_file_service_client::HostFileServiceClient;
+use blixard_api::v1::host_guest_service_client::HostGuestServiceClient;
+use blixard_api::v1::host_monitoring_service_client::HostMonitoringServiceClient;
+use blixard_api::v1::host_network_service_client::HostNetworkServiceClient;
 use blixard_types::NodeId;
 use futures_util::future::BoxFuture;
 use tonic::Status;

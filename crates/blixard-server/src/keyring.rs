@@ -14,6 +14,8 @@ mod secrets;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use blixard_api::v1::AuthorityRequest;
+use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::PeerStatus;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::Clock;
@@ -21,8 +23,6 @@ use blixard_core::time::UnixMillis;
 use blixard_pki::{
     Authority, Credentials, FileError, KeyFiles, MutualTls, PeerIdentity, Root, SigningRequest,
 };
-use blixard_proto::v1::AuthorityRequest;
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
 use tokio::sync::watch;
 use tonic::Status;

@@ -7,10 +7,10 @@ mod probe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::HostUsageRequest;
 use blixard_core::model::access::Grants;
 use blixard_core::problems::{ClusterView, Measurements, NodeSpace, Space, is_lost};
 use blixard_core::scheduler::Planner;
-use blixard_proto::v1::HostUsageRequest;
 use blixard_types::NodeId;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Mutex;

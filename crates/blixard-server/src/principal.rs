@@ -6,10 +6,10 @@
 //! API listener ─ token ───────▶ the token's user
 //! ```
 
+use blixard_convert::principal::told_principal;
 use blixard_core::model::PeerStatus;
 use blixard_core::model::command::{Command, Outcome};
 use blixard_core::model::{Principal, Role};
-use blixard_proto::principal::told_principal;
 use blixard_types::{CertificateSerial, NodeId, RequestId};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
@@ -48,7 +48,7 @@ impl Server {
         if bytes.is_empty() {
             return Ok(RequestId(self.entropy.id()));
         }
-        Ok(RequestId(blixard_proto::random_id("request_id", bytes)?))
+        Ok(RequestId(blixard_convert::random_id("request_id", bytes)?))
     }
 
     /// Proposes a command to the Raft log on behalf of an API caller, using the request ID of the call.
@@ -95,7 +95,7 @@ pub(crate) fn acting_for(
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::principal::{PRINCIPAL, principal_value};
+    use blixard_convert::principal::{PRINCIPAL, principal_value};
 
     use super::*;
 

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_convert::{
+    ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
+};
 use blixard_core::model::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::version::StateMachineVersion;
@@ -10,9 +13,6 @@ use blixard_core::model::{Feature, Principal};
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::rules::upgrade::NeedsUpgrade;
-use blixard_proto::{
-    ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
-};
 use blixard_types::RequestId;
 
 use crate::state_store::StateStore;
@@ -143,7 +143,7 @@ impl Proposer {
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::hint::hint_of;
+    use blixard_api::hint::hint_of;
     use blixard_types::ClusterId;
 
     use super::*;

@@ -100,10 +100,10 @@ fn progress_unknown(status: &Status) -> Status {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use blixard_api::hint::hint_of;
     use blixard_core::model::Role;
     use blixard_core::model::command::Command;
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_proto::hint::hint_of;
     use tonic::Code;
 
     use super::*;

@@ -8,11 +8,11 @@ mod digest;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
+use blixard_convert::{decode_envelope, encode_outcome};
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::model::ClusterState;
 use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
-use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{LogPosition, NodeId, Revision, Sha256Hash};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

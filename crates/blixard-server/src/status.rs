@@ -15,11 +15,11 @@ mod volume;
 use std::error::Error;
 use std::fmt::Write as _;
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::rules::upgrade::NeedsUpgrade;
-use blixard_proto::hint::with_hint;
 use blixard_types::{NodeName, VmId, chain};
 pub(crate) use nix::{closure, nix_command, root, take};
 use tonic::Status;

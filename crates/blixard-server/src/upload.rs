@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use blixard_api::v1::upload_request::{NarEnd, Offer, Part};
+use blixard_api::v1::upload_response::{Event, Taken, Wanted};
+use blixard_api::v1::{UploadRequest, UploadResponse};
+use blixard_convert::offered_source;
 use blixard_core::ports::sources::ContentSource;
 use blixard_core::store::gc_roots::upload_root;
-use blixard_proto::offered_source;
-use blixard_proto::v1::upload_request::{NarEnd, Offer, Part};
-use blixard_proto::v1::upload_response::{Event, Taken, Wanted};
-use blixard_proto::v1::{UploadRequest, UploadResponse};
 use blixard_types::{StorePath, UploadId};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;

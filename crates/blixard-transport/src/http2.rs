@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use blixard_api::http2::SESSION_WINDOW_BYTES;
 use blixard_peer::CANCELLED_CALLS_MAX;
-use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use tonic::transport::Server;
 
 /// Maximum number of concurrent calls on one connection to `api.listen`.

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
+use blixard_api::http2::SESSION_WINDOW_BYTES;
 use blixard_core::ports::peer::PeerAddress;
 use blixard_peer::{Channels, DialError, Dialer, GrpcPeers, Keepalive};
 use blixard_pki::{MutualTls, connected_peer};
-use blixard_proto::http2::SESSION_WINDOW_BYTES;
 use blixard_types::{NodeAddress, NodeId};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;

@@ -1,9 +1,9 @@
 //! Describes operations, snapshots and backups.
 
-use blixard_proto::split_console;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     MoveMethod, Operation, OperationKind, OperationStatus, Restore, Snapshot, SnapshotReason,
 };
+use blixard_model::codec::exit::split_console;
 
 use crate::{Label as _, age, one_line, size, utc};
 

@@ -1,6 +1,6 @@
 //! The names of statuses and of the API's other enum values. The CLI prints them in JSON, so they never change.
 
-use blixard_proto::v1::{self, Severity};
+use blixard_api::v1::{self, Severity};
 
 /// The status of a VM whose host does not respond. Its last reported status may be out of date.
 pub const HOST_DOWN: &str = "host down";

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::node_verdict::Merit;
-use blixard_proto::v1::{DeploymentRecord, WhoAmIResponse};
+use blixard_api::v1::node_verdict::Merit;
+use blixard_api::v1::{DeploymentRecord, WhoAmIResponse};
 
 /// Number of digits of a short Git revision.
 const COMMIT_DIGITS: usize = 8;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::{UsageResponse, VolumeUsage};
+use blixard_api::v1::{UsageResponse, VolumeUsage};
 
 /// The column `Use%` of df(1). Blocks that are reserved for root count as neither used nor available.
 pub fn percent_full(volume: &VolumeUsage) -> u64 {

@@ -1,6 +1,6 @@
 //! The changes that the dashboard can make. Each is one API call, and has an equivalent command.
 
-use blixard_proto::v1::{
+use blixard_api::v1::{
     self, Admission, CancelTaskRequest, ControlDeploymentRequest, DeployEvent, Desired, MoveVmRequest,
     MoveVolumesRequest, RestartVmRequest, RollbackRequest, RollbackVmRequest, RunTaskRequest,
     SetAdmissionRequest, SetDesiredRequest, deploy_event,

@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderValue, Request, Response};
-use blixard_proto::v1;
+use blixard_api::v1;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, StdError};

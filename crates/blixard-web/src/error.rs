@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use blixard_proto::hint::{hint_of, with_hint};
+use blixard_api::hint::{hint_of, with_hint};
 use maud::html;
 use tonic::{Code, Status};
 

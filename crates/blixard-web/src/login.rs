@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::http::header::SET_COOKIE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use blixard_proto::v1::WhoAmIRequest;
+use blixard_api::v1::WhoAmIRequest;
 use maud::html;
 use serde::Deserialize;
 use tonic::Status;

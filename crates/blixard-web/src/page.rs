@@ -22,7 +22,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, WhoAmIRequest, WhoAmIResponse};
+use blixard_api::v1::{ClusterHealth, ClusterHealthRequest, WhoAmIRequest, WhoAmIResponse};
 use maud::Markup;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;

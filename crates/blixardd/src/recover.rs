@@ -7,10 +7,10 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use blixard_convert::{ConvertError, encode_envelope};
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::model::command::Envelope;
 use blixard_core::ports::{Clock as _, Entropy as _};
-use blixard_proto::{ConvertError, encode_envelope};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::StateStore;
 use blixard_types::{NodeName, RequestId};

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fmt, fs};
 
+use blixard_api::v1::Rejoin;
 use blixard_core::ports::Clock as _;
 use blixard_pki::{FileError, JoinToken, JoinTokenError, KeyFiles};
-use blixard_proto::v1::Rejoin;
 use blixard_storage::DiskVolumes;
 use blixard_types::text::count;
 use clap::Args;

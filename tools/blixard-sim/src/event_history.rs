@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use blixard_api::v1::Event;
+use blixard_convert::event_view;
 use blixard_core::model::{Run, Vm};
-use blixard_proto::event_view;
-use blixard_proto::v1::Event;
 use blixard_server::StateStore;
 use blixard_types::{Epoch, NodeId, Revision, VmId};
 

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
+use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
+use blixard_convert::Hello;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts};
 use blixard_core::ports::BoxFuture;
@@ -12,10 +16,6 @@ use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, MoveLinks, Offload, Operations, ServerAccess};
-use blixard_proto::Hello;
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
-use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_server::{Server, succession};
 use blixard_types::DaemonId;
 use blixard_types::spec::Check;

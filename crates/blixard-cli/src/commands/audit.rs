@@ -1,7 +1,7 @@
 //! `blixard audit`.
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{AuditedCall, ListAuditRequest};
+use blixard_api::v1::{AuditedCall, ListAuditRequest};
+use blixard_model::Feature;
 use blixard_types::TenantName;
 use blixard_view::{cell, count, one_line, utc};
 use clap::Args;

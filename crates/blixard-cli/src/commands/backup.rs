@@ -6,11 +6,11 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     self, BackupSource, BackupStatusRequest, CreateVolumeBackupRequest, RestoreBackupRequest,
     VerifyBackupRequest,
 };
+use blixard_model::Feature;
 use blixard_types::{NodeName, RepositoryName, VmId};
 use blixard_view::{Label as _, one_line, utc};
 use clap::{Args, Subcommand};

@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{BuildLogRequest, FailedBuild, ListFailedBuildsRequest};
+use blixard_api::v1::{BuildLogRequest, FailedBuild, ListFailedBuildsRequest};
+use blixard_model::Feature;
 use blixard_view::{cell, lines, short_commit};
 use clap::Subcommand;
 use serde_json::{Value, json};

@@ -13,9 +13,9 @@ mod upload;
 
 use std::time::Duration;
 
-use blixard_proto::missing_input::missing_input_of;
-use blixard_proto::position::position_of;
-use blixard_proto::v1::DeployRequest;
+use blixard_api::missing_input::missing_input_of;
+use blixard_api::position::position_of;
+use blixard_api::v1::DeployRequest;
 use blixard_view::{lines, one_line};
 use clap::Args;
 use tonic::{Code, Status};

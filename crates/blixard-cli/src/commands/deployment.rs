@@ -4,10 +4,10 @@ mod follow;
 
 use std::io::{self, Write as _};
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest,
 };
+use blixard_model::Feature;
 use blixard_types::TenantName;
 use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
 use clap::{Args, Subcommand};

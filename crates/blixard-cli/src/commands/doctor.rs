@@ -4,7 +4,7 @@ mod checks;
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{ListDomainsRequest, ListNodesRequest, StatusRequest};
+use blixard_api::v1::{ListDomainsRequest, ListNodesRequest, StatusRequest};
 use blixard_view::count;
 use serde::Serialize;
 

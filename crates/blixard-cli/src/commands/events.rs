@@ -2,8 +2,8 @@
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::watch_response::Answer;
-use blixard_proto::v1::{Compacted, WatchRequest};
+use blixard_api::v1::watch_response::Answer;
+use blixard_api::v1::{Compacted, WatchRequest};
 use blixard_types::VmId;
 use blixard_view::{one_line, utc};
 use clap::Args;

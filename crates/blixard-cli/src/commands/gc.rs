@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse};
+use blixard_api::v1::{CollectGarbageRequest, CollectGarbageResponse};
 use blixard_view::{count, one_line, size};
 use clap::Args;
 use serde::Serialize;

@@ -4,8 +4,8 @@ mod sync;
 
 use std::io::{self, Write as _};
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{ControlGitopsRequest, GitopsRepository, ListGitopsRequest};
+use blixard_api::v1::{ControlGitopsRequest, GitopsRepository, ListGitopsRequest};
+use blixard_model::Feature;
 use blixard_types::GitopsName;
 use blixard_view::{Label as _, cell, one_line, short_commit};
 use clap::{Args, Subcommand};

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{self, ListDomainsRequest, RenewCertificateRequest};
+use blixard_api::v1::{self, ListDomainsRequest, RenewCertificateRequest};
+use blixard_model::Feature;
 use blixard_types::Domain;
 use blixard_view::{Label as _, cell, one_line};
 use clap::Subcommand;

@@ -2,8 +2,8 @@
 
 use std::io::{self, Write as _};
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{self, CheckNetworkRequest};
+use blixard_api::v1::{self, CheckNetworkRequest};
+use blixard_model::Feature;
 use blixard_view::{count, one_line};
 use clap::Subcommand;
 use serde::Serialize;

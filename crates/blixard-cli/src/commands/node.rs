@@ -7,7 +7,7 @@ mod lost;
 mod remove;
 mod update;
 
-use blixard_proto::v1::RenameNodeRequest;
+use blixard_api::v1::RenameNodeRequest;
 use blixard_types::NodeName;
 use clap::{Args, Subcommand};
 
@@ -15,7 +15,7 @@ use crate::args::StaleArg;
 use crate::args::selector::SelectorArg;
 use crate::error::Result;
 use crate::session::{Session, call, request_id};
-use blixard_proto::v1::Admission;
+use blixard_api::v1::Admission;
 use drain::DrainArgs;
 use lost::LostArgs;
 use remove::RemoveArgs;

@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{ListReceiversRequest, NotificationReceiver, TestReceiverRequest};
+use blixard_api::v1::{ListReceiversRequest, NotificationReceiver, TestReceiverRequest};
+use blixard_model::Feature;
 use blixard_types::ReceiverName;
 use blixard_view::{cell, one_line};
 use clap::Subcommand;

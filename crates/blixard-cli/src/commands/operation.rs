@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest};
+use blixard_api::v1::{self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest};
+use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{Label as _, age, one_line, operation_note, operation_status};
 use clap::Subcommand;

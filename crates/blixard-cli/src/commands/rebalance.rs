@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use blixard_proto::v1::{self, RebalanceRequest};
+use blixard_api::v1::{self, RebalanceRequest};
 use blixard_view::{duration, one_line};
 use clap::Args;
 use serde::Serialize;

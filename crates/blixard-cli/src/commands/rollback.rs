@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::{DeploymentStep, RollbackPreview, RollbackRequest};
+use blixard_api::v1::{DeploymentStep, RollbackPreview, RollbackRequest};
 use blixard_view::{flake_of, one_line, short_commit};
 use clap::Args;
 use serde_json::{Value, json};

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     ApplySecretsRequest, DeleteSecretRequest, ListSecretsRequest, SecretInfo, SecretRequest, SecretRollout,
     SetSecretRequest,
 };
+use blixard_model::Feature;
 use blixard_types::{SECRET_MAX_BYTES, SecretId, TenantName};
 use blixard_view::{one_line, utc};
 use clap::Subcommand;

@@ -4,11 +4,11 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::restore_snapshot_request::Source;
-use blixard_proto::v1::{
+use blixard_api::v1::restore_snapshot_request::Source;
+use blixard_api::v1::{
     self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
 };
+use blixard_model::Feature;
 use blixard_types::{SnapshotName, VmId};
 use blixard_view::{Label as _, mebibytes, snapshot_note};
 use clap::{Args, Subcommand};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{self, StatusRequest};
+use blixard_api::v1::{self, StatusRequest};
 use blixard_view::{node_status, one_line};
 use serde::Serialize;
 

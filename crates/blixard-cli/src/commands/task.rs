@@ -5,11 +5,11 @@ mod console;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::task_service_client::TaskServiceClient;
-use blixard_proto::v1::{
+use blixard_api::v1::task_service_client::TaskServiceClient;
+use blixard_api::v1::{
     CancelTaskRequest, ListTasksRequest, RunTaskRequest, TaskInfo, TaskRun, TaskRunStatus, WaitTaskRequest,
 };
+use blixard_model::Feature;
 use blixard_types::{TenantName, VmId};
 use blixard_view::{Label as _, cell, count, one_line, time_taken, truncate, utc};
 use clap::{Args, Subcommand};

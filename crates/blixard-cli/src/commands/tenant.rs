@@ -2,8 +2,8 @@
 
 use std::io;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{self, ListTenantsRequest};
+use blixard_api::v1::{self, ListTenantsRequest};
+use blixard_model::Feature;
 use blixard_view::{cell, size_of_mib};
 use clap::Subcommand;
 use serde::Serialize;

@@ -3,11 +3,11 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_pki::AccessToken;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     CreateApiTokenRequest, ListApiTokensRequest, RenewApiTokenRequest, RevokeApiTokenRequest,
 };
+use blixard_model::Feature;
+use blixard_pki::AccessToken;
 use blixard_types::NodeAddress;
 use blixard_view::{one_line, utc};
 use clap::{Args, Subcommand};

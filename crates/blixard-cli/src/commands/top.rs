@@ -5,8 +5,8 @@ pub(crate) mod report;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{ClusterHealthRequest, UsageRequest};
+use blixard_api::v1::{ClusterHealthRequest, UsageRequest};
+use blixard_model::Feature;
 use blixard_types::TenantName;
 use blixard_view::{one_line, sanitize, utc};
 use clap::{Args, ValueEnum};

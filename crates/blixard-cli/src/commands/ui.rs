@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::ClusterHealthRequest;
+use blixard_api::hint::with_hint;
+use blixard_api::v1::ClusterHealthRequest;
+use blixard_model::Feature;
 use blixard_web::{Api, Dashboard, Login, OneTimeLink};
 use clap::Args;
 use tokio::net::TcpListener;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{self, ListUsersRequest};
+use blixard_api::v1::{self, ListUsersRequest};
+use blixard_model::Feature;
 use blixard_view::{cell, user_roles, utc};
 use clap::Subcommand;
 use serde::Serialize;

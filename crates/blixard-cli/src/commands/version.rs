@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::StatusRequest;
+use blixard_api::v1::StatusRequest;
 use blixard_view::one_line;
 
 use crate::connect::Target;

@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::str::FromStr;
 use std::time::Duration;
 
-use blixard_proto::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest, ForgetVolumesResponse};
+use blixard_api::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest, ForgetVolumesResponse};
 use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{NameError, TenantName, VmId, VolumeId, VolumeName};
 use blixard_view::{duration, mebibytes, one_line};

@@ -1,7 +1,7 @@
 //! `blixard whoami`, and the tenant of names that have none.
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::WhoAmIRequest;
+use blixard_api::v1::WhoAmIRequest;
+use blixard_model::Feature;
 use blixard_types::TenantName;
 use blixard_view::{caller_roles, one_line};
 use serde_json::json;

@@ -6,9 +6,9 @@
 use std::io;
 use std::time::Duration;
 
+use blixard_api::v1::StatusRequest;
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_pki::{AccessToken, ApiClientError, KeyPin, api_client};
-use blixard_proto::v1::StatusRequest;
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_types::{NodeAddress, chain};
 use hyper::header::HeaderValue;
 use hyper_util::rt::TokioIo;

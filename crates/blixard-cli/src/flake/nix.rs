@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use blixard_proto::v1::FlakeSource;
+use blixard_api::v1::FlakeSource;
 use blixard_types::{HashError, Sha256Hash, StorePath, StorePathError};
 use blixard_view::lines;
 use bytes::{Bytes, BytesMut};

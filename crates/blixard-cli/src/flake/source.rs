@@ -1,6 +1,6 @@
 //! Parses `nix flake metadata --json`, and derives a flake ID that is stable across commits. Pure.
 
-use blixard_proto::v1::{FlakeSource, GitTree};
+use blixard_api::v1::{FlakeSource, GitTree};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::Deserialize;
 use serde_json::Value;

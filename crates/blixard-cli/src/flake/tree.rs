@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use blixard_proto::SourcePosition;
+use blixard_api::position::SourcePosition;
 
 /// The root directory of a local source, ignoring its `dir` parameter.
 pub(crate) fn local_tree(source_id: &str) -> Option<PathBuf> {

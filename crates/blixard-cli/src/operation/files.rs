@@ -4,10 +4,10 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use blixard_core::model::Feature;
+use blixard_api::v1::files_part::{End, Part};
+use blixard_api::v1::{FileEntry, FilesPart, ReadFilesRequest};
 use blixard_guest::archive::{self, Destination};
-use blixard_proto::v1::files_part::{End, Part};
-use blixard_proto::v1::{FileEntry, FilesPart, ReadFilesRequest};
+use blixard_model::Feature;
 use blixard_view::{one_line, short_backup_id, size, utc};
 use serde_json::json;
 use tonic::Streaming;

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use blixard_proto::v1::{self, VmStatus};
+use blixard_api::v1::{self, VmStatus};
 use blixard_types::VmId;
 use blixard_view::{Label as _, restore_preview};
 use clap::Args;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_proto::v1;
+use blixard_api::v1;
 use blixard_view::{cell, utc};
 use serde::Serialize;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_proto::v1::data_identities::entry::Image;
-use blixard_proto::v1::{DataIdentities, ListSnapshotsRequest, ListVolumesRequest, Snapshot};
+use blixard_api::v1::data_identities::entry::Image;
+use blixard_api::v1::{DataIdentities, ListSnapshotsRequest, ListVolumesRequest, Snapshot};
 use blixard_view::one_line;
 
 use crate::compatibility::lacks_method;

@@ -1,6 +1,6 @@
 //! The summary of a deployment's record.
 
-use blixard_proto::v1::DeploymentRecord;
+use blixard_api::v1::DeploymentRecord;
 use blixard_view::{Label as _, one_line};
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
 
 /// Prints what a deployment means for data. An older daemon does not know that.
 pub(crate) async fn report_notes(session: &mut Session<'_>, number: u64) {
-    let request = blixard_proto::v1::GetDeploymentRequest { number, stale: true };
+    let request = blixard_api::v1::GetDeploymentRequest { number, stale: true };
     let Ok(notes) = session.deployments().notes(call(request)).await else { return };
     for line in notes.into_inner().lines {
         match line.strip_prefix("warning: ") {

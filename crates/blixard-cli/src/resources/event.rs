@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use blixard_proto::v1;
+use blixard_api::v1;
 use blixard_view::one_line;
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! Text and JSON output about failover, in `status` and `cluster failover`.
 
-use blixard_proto::v1::FailoverStatus;
+use blixard_api::v1::FailoverStatus;
 use serde::Serialize;
 
 use crate::output::list;

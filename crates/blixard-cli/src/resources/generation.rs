@@ -1,6 +1,6 @@
 //! A VM's generation in JSON output.
 
-use blixard_proto::v1::{self, GenerationOutcome};
+use blixard_api::v1::{self, GenerationOutcome};
 use blixard_types::Sha256Hash;
 use blixard_view::Label;
 use serde::Serialize;

@@ -5,8 +5,8 @@
 
 use std::io::Write;
 
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{self, GetVmRequest, ListVmsRequest, VmStatus};
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::{self, GetVmRequest, ListVmsRequest, VmStatus};
 use blixard_types::VmId;
 use blixard_view::Label as _;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! Lines of a guest's console and journal.
 
-use blixard_proto::v1::{self, GuestJournalEntry};
+use blixard_api::v1::{self, GuestJournalEntry};
 use blixard_view::one_line;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::{self, ListNodesRequest};
+use blixard_api::v1::{self, ListNodesRequest};
 use blixard_view::{Label as _, node_status, truncate};
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! A long operation in JSON output, and its progress and result as text.
 
-use blixard_proto::v1::{self, OperationKind, OperationPhase, OperationStatus};
+use blixard_api::v1::{self, OperationKind, OperationPhase, OperationStatus};
 use blixard_view::{
     Label as _, move_route, one_line, operation_progress, restore_source, short_backup_id, size,
 };

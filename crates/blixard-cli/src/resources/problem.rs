@@ -1,7 +1,7 @@
 //! A problem of the cluster.
 
-use blixard_proto::v1;
-use blixard_proto::v1::problem::Subject;
+use blixard_api::v1;
+use blixard_api::v1::problem::Subject;
 use blixard_view::one_line;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
+use blixard_api::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
 use blixard_view::one_line;
 
 use crate::connect::{Channel, Target, connect};

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{self, GetVmRequest, ListVmsRequest};
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::{self, GetVmRequest, ListVmsRequest};
 use blixard_types::{TenantName, VmId};
 use blixard_view::{Label as _, cell};
 use serde::Serialize;

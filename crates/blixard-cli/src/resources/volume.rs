@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_proto::v1::{self, ListVolumesRequest, UsageRequest, VolumeState};
+use blixard_api::v1::{self, ListVolumesRequest, UsageRequest, VolumeState};
 use blixard_types::TenantName;
 use blixard_view::{Label as _, percent_full, volume_usage, volume_use};
 use serde::Serialize;

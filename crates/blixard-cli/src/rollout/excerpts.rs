@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::GuestJournalRequest;
+use blixard_api::v1::GuestJournalRequest;
 use blixard_types::spec::failed_units;
 use blixard_view::indent_below;
 use tonic::Status;

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_proto::split_console;
-use blixard_proto::v1::Stage;
-use blixard_proto::v1::deploy_event::StageReached;
+use blixard_api::v1::Stage;
+use blixard_api::v1::deploy_event::StageReached;
+use blixard_model::codec::exit::split_console;
 use blixard_view::{Label as _, count, indent_below, one_line};
 use serde::Serialize;
 
@@ -166,7 +166,7 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
         (Stage::Failed, Some(_)) => ("healthy".to_owned(), ';'),
         (Stage::Waiting, Some(_)) => ("healthy, waiting".to_owned(), ':'),
         (Stage::Stopped, _) if reached.scheduled => ("scheduled".to_owned(), ':'),
-        (Stage::Starting, _) if detail == blixard_proto::SWITCH_DETAIL => {
+        (Stage::Starting, _) if detail == blixard_api::SWITCH_DETAIL => {
             return format!("{}: switching{on}", reached.vm);
         }
         (Stage::Checking, _) => (format!("running{on}, checking health"), ':'),

@@ -4,11 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_proto::split_console;
-use blixard_proto::v1::deploy_event::{
-    Accepted, BuildLog, Building, Evaluated, Event, Planned, StageReached,
-};
-use blixard_proto::v1::{DeployedVm, Stage, VmAddress, VmChange};
+use blixard_api::v1::deploy_event::{Accepted, BuildLog, Building, Evaluated, Event, Planned, StageReached};
+use blixard_api::v1::{DeployedVm, Stage, VmAddress, VmChange};
+use blixard_model::codec::exit::split_console;
 use blixard_types::derivation_name;
 use blixard_view::{Label as _, count, lines, one_line};
 use tokio::time::Instant;
@@ -67,7 +65,7 @@ pub(crate) struct RolloutProgress {
     /// VMs that were removed from the flake.
     pub(crate) unlisted: Vec<Unlisted>,
     /// The rehearsals that have ended.
-    pub(crate) rehearsals: Vec<blixard_proto::v1::Operation>,
+    pub(crate) rehearsals: Vec<blixard_api::v1::Operation>,
     rehearsal: OperationProgress,
     addresses: BTreeMap<String, VmAddress>,
     last_line: String,

@@ -3,7 +3,7 @@
 //! The status `awaiting-promotion` is not enough. It appears when the first group's canaries are healthy, while other
 //! groups may still be updating, and `deployment promote` would not approve their canaries yet.
 
-use blixard_core::frozen::rollout::Wait;
+use blixard_model::rollout_wait::Wait;
 
 /// A VM whose update has not ended.
 pub(crate) struct Unfinished<'a> {

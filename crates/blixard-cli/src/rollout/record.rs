@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::{DeploymentRecord, DeploymentStep, DeploymentStepStatus};
+use blixard_api::v1::{DeploymentRecord, DeploymentStep, DeploymentStepStatus};
 use blixard_view::{Label as _, one_line};
 
 use super::promotion::{self, Unfinished};

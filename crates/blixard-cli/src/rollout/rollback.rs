@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{RollbackRequest, RollbackVmRequest, ScaleRequest};
+use blixard_api::v1::{RollbackRequest, RollbackVmRequest, ScaleRequest};
+use blixard_model::Feature;
 use blixard_types::VmId;
 use bytes::Bytes;
 use clap::Args;

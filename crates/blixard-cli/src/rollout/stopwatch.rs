@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blixard_proto::v1::Stage;
-use blixard_proto::v1::deploy_event::Event;
+use blixard_api::v1::Stage;
+use blixard_api::v1::deploy_event::Event;
 use tokio::time::Instant;
 
 const STAGES: [&str; 5] = ["upload", "evaluate", "build", "transfer", "boot"];
@@ -80,7 +80,7 @@ impl Stopwatch {
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::v1::deploy_event::{Accepted, Building, Evaluated, Evaluating, StageReached};
+    use blixard_api::v1::deploy_event::{Accepted, Building, Evaluated, Evaluating, StageReached};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Output for deployed VMs that their flake no longer defines.
 
-use blixard_proto::v1::UnlistedVm;
+use blixard_api::v1::UnlistedVm;
 use blixard_view::one_line;
 use serde::Serialize;
 

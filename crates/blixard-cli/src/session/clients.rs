@@ -1,6 +1,6 @@
 //! Clients of the daemon's services.
 
-use blixard_proto::v1;
+use blixard_api::v1;
 
 use super::Session;
 use crate::connect::Channel;

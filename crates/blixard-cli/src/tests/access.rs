@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use blixard_api::v1;
+use blixard_api::v1::access_service_client::AccessServiceClient;
+use blixard_api::v1::access_service_server::{AccessService, AccessServiceServer};
+use blixard_api::v1::audit_service_server::{AuditService, AuditServiceServer};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
-use blixard_proto::v1;
-use blixard_proto::v1::access_service_client::AccessServiceClient;
-use blixard_proto::v1::access_service_server::{AccessService, AccessServiceServer};
-use blixard_proto::v1::audit_service_server::{AuditService, AuditServiceServer};
 use serde_json::json;
 use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::Notify;

@@ -1,8 +1,8 @@
 //! `blixard cluster …`, `blixard node remove`, `blixard events` and `blixard watch`.
 
-use blixard_proto::v1::watch_response::Answer;
-use blixard_proto::v1::{Compacted, Event, MemberReport, MemberRole, MemberStatus, RemoveNodeResponse};
-use blixard_proto::v1::{StatusResponse, StorageUse, WatchResponse};
+use blixard_api::v1::watch_response::Answer;
+use blixard_api::v1::{Compacted, Event, MemberReport, MemberRole, MemberStatus, RemoveNodeResponse};
+use blixard_api::v1::{StatusResponse, StorageUse, WatchResponse};
 
 use super::daemon::{Daemon, Script};
 

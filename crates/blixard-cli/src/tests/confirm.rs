@@ -1,6 +1,6 @@
 //! Destructive commands show a preview, and require `--confirm`.
 
-use blixard_proto::v1::{ForgottenVolume, VmStatus, Volume};
+use blixard_api::v1::{ForgottenVolume, VmStatus, Volume};
 
 use super::daemon::{Daemon, Script};
 use super::vm::vm;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use blixard_proto::v1::VmStatus;
+use blixard_api::v1::VmStatus;
 
 use super::daemon::{Daemon, Script};
 use super::vm::{shop, vm};

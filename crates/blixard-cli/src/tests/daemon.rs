@@ -3,27 +3,27 @@
 mod cluster;
 mod deployment;
 
-use blixard_proto::v1;
-use blixard_proto::v1::local_service_server::{LocalService, LocalServiceServer};
+use blixard_api::v1;
+use blixard_api::v1::local_service_server::{LocalService, LocalServiceServer};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
-use blixard_proto::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
-use blixard_proto::v1::deploy_service_server::{DeployService, DeployServiceServer};
-use blixard_proto::v1::deployment_service_server::DeploymentServiceServer;
-use blixard_proto::v1::guest_service_server::GuestServiceServer;
-use blixard_proto::v1::monitoring_service_server::MonitoringServiceServer;
-use blixard_proto::v1::network_service_server::NetworkServiceServer;
-use blixard_proto::v1::placement_service_server::{PlacementService, PlacementServiceServer};
-use blixard_proto::v1::snapshot_service_server::SnapshotServiceServer;
-use blixard_proto::v1::store_service_server::{StoreService, StoreServiceServer};
-use blixard_proto::v1::vm_service_server::{VmService, VmServiceServer};
-use blixard_proto::v1::volume_service_server::{VolumeService, VolumeServiceServer};
-use blixard_proto::v1::{
+use blixard_api::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use blixard_api::v1::deploy_service_server::{DeployService, DeployServiceServer};
+use blixard_api::v1::deployment_service_server::DeploymentServiceServer;
+use blixard_api::v1::guest_service_server::GuestServiceServer;
+use blixard_api::v1::monitoring_service_server::MonitoringServiceServer;
+use blixard_api::v1::network_service_server::NetworkServiceServer;
+use blixard_api::v1::placement_service_server::{PlacementService, PlacementServiceServer};
+use blixard_api::v1::snapshot_service_server::SnapshotServiceServer;
+use blixard_api::v1::store_service_server::{StoreService, StoreServiceServer};
+use blixard_api::v1::vm_service_server::{VmService, VmServiceServer};
+use blixard_api::v1::volume_service_server::{VolumeService, VolumeServiceServer};
+use blixard_api::v1::{
     CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
 };
-use blixard_proto::v1::{
+use blixard_api::v1::{
     CreateTokenRequest, CreateTokenResponse, DeclareLostRequest, DeclareLostResponse, DeleteVmRequest,
     DeleteVmResponse, DeployEvent, DeployRequest, ExplainVmRequest, ExplainVmResponse, GetVmRequest,
     InitRequest, InitResponse, ListNodesRequest, ListNodesResponse, ListVmsRequest, ListVmsResponse, LogLine,
@@ -31,11 +31,11 @@ use blixard_proto::v1::{
     SetAdmissionResponse, SetDesiredRequest, StatusRequest, StatusResponse, UploadRequest, UploadResponse,
     Vm, WatchRequest, WatchResponse, upload_request, upload_response,
 };
-use blixard_proto::v1::{
+use blixard_api::v1::{
     DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse,
 };
-use blixard_proto::v1::{ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Volume};
-use blixard_proto::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
+use blixard_api::v1::{ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Volume};
+use blixard_api::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
@@ -54,7 +54,7 @@ pub(super) struct Script {
     /// How often the cluster was recovered.
     pub(super) recoveries: u64,
     pub(super) volumes: Vec<Volume>,
-    pub(super) export: Vec<Result<blixard_proto::v1::ExportVolumeResponse, Status>>,
+    pub(super) export: Vec<Result<blixard_api::v1::ExportVolumeResponse, Status>>,
     pub(super) forgotten: Vec<ForgottenVolume>,
     /// The response to start, stop and restart.
     pub(super) changed: Option<Result<Vm, Status>>,
@@ -166,7 +166,7 @@ impl Services {
         let vm = self.vms().iter().find(|vm| vm.vm == name);
         let unknown = || {
             let status = Status::not_found(format!("VM {name} not found"));
-            blixard_proto::hint::with_hint(status, "list the VMs with `blixard vm list`")
+            blixard_api::hint::with_hint(status, "list the VMs with `blixard vm list`")
         };
         vm.cloned().ok_or_else(unknown)
     }
@@ -292,11 +292,11 @@ impl VolumeService for Services {
         Ok(Response::new(DeleteVolumeResponse { volume, gone: self.script.gone && !dry_run }))
     }
 
-    type ExportStream = Streamed<blixard_proto::v1::ExportVolumeResponse>;
+    type ExportStream = Streamed<blixard_api::v1::ExportVolumeResponse>;
 
     async fn export(
         &self,
-        _: Request<blixard_proto::v1::ExportVolumeRequest>,
+        _: Request<blixard_api::v1::ExportVolumeRequest>,
     ) -> Result<Response<Self::ExportStream>, Status> {
         Ok(Response::new(stream::iter(self.script.export.clone()).boxed()))
     }

@@ -3,12 +3,12 @@
 use std::io::{self, Write};
 use std::rc::Rc;
 
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::deploy_event::{
+use blixard_api::hint::with_hint;
+use blixard_api::v1::deploy_event::{
     Accepted, Addresses, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned,
     StageReached,
 };
-use blixard_proto::v1::{
+use blixard_api::v1::{
     DeployEvent, DeployedVm, Fate, PlannedVm, PortProtocol, Stage, VmAddress, VmChange, VmPort,
 };
 use tokio::sync::Notify;
@@ -105,7 +105,7 @@ pub(super) async fn deploy(events: Events, nix: &FakeNix, words: &str) -> Run {
 
 #[tokio::test]
 async fn reasons_for_evaluations_are_printed_on_request_as_plain_text() {
-    use blixard_proto::v1::deploy_event::{CacheMiss, Evaluated};
+    use blixard_api::v1::deploy_event::{CacheMiss, Evaluated};
     let miss =
         CacheMiss { attribute: "microvms.web".to_owned(), reason: "a\n\u{1b}[2J.nix changed".to_owned() };
     let mut events = all_well();

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use blixard_proto::v1::deploy_event::{Accepted, Event, Unlisted};
-use blixard_proto::v1::{DeployedVm, Stage, UnlistedVm};
+use blixard_api::v1::deploy_event::{Accepted, Event, Unlisted};
+use blixard_api::v1::{DeployedVm, Stage, UnlistedVm};
 use tokio::sync::Notify;
 
 use super::daemon::{Daemon, Script};
@@ -58,7 +58,7 @@ async fn no_wait(events: Events, flags: &str) -> Run {
 
 #[tokio::test]
 async fn until_promotion_fails_if_another_vm_has_failed() {
-    let promotion = blixard_core::frozen::rollout::Wait::Promotion(7).to_string();
+    let promotion = blixard_model::rollout_wait::Wait::Promotion(7).to_string();
     for (other, code) in [(Stage::Healthy, 0), (Stage::Failed, 8)] {
         let vms =
             ["shop/web-1", "shop/db"].map(|vm| DeployedVm { vm: vm.to_owned(), ..DeployedVm::default() });

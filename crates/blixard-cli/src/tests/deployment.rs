@@ -1,7 +1,7 @@
 //! `blixard deployment`, `rollback`, `vm rollback`, and the order in a plan.
 
-use blixard_proto::v1::deploy_event::{Accepted, Event, Finished, Planned};
-use blixard_proto::v1::{
+use blixard_api::v1::deploy_event::{Accepted, Event, Finished, Planned};
+use blixard_api::v1::{
     DeployedVm, DeploymentKind, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus,
     Fate, PlannedVm, Stage, VmChange,
 };

@@ -1,6 +1,6 @@
 //! `blixard doctor`, on a fake machine.
 
-use blixard_proto::v1::{MemberStatus, StatusResponse};
+use blixard_api::v1::{MemberStatus, StatusResponse};
 
 use super::blixard_with;
 use super::daemon::{Daemon, Script};

@@ -1,7 +1,7 @@
 //! `blixard node drain`.
 
-use blixard_proto::v1::node_verdict::{Merit, Verdict};
-use blixard_proto::v1::{
+use blixard_api::v1::node_verdict::{Merit, Verdict};
+use blixard_api::v1::{
     ExplainVmResponse, NodeState, NodeVerdict, SetAdmissionResponse, StayingVm, Vm, VmStatus,
 };
 

@@ -1,7 +1,7 @@
 //! `blixard vm explain`.
 
-use blixard_proto::v1::node_verdict::{Merit, Verdict};
-use blixard_proto::v1::{Event, ExplainVmResponse, NodeVerdict, VmStatus};
+use blixard_api::v1::node_verdict::{Merit, Verdict};
+use blixard_api::v1::{Event, ExplainVmResponse, NodeVerdict, VmStatus};
 
 use super::daemon::{Daemon, Script};
 

@@ -1,13 +1,13 @@
 //! List filters and optional details.
 
-use blixard_proto::v1::{LogLine, VmStatus};
+use blixard_api::v1::{LogLine, VmStatus};
 
 use super::daemon::{Daemon, Script};
 use super::vm::vm;
 
 #[tokio::test]
 async fn vm_list_filters_by_node_and_status() {
-    let elsewhere = blixard_proto::v1::Vm { node: "b".to_owned(), ..vm("shop/db", VmStatus::Failed) };
+    let elsewhere = blixard_api::v1::Vm { node: "b".to_owned(), ..vm("shop/db", VmStatus::Failed) };
     let vms = vec![vm("shop/web", VmStatus::Failed), elsewhere, vm("shop/ok", VmStatus::Healthy)];
     let daemon = Daemon::start(Script { vms, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm list --status failed").await, @"
@@ -45,7 +45,7 @@ async fn pending_vm_is_not_listed_on_last_node() {
 #[tokio::test]
 async fn vm_show_summarizes_spec() {
     let spec = include_str!("../../../../checks/offline/snapshots/whole.spec.json");
-    let whole = blixard_proto::v1::Vm { spec: spec.to_owned(), ..vm("shop/web", VmStatus::Healthy) };
+    let whole = blixard_api::v1::Vm { spec: spec.to_owned(), ..vm("shop/web", VmStatus::Healthy) };
     let daemon = Daemon::start(Script { vms: vec![whole], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm show shop/web").await, @"
     Name:         shop/web
@@ -78,8 +78,8 @@ async fn timestamps_flag_prefixes_log_lines() {
 #[tokio::test]
 async fn uptime_and_exit_status_are_shown() {
     let up =
-        blixard_proto::v1::Vm { started_at_ms: super::NOW_MS - 90_000, ..vm("shop/web", VmStatus::Healthy) };
-    let ended = blixard_proto::v1::Vm { exit_status: Some(7), ..vm("shop/job", VmStatus::Failed) };
+        blixard_api::v1::Vm { started_at_ms: super::NOW_MS - 90_000, ..vm("shop/web", VmStatus::Healthy) };
+    let ended = blixard_api::v1::Vm { exit_status: Some(7), ..vm("shop/job", VmStatus::Failed) };
     let daemon = Daemon::start(Script { vms: vec![up, ended], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm list -o wide").await, @"
     NAME       STATUS    NODE   GENERATION   VCPUS   MEMORY    UPTIME   AGE   LABELS   REASON

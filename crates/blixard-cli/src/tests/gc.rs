@@ -1,6 +1,6 @@
 //! `blixard gc`.
 
-use blixard_proto::v1::{CollectGarbageResponse, ForgottenGeneration};
+use blixard_api::v1::{CollectGarbageResponse, ForgottenGeneration};
 
 use super::daemon::{Daemon, Script};
 

@@ -1,7 +1,7 @@
 //! Commands that are given the name of a group of replicas.
 
-use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::{LogLine, Vm, VmStatus};
+use blixard_api::v1::guest_output::Output;
+use blixard_api::v1::{LogLine, Vm, VmStatus};
 
 use super::daemon::{Daemon, Script};
 use super::guest::Echo;

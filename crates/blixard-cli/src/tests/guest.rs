@@ -1,12 +1,10 @@
 //! The commands that use the guest agent.
 
-use blixard_proto::v1::deploy_event::Event;
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::guest_service_server::GuestService;
-use blixard_proto::v1::{
-    GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, JournalQuery, Stage,
-};
+use blixard_api::v1::deploy_event::Event;
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_output::Output;
+use blixard_api::v1::guest_service_server::GuestService;
+use blixard_api::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, JournalQuery, Stage};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
@@ -128,7 +126,7 @@ async fn journal_is_sanitized_in_both_formats() {
 
 fn replicas() -> Daemon {
     let spec = r#"{"labels": {"app": "shop"}, "agent": {}}"#;
-    let replica = |vm: &str| blixard_proto::v1::Vm {
+    let replica = |vm: &str| blixard_api::v1::Vm {
         vm: vm.to_owned(),
         group: "default/api".to_owned(),
         spec: spec.to_owned(),

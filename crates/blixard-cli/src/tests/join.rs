@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use blixard_proto::v1::{Role, TokenInfo};
+use blixard_api::v1::{Role, TokenInfo};
 
 use super::daemon::{Daemon, Script};
 use super::{Run, blixard_with};

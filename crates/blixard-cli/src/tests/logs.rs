@@ -1,9 +1,9 @@
 //! `blixard vm logs`.
 
-use blixard_proto::v1::{Vm, VmStatus};
+use blixard_api::v1::{Vm, VmStatus};
 use std::io::{self, Write};
 
-use blixard_proto::v1::{LogLine, LogLineKind};
+use blixard_api::v1::{LogLine, LogLineKind};
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};

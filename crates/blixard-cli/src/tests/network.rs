@@ -1,7 +1,7 @@
 //! The network commands, and addresses and ports in `vm list` and `vm show`.
 
-use blixard_proto::v1::network_service_server::NetworkService;
-use blixard_proto::v1::{self, PortProtocol, VmStatus};
+use blixard_api::v1::network_service_server::NetworkService;
+use blixard_api::v1::{self, PortProtocol, VmStatus};
 use serde_json::json;
 use tonic::{Request, Response, Status};
 

@@ -1,9 +1,9 @@
 //! `blixard node …` and `blixard status`.
 
-use blixard_proto::v1::VmStatus;
-use blixard_proto::v1::{HostTerms, ListNodesResponse, Node, NodeFacts, NodeState, Role, StatusResponse};
+use blixard_api::v1::VmStatus;
+use blixard_api::v1::{HostTerms, ListNodesResponse, Node, NodeFacts, NodeState, Role, StatusResponse};
 
-use blixard_proto::v1::SetAdmissionResponse;
+use blixard_api::v1::SetAdmissionResponse;
 
 use super::daemon::{Daemon, Script};
 use super::vm::vm;

@@ -1,6 +1,6 @@
 //! `rebalance` and `cluster preemption`.
 
-use blixard_proto::v1::{HostShare, RebalanceResponse, VmMove};
+use blixard_api::v1::{HostShare, RebalanceResponse, VmMove};
 
 use super::daemon::{Daemon, Script};
 

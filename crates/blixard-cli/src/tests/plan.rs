@@ -1,7 +1,7 @@
 //! `blixard plan`, `deploy --plan` and `vm diff`.
 
-use blixard_proto::v1::deploy_event::{Event, Finished, Planned};
-use blixard_proto::v1::{
+use blixard_api::v1::deploy_event::{Event, Finished, Planned};
+use blixard_api::v1::{
     ClosureDiff, DeployEvent, DiffKind, DiffResponse, Fate, PackageChange, PlannedVm, SpecChange, UnitChange,
     VmChange,
 };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::snapshot_service_server::SnapshotService;
-use blixard_proto::v1::{Operation, Restore, RestoreSnapshotRequest, Vm, VmStatus};
+use blixard_api::v1::snapshot_service_server::SnapshotService;
+use blixard_api::v1::{Operation, Restore, RestoreSnapshotRequest, Vm, VmStatus};
 use tonic::{Request, Response, Status};
 
 use super::blixard_with;

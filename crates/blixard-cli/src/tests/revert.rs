@@ -1,7 +1,7 @@
 //! The result of a deployment whose VMs were not updated, but are healthy.
 
-use blixard_proto::v1::deploy_event::{Accepted, Event, Finished, StageReached};
-use blixard_proto::v1::{DeployedVm, DeploymentRecord, DeploymentStatus, Stage, VmChange};
+use blixard_api::v1::deploy_event::{Accepted, Event, Finished, StageReached};
+use blixard_api::v1::{DeployedVm, DeploymentRecord, DeploymentStatus, Stage, VmChange};
 
 use super::blixard;
 use super::daemon::{Daemon, Script};

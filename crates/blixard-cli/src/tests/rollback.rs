@@ -1,7 +1,7 @@
 //! The preview of `blixard rollback`, and its question.
 
-use blixard_proto::v1::deploy_event::{Event, Finished};
-use blixard_proto::v1::{DeploymentRecord, DeploymentStep, RollbackPreview};
+use blixard_api::v1::deploy_event::{Event, Finished};
+use blixard_api::v1::{DeploymentRecord, DeploymentStep, RollbackPreview};
 
 use super::daemon::{Daemon, Script};
 use super::deploy::event;

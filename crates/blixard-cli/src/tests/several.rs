@@ -1,6 +1,6 @@
 //! Label selectors, and commands that act on several VMs.
 
-use blixard_proto::v1::{Vm, VmStatus};
+use blixard_api::v1::{Vm, VmStatus};
 
 use super::blixard;
 use super::daemon::{Daemon, Script};

@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use blixard_proto::v1::backup_service_server::{BackupService, BackupServiceServer};
-use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use blixard_api::v1::backup_service_server::{BackupService, BackupServiceServer};
+use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};

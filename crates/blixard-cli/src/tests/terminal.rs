@@ -1,9 +1,9 @@
 //! `blixard deploy` on a terminal, and source positions of evaluation errors.
 
-use blixard_proto::SourcePosition;
-use blixard_proto::position::with_position;
-use blixard_proto::v1::deploy_event::{Accepted, Event, Finished, Message};
-use blixard_proto::v1::{DeployedVm, Stage, VmChange};
+use blixard_api::position::SourcePosition;
+use blixard_api::position::with_position;
+use blixard_api::v1::deploy_event::{Accepted, Event, Finished, Message};
+use blixard_api::v1::{DeployedVm, Stage, VmChange};
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use blixard_proto::v1::monitoring_service_server::{MonitoringService, MonitoringServiceServer};
-use blixard_proto::v1::{self, NodeUsage, UsageSample, VmStatus, VmUsage};
+use blixard_api::v1::monitoring_service_server::{MonitoringService, MonitoringServiceServer};
+use blixard_api::v1::{self, NodeUsage, UsageSample, VmStatus, VmUsage};
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::UnixListenerStream;

@@ -1,7 +1,7 @@
 //! `blixard deploy`: VMs that were removed from the flake.
 
-use blixard_proto::v1::deploy_event::{Accepted, Event, Finished, Planned, Unlisted};
-use blixard_proto::v1::{DeployEvent, UnlistedVm};
+use blixard_api::v1::deploy_event::{Accepted, Event, Finished, Planned, Unlisted};
+use blixard_api::v1::{DeployEvent, UnlistedVm};
 
 use super::deploy::deploy;
 use super::nix::FakeNix;

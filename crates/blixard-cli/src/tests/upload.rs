@@ -1,6 +1,6 @@
 //! `blixard deploy`: uploading sources to the builder.
 
-use blixard_proto::missing_input::with_missing_input;
+use blixard_api::missing_input::with_missing_input;
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};

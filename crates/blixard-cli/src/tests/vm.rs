@@ -1,6 +1,6 @@
 //! `blixard vm list`, `show` and `history`.
 
-use blixard_proto::v1::{ClosureRef, Desired, Generation, GenerationOutcome, Vm, VmStatus};
+use blixard_api::v1::{ClosureRef, Desired, Generation, GenerationOutcome, Vm, VmStatus};
 
 use super::daemon::{Daemon, Script};
 

@@ -1,6 +1,6 @@
 //! `blixard vm start`, `stop`, `restart` and `delete` of one VM.
 
-use blixard_proto::v1::{Desired, Vm, VmStatus};
+use blixard_api::v1::{Desired, Vm, VmStatus};
 
 use super::daemon::{Daemon, Script};
 use super::vm::{shop, vm};

@@ -1,6 +1,6 @@
 //! `blixard volume …`.
 
-use blixard_proto::v1::{ForgottenVolume, Volume, VolumeState};
+use blixard_api::v1::{ForgottenVolume, Volume, VolumeState};
 
 use super::daemon::{Daemon, Script};
 
@@ -236,8 +236,8 @@ async fn forget_names_host_of_each_volume() {
 
 #[tokio::test]
 async fn export_writes_a_file_only_once_it_is_complete() {
-    use blixard_proto::v1::ExportVolumeResponse;
-    use blixard_proto::v1::export_volume_response::{End, Extent, Header, Part};
+    use blixard_api::v1::ExportVolumeResponse;
+    use blixard_api::v1::export_volume_response::{End, Extent, Header, Part};
     let parts = [
         Part::Header(Header { size_bytes: 6 }),
         Part::Extent(Extent { offset: 2, data: "ab".into() }),

@@ -1,6 +1,6 @@
 //! Tables on a terminal of 80 columns, with the longest legal names.
 
-use blixard_proto::v1::{self, DeploymentKind, DeploymentStatus, GenerationOutcome, VmStatus};
+use blixard_api::v1::{self, DeploymentKind, DeploymentStatus, GenerationOutcome, VmStatus};
 
 use super::daemon::{Daemon, Script};
 use super::{NOW_MS, blixard_with};

@@ -13,11 +13,11 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 
+use blixard_api::v1::block_request::{Describe, Request};
 use blixard_core::ports::closure::{FetchError, FetchProgress};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::delta::FILE_BYTES_MIN;
 use blixard_core::store::transfer::{PathIndex, PeerIndex};
-use blixard_proto::v1::block_request::{Describe, Request};
 use blixard_types::{NodeId, PathRecord, VmId};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::closure_service_client::ClosureServiceClient;
+use blixard_convert::{ManifestReader, manifest_request};
 use blixard_core::ports::closure::FetchError;
 use blixard_core::store::transfer::PeerFault;
-use blixard_proto::v1::closure_service_client::ClosureServiceClient;
-use blixard_proto::{ManifestReader, manifest_request};
 use blixard_types::{ClosureRef, Manifest, NodeId};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
@@ -65,7 +65,8 @@ async fn of_peer(access: &dyn PeerAccess, closure: &ClosureRef, peer: NodeId) ->
         let parts = client.manifest(manifest_request(closure)).await;
         let mut parts = parts.map_err(broken)?.into_inner();
         let mut reader = ManifestReader::new(closure);
-        let lied = |error: blixard_proto::ConvertError| PeerFault::Lied(format!("invalid manifest: {error}"));
+        let lied =
+            |error: blixard_convert::ConvertError| PeerFault::Lied(format!("invalid manifest: {error}"));
         while let Some(part) = parts.next().await {
             reader.push(part.map_err(broken)?).map_err(lied)?;
         }

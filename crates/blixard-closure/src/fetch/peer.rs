@@ -6,10 +6,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::closure_service_client::ClosureServiceClient;
+use blixard_api::v1::{FetchRequest, NarPart, fetch_request};
+use blixard_convert::fetch_closure;
 use blixard_core::store::transfer::{NextRequest, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
-use blixard_proto::fetch_closure;
-use blixard_proto::v1::closure_service_client::ClosureServiceClient;
-use blixard_proto::v1::{FetchRequest, NarPart, fetch_request};
 use blixard_types::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;

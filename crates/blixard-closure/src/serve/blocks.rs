@@ -3,11 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use blixard_api::v1::block_request::{Blocks, Hashes, Request as Kind};
+use blixard_api::v1::block_service_server::BlockService;
+use blixard_api::v1::{BlockRequest, BlockResponse};
+use blixard_convert::closure_from;
 use blixard_core::store::delta::{BLOCKS_PER_REQUEST, HASHES_PER_REQUEST};
-use blixard_proto::closure_from;
-use blixard_proto::v1::block_request::{Blocks, Hashes, Request as Kind};
-use blixard_proto::v1::block_service_server::BlockService;
-use blixard_proto::v1::{BlockRequest, BlockResponse};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -107,7 +107,7 @@ fn respond_from(file: Option<BlockFile>, request: Option<Kind>) -> io::Result<Bl
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::v1::block_request::Describe;
+    use blixard_api::v1::block_request::Describe;
 
     use super::*;
 

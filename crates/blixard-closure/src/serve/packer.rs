@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use blixard_proto::v1::NarPart;
+use blixard_api::v1::NarPart;
 use blixard_types::Manifest;
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -1,11 +1,11 @@
 //! Tests of an in-memory server with concurrent callers.
 
+use blixard_api::v1::closure_service_client::ClosureServiceClient;
+use blixard_convert::fetch_closure;
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::store::gc_roots::generation_root;
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::nix::FakeNix;
-use blixard_proto::fetch_closure;
-use blixard_proto::v1::closure_service_client::ClosureServiceClient;
 use blixard_types::{GenerationNumber, PathRecord, Sha256Hash, StorePath};
 use futures_util::stream;
 use hyper_util::rt::TokioIo;

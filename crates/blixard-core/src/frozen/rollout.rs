@@ -8,6 +8,7 @@ mod wave;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use blixard_model::rollout_wait::Wait;
 use blixard_types::VmId;
 
 use crate::model::{Cause, ClusterState, Step, StepPhase};
@@ -40,30 +41,6 @@ pub enum Action {
     SetPhase(u64, VmId, StepPhase),
     Fail(u64, VmId, Cause),
     End(u64),
-}
-
-/// Why it is not a VM's turn yet.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Wait {
-    #[error("paused; continue with `blixard deployment resume {0}`")]
-    Paused(u64),
-    #[error("the canary is healthy; continue with `blixard deployment promote {0}`")]
-    Promotion(u64),
-    #[error("the canary goes first")]
-    Canary,
-    /// A VM or group that is ordered before this one.
-    #[error("{0} goes first")]
-    Order(VmId),
-    #[error("other replicas go first")]
-    Turn,
-    #[error("too few other replicas are available")]
-    Budget,
-    #[error("leaving DNS and its published ports")]
-    Withdrawal,
-    #[error("its second instance must be gone first")]
-    Instance,
-    #[error("the second instances of other VMs must free their capacity first")]
-    Room,
 }
 
 /// Plans the next steps of all deployments in progress.

@@ -1,6 +1,6 @@
 //! The commands in the Raft log, and their outcomes.
 //!
-//! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. `blixard-proto` defines
+//! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. `blixard-convert` defines
 //! the encoding.
 
 mod access;

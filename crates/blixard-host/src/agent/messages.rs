@@ -1,12 +1,12 @@
 //! The messages between the agent and the leader.
 
+use blixard_api::v1::{HostMessage, host_message, server_message};
+use blixard_convert::{HostReport, decode_grant, decode_host_report, encode_heartbeat, encode_host_report};
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, RunningVm};
 use blixard_core::host::reconcile::{ReportedDiagnosis, Work};
 use blixard_core::model::VmReport;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_proto::v1::{HostMessage, host_message, server_message};
-use blixard_proto::{HostReport, decode_grant, decode_host_report, encode_heartbeat, encode_host_report};
 use blixard_types::{Epoch, VmId};
 use tokio::time::Instant;
 

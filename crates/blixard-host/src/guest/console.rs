@@ -4,9 +4,9 @@
 use std::io;
 use std::time::Duration;
 
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::{ConsoleAttached, GuestInput, GuestOutput};
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_output::Output;
+use blixard_api::v1::{ConsoleAttached, GuestInput, GuestOutput};
 use blixard_types::VmId;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{GuestJournalEntry, JournalQuery};
-use blixard_proto::vm_id;
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{GuestJournalEntry, JournalQuery};
+use blixard_convert::vm_id;
 use blixard_types::VmId;
 use blixard_types::spec::failed_units::is_unit_name;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -114,7 +114,7 @@ fn view(Record { generation, entry, .. }: &Record) -> GuestJournalEntry {
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::hint::hint_of;
+    use blixard_api::hint::hint_of;
     use serde_json::json;
 
     use super::*;

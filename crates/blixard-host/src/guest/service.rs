@@ -3,17 +3,17 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use blixard_guest::stream::{self, Receiver, Sender};
-use blixard_guest::wire::{self, Control, Frame};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::host_guest_service_server::{HostGuestService, HostGuestServiceServer};
-use blixard_proto::v1::{
+use blixard_api::hint::with_hint;
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::guest_output::Output;
+use blixard_api::v1::host_guest_service_server::{HostGuestService, HostGuestServiceServer};
+use blixard_api::v1::{
     GuestEof, GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, JournalQuery, TerminalSize,
 };
-use blixard_proto::vm_id;
+use blixard_convert::vm_id;
+use blixard_guest::stream::{self, Receiver, Sender};
+use blixard_guest::wire::{self, Control, Frame};
 use blixard_types::VmId;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::OwnedSemaphorePermit;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use blixard_api::v1::FetchCertificatesRequest;
 use blixard_core::model::ProxyReport;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::ingress::{Bundle, Proxy};
-use blixard_proto::v1::FetchCertificatesRequest;
 use blixard_types::{Domain, Sha256Hash};
 use tokio::time::timeout;
 use tonic::Status;

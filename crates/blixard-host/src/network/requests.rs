@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use blixard_core::network::haproxy::log::{LoggedRequest, REQUESTS_MAX, owner};
+use blixard_api::LOGGED_REQUESTS_MAX;
+use blixard_api::v1::{IngressRequest, ReadRequestsRequest, ReadRequestsResponse};
+use blixard_core::network::haproxy::log::{LoggedRequest, owner};
 use blixard_core::ports::ingress::Proxy;
 use blixard_core::ports::journal::JournalError;
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::{IngressRequest, ReadRequestsRequest, ReadRequestsResponse};
 use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -33,7 +34,7 @@ pub(super) async fn read(
     let _slot = SEARCHES.acquire().await;
     let (mut lines, until) = log.read(&owner, UnixMillis(request.since_ms)).await.map_err(failed)?;
     let (mut requests, mut warning, deadline) = (Vec::new(), "", Instant::now() + SEARCH_TIMEOUT);
-    while requests.len() < request.limit.min(REQUESTS_MAX) as usize {
+    while requests.len() < request.limit.min(LOGGED_REQUESTS_MAX) as usize {
         let Ok(next) = timeout_at(deadline, lines.next()).await else {
             warning = "the search for older requests took too long";
             break;

@@ -2,14 +2,14 @@
 
 use std::net::Ipv4Addr;
 
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::host_service_server::{HostService, HostServiceServer};
+use blixard_api::v1::{AnnounceTunnelResponse, HostMessage, NetworkMapChange, ServerMessage};
+use blixard_convert::encode_map_change;
 use blixard_core::model::{NodeReport, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
-use blixard_proto::encode_map_change;
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
-use blixard_proto::v1::{AnnounceTunnelResponse, HostMessage, NetworkMapChange, ServerMessage};
 use blixard_types::network::{AddressRange, TUNNEL_PORT};
 use blixard_types::spec::Protocol;
 use futures_util::stream::BoxStream;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_api::v1::ExportVolumeResponse;
+use blixard_api::v1::export_volume_response::{self as wire, Part};
 use blixard_core::ports::copies::{Extent, Job};
-use blixard_proto::v1::ExportVolumeResponse;
-use blixard_proto::v1::export_volume_response::{self as wire, Part};
 use blixard_types::{OperationId, chain};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;

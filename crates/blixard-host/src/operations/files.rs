@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use blixard_api::v1::files_part::{End, Part};
+use blixard_api::v1::host_file_service_server::{HostFileService, HostFileServiceServer};
+use blixard_api::v1::{self, HostFilesRequest};
+use blixard_convert::{decode_json, decode_repository};
 use blixard_core::ports::files::{FileEntry, FilesPart, VolumeFiles};
-use blixard_proto::v1::files_part::{End, Part};
-use blixard_proto::v1::host_file_service_server::{HostFileService, HostFileServiceServer};
-use blixard_proto::v1::{self, HostFilesRequest};
-use blixard_proto::{decode_json, decode_repository};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{Semaphore, mpsc};

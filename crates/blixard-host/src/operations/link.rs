@@ -7,13 +7,13 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use blixard_api::v1::move_target_service_client::MoveTargetServiceClient;
+use blixard_api::v1::move_target_service_server::{MoveTargetService, MoveTargetServiceServer};
+use blixard_api::v1::{self, MoveCallResponse, MoveFrame};
+use blixard_convert::{decode_json, encode_json};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Pace};
-use blixard_proto::v1::move_target_service_client::MoveTargetServiceClient;
-use blixard_proto::v1::move_target_service_server::{MoveTargetService, MoveTargetServiceServer};
-use blixard_proto::v1::{self, MoveCallResponse, MoveFrame};
-use blixard_proto::{decode_json, encode_json};
 use blixard_types::{NodeId, OperationId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -4,13 +4,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::hint::hint_of;
+use blixard_api::v1::OperationRepositoryRequest;
+use blixard_convert::decode_repository;
 use blixard_core::fencing::assignment::data::{OperationOrder, Step};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
 use blixard_core::model::data::{CopyProgress, OperationPhase, Rename};
 use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
-use blixard_proto::decode_repository;
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::OperationRepositoryRequest;
 use blixard_types::{OperationId, VmId, chain};
 use tokio::sync::watch;
 use tokio::time::Instant;

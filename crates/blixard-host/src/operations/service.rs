@@ -1,14 +1,14 @@
 //! `HostDataService`: reads repositories and exported images for a server.
 
-use blixard_core::backups::ListedBackup;
-use blixard_core::model::data::StoredBackup;
-use blixard_core::ports::copies::{BackupQuery, Copies, CopyError};
-use blixard_proto::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
-use blixard_proto::v1::{
+use blixard_api::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
+use blixard_api::v1::{
     ExportVolumeResponse, HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse,
     HostBackupsRequest, ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
 };
-use blixard_proto::{decode_json, decode_repository, encode_json, vm_id};
+use blixard_convert::{decode_json, decode_repository, encode_json, vm_id};
+use blixard_core::backups::ListedBackup;
+use blixard_core::model::data::StoredBackup;
+use blixard_core::ports::copies::{BackupQuery, Copies, CopyError};
 use blixard_types::{OperationId, chain};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

@@ -1,5 +1,9 @@
 //! The runner between scripted copies and a server that records its reports.
 
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
+use blixard_api::v1::operation_peer_service_server::{OperationPeerService, OperationPeerServiceServer};
+use blixard_api::v1::{OpenRepository, OperationReportResponse, OperationRepositoryRequest};
 use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::command::{PhaseResult, PhaseStatus};
@@ -7,10 +11,6 @@ use blixard_core::model::data::{FoundVolume, Images};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{BackupQuery, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::operation_peer_service_client::OperationPeerServiceClient;
-use blixard_proto::v1::operation_peer_service_server::{OperationPeerService, OperationPeerServiceServer};
-use blixard_proto::v1::{OpenRepository, OperationReportResponse, OperationRepositoryRequest};
 use blixard_types::OperationId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -81,7 +81,9 @@ impl OperationPeerService for Recorder {
         &self,
         request: Request<OperationReport>,
     ) -> Result<Response<OperationReportResponse>, Status> {
-        self.0.send(Seen::Report(blixard_proto::decode_json("report", &request.get_ref().report)?)).unwrap();
+        self.0
+            .send(Seen::Report(blixard_convert::decode_json("report", &request.get_ref().report)?))
+            .unwrap();
         Ok(Response::new(OperationReportResponse { applied: true }))
     }
 

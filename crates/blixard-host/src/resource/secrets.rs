@@ -8,9 +8,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::time::Duration;
 
+use blixard_api::hint::hint_of;
+use blixard_api::v1::{FetchSecretsRequest, FetchSecretsResponse};
 use blixard_core::fencing::assignment::RunIntent;
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::{FetchSecretsRequest, FetchSecretsResponse};
 use blixard_types::{VmId, chain};
 use tonic::{Code, Status};
 

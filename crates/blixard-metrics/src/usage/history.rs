@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use blixard_api::v1::UsageSample;
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_proto::v1::UsageSample;
 use blixard_types::VmId;
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(15);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use blixard_api::v1::{HostUsageResponse, UsageSample, VolumeUsage};
 use blixard_core::ports::meter::{GuestReading, Readings, VmReading};
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_proto::v1::{HostUsageResponse, UsageSample, VolumeUsage};
 use blixard_types::VmId;
 
 use crate::node::load;

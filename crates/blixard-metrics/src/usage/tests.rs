@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use blixard_api::v1::UsageSample;
 use blixard_core::ports::meter::{GuestReading, VmReading, VolumeReading};
 use blixard_core::ports::units::UnitManager as _;
 use blixard_fakes::meter::FakeMeter;
 use blixard_fakes::units::FakeUnits;
-use blixard_proto::v1::UsageSample;
 use futures_util::poll;
 use tokio::time::advance;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::time::UnixMillis;
+use blixard_model::time::UnixMillis;
 use rustls::RootCertStore;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::ring::default_provider;

@@ -1,7 +1,7 @@
 //! The names of calls whose meaning depends on their request.
 
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::{Admission, GuestOpen, SetAdmissionRequest, SetDesiredRequest};
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::{Admission, GuestOpen, SetAdmissionRequest, SetDesiredRequest};
 
 /// The name of a `SetAdmission` call in the audit log.
 pub(crate) fn admission_action(request: &SetAdmissionRequest) -> &'static str {
@@ -14,7 +14,7 @@ pub(crate) fn admission_action(request: &SetAdmissionRequest) -> &'static str {
 
 /// The name of a `SetDesired` call in the audit log.
 pub(crate) fn desired_action(request: &SetDesiredRequest) -> &'static str {
-    if request.desired() == blixard_proto::v1::Desired::Running { "vm start" } else { "vm stop" }
+    if request.desired() == blixard_api::v1::Desired::Running { "vm start" } else { "vm stop" }
 }
 
 /// The action and the detail of a session in the audit log. A command's arguments are left out, because they may be

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blixard_proto::v1::audit_peer_service_client::AuditPeerServiceClient;
-use blixard_proto::v1::{AuditBatch, FollowAuditRequest};
+use blixard_api::v1::audit_peer_service_client::AuditPeerServiceClient;
+use blixard_api::v1::{AuditBatch, FollowAuditRequest};
 use blixard_types::NodeId;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use blixard_api::v1::AuditBatch;
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::AuditBatch;
 use blixard_types::NodeId;
 use tokio::sync::{broadcast, mpsc, oneshot};
 

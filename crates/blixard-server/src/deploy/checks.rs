@@ -66,7 +66,7 @@ impl Resolved {
             .filter(|status| status.message() != said.message())
             .map(|status| {
                 let hint =
-                    blixard_proto::hint::hint_of(&status).map(|hint| format!("; {hint}")).unwrap_or_default();
+                    blixard_api::hint::hint_of(&status).map(|hint| format!("; {hint}")).unwrap_or_default();
                 redact(&state, &self.order.grants, &format!("also refused: {}{hint}", status.message()))
             })
             .collect();

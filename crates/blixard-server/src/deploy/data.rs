@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use blixard_convert::encode_repository;
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
@@ -15,7 +16,6 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::nix::Selection;
 use blixard_core::rules::groups::workloads_of;
-use blixard_proto::encode_repository;
 use blixard_types::{NodeId, RepositoryName, TenantName, VmId};
 use futures_util::StreamExt;
 use tonic::Status;

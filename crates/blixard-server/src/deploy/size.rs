@@ -76,11 +76,11 @@ fn largest(vm: &ValidatedVm) -> VmDefinition {
 
 #[cfg(test)]
 mod tests {
+    use blixard_convert::{decode_outcome, encode_envelope};
     use blixard_core::model::Principal;
     use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
-    use blixard_proto::{decode_outcome, encode_envelope};
     use blixard_types::spec::DataSettings;
     use blixard_types::spec::Rollout;
     use blixard_types::{ClusterId, LogPosition, RequestId, Spec, StorePath};

@@ -3,11 +3,11 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use blixard_api::hint::with_hint;
 use blixard_core::access::redact::redact;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::exit::split_console;
 use blixard_core::model::{ClusterState, Principal};
-use blixard_proto::hint::with_hint;
 use blixard_types::{Sha256Hash, TenantName, VmId};
 use tonic::{Extensions, Request, Status};
 
@@ -195,6 +195,6 @@ impl Server {
         }
         let refused =
             Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
-        Err(blixard_proto::hint::with_hint(refused, "run the command on a server"))
+        Err(blixard_api::hint::with_hint(refused, "run the command on a server"))
     }
 }

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use blixard_api::hint::with_hint;
+use blixard_convert::principal::told_principal;
 use blixard_core::access::methods::{Method, Need};
 use blixard_core::model::access::{Grants, UserName};
 use blixard_core::model::{ClusterState, Feature, Principal, Role};
 use blixard_core::time::UnixMillis;
 use blixard_pki::AccessToken;
-use blixard_proto::hint::with_hint;
-use blixard_proto::principal::told_principal;
 use blixard_types::{NodeId, Sha256Hash};
 use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;

@@ -5,17 +5,17 @@ mod connection;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
+use blixard_api::v1::access_service_client::AccessServiceClient;
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::watch_response::Answer;
+use blixard_api::v1::{GetVmRequest, ListVmsRequest, WatchRequest, WhoAmIRequest};
+use blixard_convert::principal::PRINCIPAL;
 use blixard_core::access::methods::METHODS;
 use blixard_core::model::access::{API_TOKEN_USE_INTERVAL_MS, Grants, Policy, RateLimit, TenantRole};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, KeyPin, TokenSecret};
-use blixard_proto::principal::PRINCIPAL;
-use blixard_proto::v1::access_service_client::AccessServiceClient;
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::console_service_client::ConsoleServiceClient;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::watch_response::Answer;
-use blixard_proto::v1::{GetVmRequest, ListVmsRequest, WatchRequest, WhoAmIRequest};
 use blixard_types::spec::Spec;
 use blixard_types::{NodeId, Sha256Hash};
 use prost::Message as _;
@@ -77,7 +77,7 @@ fn with_token<T>(token: &AccessToken, message: T) -> tonic::Request<T> {
 
 #[test]
 fn permission_table_lists_exactly_the_methods_of_the_api() {
-    let files = prost_types::FileDescriptorSet::decode(blixard_proto::DESCRIPTORS).unwrap().file;
+    let files = prost_types::FileDescriptorSet::decode(blixard_api::DESCRIPTORS).unwrap().file;
     let services = files.iter().flat_map(|file| &file.service);
     let described: BTreeSet<String> = services
         .flat_map(|service| {

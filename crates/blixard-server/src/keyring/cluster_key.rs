@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
+use blixard_api::v1::{GetClusterKeyRequest, PutClusterKeyRequest};
 use blixard_core::model::command::{Command, SecretCommand};
 use blixard_core::model::{Feature, KeyPurpose};
 use blixard_pki::ClusterKey;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::secret_peer_service_client::SecretPeerServiceClient;
-use blixard_proto::v1::{GetClusterKeyRequest, PutClusterKeyRequest};
 use blixard_types::{NodeId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

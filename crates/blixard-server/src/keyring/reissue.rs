@@ -3,11 +3,11 @@
 //! A certificate from the old CA proves little, because its key may be stolen. It is enough only to register a key and
 //! to receive a certificate for that key. Everything else, including the new CA key, needs the new certificate.
 
+use blixard_api::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_core::model;
 use blixard_core::model::command::{Command, MembershipCommand, RotationReport};
 use blixard_core::model::{PeerStatus, Principal, Rotation};
 use blixard_pki::{Authority, PeerIdentity, Root, SigningRequest, Subject};
-use blixard_proto::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_types::Sha256Hash;
 use tonic::Status;
 

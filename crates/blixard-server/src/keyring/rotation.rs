@@ -6,12 +6,12 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use blixard_api::v1::peer_service_client::PeerServiceClient;
+use blixard_api::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_core::model::Principal;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::BoxFuture;
 use blixard_pki::{Authority, FileError, MutualTls, Root, TlsSetupError};
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
-use blixard_proto::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_types::RequestId;
 use tonic::transport::Channel;
 use tonic::{Code, Status};

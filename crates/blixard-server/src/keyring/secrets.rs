@@ -59,7 +59,7 @@ impl Server {
             };
             let refused =
                 Status::invalid_argument(format!("secret {id} is the certificate for {name}, but {error}"));
-            return Err(blixard_proto::hint::with_hint(refused, hint));
+            return Err(blixard_api::hint::with_hint(refused, hint));
         }
         Ok(())
     }

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::InspectNetworkRequest;
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::{Acme, CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose};
 use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{ClusterKey, WebCertificate};
-use blixard_proto::v1::InspectNetworkRequest;
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};

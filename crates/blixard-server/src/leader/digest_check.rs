@@ -24,11 +24,11 @@ pub(super) async fn run(server: Server) -> Result<(), Status> {
 mod tests {
     use std::sync::Arc;
 
+    use blixard_convert::encode_envelope;
     use blixard_core::model::command::Envelope;
     use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, LogPosition, RequestId, Revision};
     use tokio::task::JoinSet;
 

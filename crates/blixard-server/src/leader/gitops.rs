@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::hint::hint_of;
+use blixard_api::v1::PollGitopsRequest;
+use blixard_api::v1::gitops_peer_service_client::GitopsPeerServiceClient;
 use blixard_core::model::gitops::{AttemptStage, Obstacle, Tracker};
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::PollGitopsRequest;
-use blixard_proto::v1::gitops_peer_service_client::GitopsPeerServiceClient;
 use blixard_types::{GitopsName, Revision};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

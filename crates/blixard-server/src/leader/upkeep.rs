@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_convert::encode_repository;
 use blixard_core::fencing::assignment::data::{History, Upload};
 use blixard_core::model::command::{Command, DataCommand};
 use blixard_core::model::data::{Attempt, Repository, UpkeepTask};
@@ -11,7 +12,6 @@ use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::upkeep::{self, UsedRepository};
 use blixard_core::time::UnixMillis;
-use blixard_proto::encode_repository;
 use blixard_types::{NodeId, TenantName};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_convert::encode_repository;
 use blixard_core::backups::candidates;
 use blixard_core::model::command::{Command, DataCommand, Download, OperationRequest};
 use blixard_core::schedule::backups::due_verification;
-use blixard_proto::encode_repository;
 use blixard_types::{NodeId, RepositoryName, VmId};
 use tonic::Status;
 

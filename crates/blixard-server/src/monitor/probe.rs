@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_api::v1::peer_service_client::PeerServiceClient;
+use blixard_api::v1::{ListNodesRequest, ReplicationRequest, StatusRequest};
 use blixard_core::model::Role;
 use blixard_core::problems::Observation;
 use blixard_core::time::BootMillis;
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
-use blixard_proto::v1::{ListNodesRequest, ReplicationRequest, StatusRequest};
 use blixard_types::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;

@@ -4,18 +4,18 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
-use blixard_core::access::changes::{policy_changes, policy_warnings};
-use blixard_core::model::access::{Policy, UserName};
-use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::{ClusterState, Feature, Principal};
-use blixard_core::schedule::cron::DueTimes;
-use blixard_proto::v1::access_service_server::AccessService;
-use blixard_proto::v1::{
+use blixard_api::v1::access_service_server::AccessService;
+use blixard_api::v1::{
     ApiToken, ApplyPolicyRequest, ApplyPolicyResponse, CreateApiTokenRequest, CreateApiTokenResponse,
     ListApiTokensRequest, ListApiTokensResponse, ListTenantsRequest, ListTenantsResponse, ListUsersRequest,
     ListUsersResponse, QuotaUse, RenewApiTokenRequest, RevokeApiTokenRequest, RotateApiKeyRequest,
     RotateApiKeyResponse, TenantUse, User, WhoAmIRequest, WhoAmIResponse,
 };
+use blixard_core::access::changes::{policy_changes, policy_warnings};
+use blixard_core::model::access::{Policy, UserName};
+use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
+use blixard_core::model::{ClusterState, Feature, Principal};
+use blixard_core::schedule::cron::DueTimes;
 use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
 

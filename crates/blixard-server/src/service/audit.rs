@@ -1,10 +1,10 @@
 //! `AuditService` for users, and `AuditPeerService` for other servers.
 
+use blixard_api::v1::audit_peer_service_server::AuditPeerService;
+use blixard_api::v1::audit_service_server::AuditService;
+use blixard_api::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRequest, ListAuditResponse};
 use blixard_core::model::PeerStatus;
 use blixard_core::model::access::TenantRole;
-use blixard_proto::v1::audit_peer_service_server::AuditPeerService;
-use blixard_proto::v1::audit_service_server::AuditService;
-use blixard_proto::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRequest, ListAuditResponse};
 use blixard_types::{NodeId, TenantName};
 use tonic::{Extensions, Request, Response, Status};
 

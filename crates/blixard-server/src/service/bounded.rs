@@ -5,7 +5,7 @@
 
 use std::task::{Context, Poll};
 
-use blixard_proto::status_limit::shortened;
+use blixard_api::status_limit::shortened;
 use http_body_util::BodyExt as _;
 use tonic::Status;
 use tonic::body::Body;
@@ -64,7 +64,7 @@ fn bound_headers(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::hint::{hint_of, with_hint};
+    use blixard_api::hint::{hint_of, with_hint};
     use tonic::Code;
 
     use super::*;

@@ -2,15 +2,13 @@
 
 use std::io::ErrorKind;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::build_service_client::BuildServiceClient;
+use blixard_api::v1::build_service_server::BuildService;
+use blixard_api::v1::{BuildLogRequest, BuildLogResponse, ListFailedBuildsRequest, ListFailedBuildsResponse};
+use blixard_convert::failed_build_view;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, FailedBuild};
-use blixard_proto::failed_build_view;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::build_service_client::BuildServiceClient;
-use blixard_proto::v1::build_service_server::BuildService;
-use blixard_proto::v1::{
-    BuildLogRequest, BuildLogResponse, ListFailedBuildsRequest, ListFailedBuildsResponse,
-};
 use tonic::{Request, Response, Status};
 
 use super::deploy::on_behalf_of;

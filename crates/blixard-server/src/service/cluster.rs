@@ -10,10 +10,8 @@ mod watch;
 
 use std::sync::Arc;
 
-use blixard_core::ports::consensus::RaftStatus;
-use blixard_core::ports::members::{Member, MemberRole};
-use blixard_proto::v1::cluster_service_server::ClusterService;
-use blixard_proto::v1::{
+use blixard_api::v1::cluster_service_server::ClusterService;
+use blixard_api::v1::{
     CreateTokenRequest, CreateTokenResponse, DeclareLostRequest, DeclareLostResponse, FailoverStatus,
     InitRequest, InitResponse, ListNodesRequest, ListNodesResponse, ListTokensRequest, ListTokensResponse,
     MemberRole as ShownRole, Node, NodeState, RemoveNodeRequest, RemoveNodeResponse, RenameNodeRequest,
@@ -21,7 +19,9 @@ use blixard_proto::v1::{
     SetAdmissionRequest, SetAdmissionResponse, SetFailoverRequest, StatusRequest, StatusResponse,
     WatchRequest, WatchResponse,
 };
-use blixard_proto::{host_loads, node_view_with};
+use blixard_convert::{host_loads, node_view_with};
+use blixard_core::ports::consensus::RaftStatus;
+use blixard_core::ports::members::{Member, MemberRole};
 use blixard_types::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
 

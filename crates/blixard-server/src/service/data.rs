@@ -11,16 +11,16 @@ mod snapshot;
 
 use std::sync::Arc;
 
+use blixard_api::v1::operation_service_server::OperationService;
+use blixard_api::v1::{
+    self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest, ListOperationsResponse,
+};
+use blixard_convert::operation_view;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, CopyRequest, DataCommand, OperationRequest, Outcome};
 use blixard_core::model::data::{CopySource, Operation, OperationKind};
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_proto::operation_view;
-use blixard_proto::v1::operation_service_server::OperationService;
-use blixard_proto::v1::{
-    self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest, ListOperationsResponse,
-};
 use blixard_types::{OperationId, VmId};
 use tonic::{Request, Response, Status};
 

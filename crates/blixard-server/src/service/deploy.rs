@@ -12,16 +12,16 @@ mod unresponsive_hosts;
 
 use std::sync::Arc;
 
+use blixard_api::RESTART_KEY;
+use blixard_api::v1::deploy_service_client::DeployServiceClient;
+use blixard_api::v1::deploy_service_server::DeployService;
+use blixard_api::v1::{
+    ApplyPlanRequest, DeployEvent, DeployRequest, DiffRequest, DiffResponse, UploadRequest, UploadResponse,
+};
+use blixard_convert::{locked_source, vm_id};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::TakeOver;
 use blixard_core::ports::nix::Selection;
-use blixard_proto::RESTART_KEY;
-use blixard_proto::v1::deploy_service_client::DeployServiceClient;
-use blixard_proto::v1::deploy_service_server::DeployService;
-use blixard_proto::v1::{
-    ApplyPlanRequest, DeployEvent, DeployRequest, DiffRequest, DiffResponse, UploadRequest, UploadResponse,
-};
-use blixard_proto::{locked_source, vm_id};
 use futures_util::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 

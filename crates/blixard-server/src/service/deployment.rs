@@ -6,6 +6,15 @@ use std::sync::Arc;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::deploy_event::{Event, Message};
+use blixard_api::v1::deployment_service_server::DeploymentService;
+use blixard_api::v1::{
+    ControlDeploymentRequest, DeployEvent, DeploymentNotes, DeploymentRecord, GetDeploymentRequest,
+    ListDeploymentsRequest, ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
+    ScaleRequest,
+};
+use blixard_convert::{deployment_view, vm_id};
 use blixard_core::deploy::rollback::Undone;
 use blixard_core::deploy::waves;
 use blixard_core::frozen::rollout;
@@ -13,15 +22,6 @@ use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
 use blixard_core::model::{ClusterState, Deployment, Feature};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::deploy_event::{Event, Message};
-use blixard_proto::v1::deployment_service_server::DeploymentService;
-use blixard_proto::v1::{
-    ControlDeploymentRequest, DeployEvent, DeploymentNotes, DeploymentRecord, GetDeploymentRequest,
-    ListDeploymentsRequest, ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
-    ScaleRequest,
-};
-use blixard_proto::{deployment_view, vm_id};
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
@@ -253,7 +253,7 @@ impl DeploymentApi {
             _ => return Err(Status::already_exists("the request ID was already used by another call")),
         };
         caller.committed();
-        let mut accepted = blixard_proto::accepted(DeploymentId(request.0), &vms);
+        let mut accepted = blixard_convert::accepted(DeploymentId(request.0), &vms);
         let (number, notes) = self.server.state.read(|state| {
             let created = state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
             let undone = created.and_then(|(_, record)| Undone::by(record));

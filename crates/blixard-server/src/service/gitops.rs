@@ -2,6 +2,13 @@
 
 use std::sync::Arc;
 
+use blixard_api::v1::gitops_peer_service_server::GitopsPeerService;
+use blixard_api::v1::gitops_service_server::GitopsService;
+use blixard_api::v1::{
+    ControlGitopsRequest, DeploymentRecord, DeploymentStatus, GetGitopsRequest, GitopsRepository,
+    ListGitopsRequest, ListGitopsResponse, PollGitopsRequest, PollGitopsResponse, SyncGitopsRequest,
+};
+use blixard_convert::gitops_view;
 use blixard_core::frozen::rollout;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
@@ -9,13 +16,6 @@ use blixard_core::model::command::{AutomationCommand, Command, GitopsControl};
 use blixard_core::model::gitops::Tracker;
 use blixard_core::model::rejection::GitopsRejection;
 use blixard_core::time::UnixMillis;
-use blixard_proto::gitops_view;
-use blixard_proto::v1::gitops_peer_service_server::GitopsPeerService;
-use blixard_proto::v1::gitops_service_server::GitopsService;
-use blixard_proto::v1::{
-    ControlGitopsRequest, DeploymentRecord, DeploymentStatus, GetGitopsRequest, GitopsRepository,
-    ListGitopsRequest, ListGitopsResponse, PollGitopsRequest, PollGitopsResponse, SyncGitopsRequest,
-};
 use blixard_types::{GitopsName, NameError};
 use tonic::{Request, Response, Status};
 

@@ -5,16 +5,16 @@ mod leaderless;
 
 use std::sync::Arc;
 
-use blixard_core::model::access::TenantRole;
-use blixard_core::model::{ClusterState, Instance};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::guest_service_server::GuestService;
-use blixard_proto::v1::{
+use blixard_api::hint::with_hint;
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::guest_service_server::GuestService;
+use blixard_api::v1::{
     GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOpen, GuestOutput, JournalQuery,
 };
-use blixard_proto::vm_id;
+use blixard_convert::vm_id;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::{ClusterState, Instance};
 use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Code, Request, Response, Status, Streaming};

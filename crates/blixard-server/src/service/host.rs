@@ -6,6 +6,15 @@
 
 use std::sync::Arc;
 
+use blixard_api::v1::host_service_server::HostService;
+use blixard_api::v1::{
+    AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, NetworkMapChange, News, Report, ReportAnswer,
+    ServerMessage, WatchNetworkRequest, host_message, server_message,
+};
+use blixard_convert::{
+    Hello, HostReport, SESSION_TAKEN, decode_heartbeat, decode_hello, decode_host_report, encode_grant,
+    encode_host_report,
+};
 use blixard_core::fencing::GrantDenied;
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent};
@@ -13,15 +22,6 @@ use blixard_core::model::command::Command;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature, HostSession, Phase, Run, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
-use blixard_proto::v1::host_service_server::HostService;
-use blixard_proto::v1::{
-    AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, NetworkMapChange, News, Report, ReportAnswer,
-    ServerMessage, WatchNetworkRequest, host_message, server_message,
-};
-use blixard_proto::{
-    Hello, HostReport, SESSION_TAKEN, decode_heartbeat, decode_hello, decode_host_report, encode_grant,
-    encode_host_report,
-};
 use blixard_types::{Incarnation, NodeId, Revision};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};

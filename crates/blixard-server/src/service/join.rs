@@ -1,14 +1,14 @@
 //! `JoinService`: admits a machine that has a join token. This is the only service open to unauthenticated peers.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::join_service_server::JoinService;
+use blixard_api::v1::{JoinRequest, JoinResponse, PeerAddress, Rejoin};
+use blixard_convert::{node_address, node_name, roles_from};
 use blixard_core::model::command::{AdmitNode, Command, MembershipCommand, Outcome};
 use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, Principal, Role};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{SigningRequest, TokenSecret};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::join_service_server::JoinService;
-use blixard_proto::v1::{JoinRequest, JoinResponse, PeerAddress, Rejoin};
-use blixard_proto::{node_address, node_name, roles};
 use blixard_types::{NodeId, NodeName, Sha256Hash};
 use tonic::{Request, Response, Status};
 
@@ -32,7 +32,7 @@ impl JoinService for JoinApi {
             key: Sha256Hash::of(&signing.0),
             name: new_node_name(&request.name)?,
             rejoins: request.rejoin.as_ref().map(|rejoin| NodeId(rejoin.node)),
-            roles: roles(&request.roles)?,
+            roles: roles_from(&request.roles)?,
             address: request.address.as_deref().map(node_address).transpose()?,
         };
         // Check the join token against the current cluster state before proposing anything, so that a caller without a

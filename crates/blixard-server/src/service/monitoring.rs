@@ -12,15 +12,15 @@ mod view;
 
 use std::sync::Arc;
 
-use blixard_core::model::access::TenantRole;
-use blixard_core::problems::ClusterView;
-use blixard_proto::v1::monitoring_service_server::MonitoringService;
-use blixard_proto::v1::{
+use blixard_api::v1::monitoring_service_server::MonitoringService;
+use blixard_api::v1::{
     ClusterHealth, ClusterHealthRequest, OverviewRequest, OverviewResponse, RecentEventsRequest,
     RecentEventsResponse, SearchGroupsRequest, SearchGroupsResponse, SearchVmsRequest, SearchVmsResponse,
     UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse,
 };
-use blixard_proto::vm_id;
+use blixard_convert::vm_id;
+use blixard_core::model::access::TenantRole;
+use blixard_core::problems::ClusterView;
 use tonic::{Request, Response, Status};
 
 use crate::hosts::ConsoleAccess;

@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::command::{Command, NetworkCommand, Outcome};
-use blixard_core::model::{Feature, Role};
-use blixard_core::network::map::NetworkMap;
-use blixard_core::ports::ingress::AcmeClient;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::network_service_server::NetworkService;
-use blixard_proto::v1::{
+use blixard_api::hint::with_hint;
+use blixard_api::v1::network_service_server::NetworkService;
+use blixard_api::v1::{
     AnnounceTunnelRequest, CheckNetworkRequest, CheckNetworkResponse, EnableNetworkRequest,
     EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse,
     ListDomainsRequest, ListDomainsResponse, ListRequestsRequest, ListRequestsResponse, ListRoutesResponse,
     NetworkHost, NetworkStatusRequest, NetworkStatusResponse, RenewCertificateRequest,
     RenewCertificateResponse,
 };
-use blixard_proto::{address_range, decode_network_report, port_number};
+use blixard_convert::{address_range, decode_network_report, port_number};
+use blixard_core::model::command::{Command, NetworkCommand, Outcome};
+use blixard_core::model::{Feature, Role};
+use blixard_core::network::map::NetworkMap;
+use blixard_core::ports::ingress::AcmeClient;
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 use futures_util::future::join_all;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use blixard_core::model::notification::Receiver;
-use blixard_core::notify::message::render_test;
-use blixard_core::ports::webhook::Webhook;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::notification_service_server::{self as api, NotificationServiceServer};
-use blixard_proto::v1::{
+use blixard_api::hint::with_hint;
+use blixard_api::v1::notification_service_server::{self as api, NotificationServiceServer};
+use blixard_api::v1::{
     ListReceiversRequest, ListReceiversResponse, NotificationReceiver, TestReceiverRequest,
     TestReceiverResponse,
 };
+use blixard_core::model::notification::Receiver;
+use blixard_core::notify::message::render_test;
+use blixard_core::ports::webhook::Webhook;
 use blixard_types::{NameError, ReceiverName};
 use futures_util::future::OptionFuture;
 use tonic::{Request, Response, Status};

@@ -1,19 +1,19 @@
 //! `PeerService`: requests from other nodes over mutual TLS.
 
-use blixard_core::cluster::directory::Directory;
-use blixard_core::model::Principal;
-use blixard_core::ports::consensus::{LinearizeError, ProposeError};
-use blixard_pki::{PeerIdentity, SigningRequest};
-use blixard_proto::v1::peer_service_server::PeerService;
-use blixard_proto::v1::propose_response::{Applied, OutcomeUnknown, Result as Proposed};
-use blixard_proto::v1::read_index_response::{NoQuorum, Result as Read};
-use blixard_proto::v1::{
+use blixard_api::v1::peer_service_server::PeerService;
+use blixard_api::v1::propose_response::{Applied, OutcomeUnknown, Result as Proposed};
+use blixard_api::v1::read_index_response::{NoQuorum, Result as Read};
+use blixard_api::v1::{
     AnnounceRequest, AnnounceResponse, AuthorityRequest, AuthorityResponse, DirectoryRequest,
     DirectoryResponse, LeaderRequest, LeaderResponse, NotLeader, ProposeRequest, ProposeResponse,
     ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse, ReplicationRequest,
     ReplicationResponse, RotationRequest, RotationResponse,
 };
-use blixard_proto::{decode_envelope, directory_to, node_address, node_name};
+use blixard_convert::{decode_envelope, directory_to, node_address, node_name};
+use blixard_core::cluster::directory::Directory;
+use blixard_core::model::Principal;
+use blixard_core::ports::consensus::{LinearizeError, ProposeError};
+use blixard_pki::{PeerIdentity, SigningRequest};
 use blixard_types::NodeId;
 use tonic::{Request, Response, Status};
 

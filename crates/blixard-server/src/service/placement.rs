@@ -1,11 +1,11 @@
 //! `PlacementService`: rebalancing and preemption.
 
+use blixard_api::v1::placement_service_server::PlacementService;
+use blixard_api::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
+use blixard_convert::{preemption, rebalance_view};
 use blixard_core::model::command::{Command, PlacementCommand};
 use blixard_core::model::{ClusterState, HealthStatus, Phase, Principal, Run};
 use blixard_core::scheduler::rebalance::plan::{self, Move, RebalancePlan};
-use blixard_proto::v1::placement_service_server::PlacementService;
-use blixard_proto::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
-use blixard_proto::{preemption, rebalance_view};
 use tonic::{Request, Response, Status};
 
 use crate::Server;

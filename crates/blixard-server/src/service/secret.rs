@@ -5,16 +5,16 @@ mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
-use blixard_core::model::{ClusterState, KeyPurpose, Principal};
-use blixard_proto::v1::secret_service_server::SecretService;
-use blixard_proto::v1::{
+use blixard_api::v1::secret_service_server::SecretService;
+use blixard_api::v1::{
     ApplySecretsRequest, DeleteSecretRequest, DeleteSecretResponse, DiscardSecretResponse, HostKeyRequest,
     HostKeyResponse, ListSecretsRequest, ListSecretsResponse, RotateKeyRequest, RotateKeyResponse,
     SecretInfo, SecretRequest, SecretRollout, SetSecretRequest, SetSecretResponse, StageSecretResponse,
 };
-use blixard_proto::{secret_id, vm_id};
+use blixard_convert::{secret_id, vm_id};
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
+use blixard_core::model::{ClusterState, KeyPurpose, Principal};
 use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 

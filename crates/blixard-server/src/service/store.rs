@@ -10,15 +10,15 @@ mod nodes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use blixard_api::v1::store_service_server::StoreService;
+use blixard_api::v1::{
+    CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
+    ForgottenGeneration,
+};
 use blixard_core::model::command::Command;
 use blixard_core::model::{ClusterState, Principal};
 use blixard_core::rules::retention::forgettable;
 use blixard_core::store::gc_roots::{RootName, build_root, generation_root};
-use blixard_proto::v1::store_service_server::StoreService;
-use blixard_proto::v1::{
-    CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
-    ForgottenGeneration,
-};
 use blixard_types::{GenerationNumber, VmId};
 use tonic::{Request, Response, Status};
 
@@ -26,8 +26,8 @@ use super::Bounded;
 use crate::Server;
 use crate::principal::CallingNode;
 
+use blixard_api::v1::store_service_server::StoreServiceServer;
 use blixard_core::ports::nix::{GarbageCollector, NixStore};
-use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_types::NodeId;
 use local::OwnStore;
 

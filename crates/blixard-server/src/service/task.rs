@@ -2,18 +2,18 @@
 
 use std::cell::OnceCell;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::task_service_server::TaskService;
+use blixard_api::v1::{
+    self, CancelTaskRequest, ListTasksRequest, ListTasksResponse, RunTaskRequest, TaskInfo, WaitTaskRequest,
+};
+use blixard_convert::{task_run_view, vm_id};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
 use blixard_core::model::rejection::TaskRejection;
 use blixard_core::model::{ClusterState, Feature, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::task_service_server::TaskService;
-use blixard_proto::v1::{
-    self, CancelTaskRequest, ListTasksRequest, ListTasksResponse, RunTaskRequest, TaskInfo, WaitTaskRequest,
-};
-use blixard_proto::{task_run_view, vm_id};
 use blixard_types::VmId;
 use blixard_types::spec::arguments_problem;
 use tonic::{Request, Response, Status};

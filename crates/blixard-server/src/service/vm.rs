@@ -8,6 +8,14 @@ mod test_hosts;
 
 use std::sync::Arc;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::node_verdict::Verdict;
+use blixard_api::v1::vm_service_server::VmService;
+use blixard_api::v1::{
+    DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse, GetVmRequest, ListVmsRequest,
+    ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
+};
+use blixard_convert::{explanation_view, vm_id, vm_view_at};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
 use blixard_core::model::{
@@ -15,14 +23,6 @@ use blixard_core::model::{
 };
 use blixard_core::scheduler;
 use blixard_core::scheduler::explain::explain;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::node_verdict::Verdict;
-use blixard_proto::v1::vm_service_server::VmService;
-use blixard_proto::v1::{
-    DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse, GetVmRequest, ListVmsRequest,
-    ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
-};
-use blixard_proto::{explanation_view, vm_id, vm_view_at};
 use blixard_types::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
@@ -186,7 +186,7 @@ impl VmService for VmApi {
         let vm = vm_id(&request.vm)?;
         caller.describe(desired_action(&request), "");
         caller.require_on(&vm, TenantRole::Operator)?;
-        let desired = blixard_proto::desired(request.desired)?;
+        let desired = blixard_convert::desired(request.desired)?;
         let id = self.server.request_id(&request.request_id)?;
         let command = if request.force && desired == Desired::Stopped {
             self.server.linearize().await?;
@@ -260,10 +260,10 @@ impl VmService for VmApi {
 mod tests {
     use std::time::Duration;
 
-    use blixard_proto::hint::hint_of;
-    use blixard_proto::v1::console_service_client::ConsoleServiceClient;
-    use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
-    use blixard_proto::v1::{LogLineKind, StateDirRequest, StateDirResponse};
+    use blixard_api::hint::hint_of;
+    use blixard_api::v1::console_service_client::ConsoleServiceClient;
+    use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
+    use blixard_api::v1::{LogLineKind, StateDirRequest, StateDirResponse};
     use futures_util::future::BoxFuture;
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::transport::{Channel, Endpoint};

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::v1::choose_data_request::Choice;
+use blixard_api::v1::data_identities::{Entry, entry};
+use blixard_api::v1::volume_service_server::VolumeService;
+use blixard_api::v1::{
+    ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DataIdentities, DeleteVolumeRequest,
+    DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest,
+    ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
+};
+use blixard_convert::{vm_id, volume_id, volume_view};
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
-use blixard_proto::v1::choose_data_request::Choice;
-use blixard_proto::v1::data_identities::{Entry, entry};
-use blixard_proto::v1::volume_service_server::VolumeService;
-use blixard_proto::v1::{
-    ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DataIdentities, DeleteVolumeRequest,
-    DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest,
-    ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
-};
-use blixard_proto::{vm_id, volume_id, volume_view};
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 

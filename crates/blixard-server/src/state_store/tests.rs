@@ -1,7 +1,7 @@
+use blixard_convert::{decode_outcome, encode_envelope};
 use blixard_core::model::Files;
 use blixard_core::model::command::{Command, Envelope};
 use blixard_core::time::UnixMillis;
-use blixard_proto::{decode_outcome, encode_envelope};
 use blixard_types::{ClusterId, RequestId};
 use futures_util::FutureExt as _;
 

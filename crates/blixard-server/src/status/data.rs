@@ -1,7 +1,7 @@
 //! Statuses and hints for rejected commands about operations, snapshots and backups.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::{DataRejection as Refused, RenameObstacle, Unmovable};
-use blixard_proto::hint::with_hint;
 use tonic::{Code, Status};
 
 pub(super) fn rejection(rejection: &Refused) -> Status {

@@ -1,7 +1,7 @@
 //! Statuses and hints for rejected commands for Git repositories.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::GitopsRejection as Refused;
-use blixard_proto::hint::with_hint;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &Refused) -> Status {

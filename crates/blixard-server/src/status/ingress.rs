@@ -1,7 +1,7 @@
 //! Statuses and hints for rejected domains and commands for certificates.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::IngressRejection as Refused;
-use blixard_proto::hint::with_hint;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &Refused) -> Status {

@@ -1,7 +1,7 @@
 //! Statuses and hints for rejected changes of the membership.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::MembershipRejection;
-use blixard_proto::hint::with_hint;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &MembershipRejection) -> Status {

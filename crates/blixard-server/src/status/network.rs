@@ -1,7 +1,7 @@
 //! Statuses and hints for rejected commands for the cluster network.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::NetworkRejection;
-use blixard_proto::hint::with_hint;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &NetworkRejection) -> Status {

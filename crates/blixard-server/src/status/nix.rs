@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
+use blixard_api::hint::with_hint;
+use blixard_api::missing_input::with_missing_input;
+use blixard_api::position::{SourcePosition, with_position};
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
-use blixard_proto::hint::with_hint;
-use blixard_proto::missing_input::with_missing_input;
-use blixard_proto::position::with_position;
 use blixard_types::chain;
 use tonic::Status;
 
@@ -43,7 +43,10 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         EvaluateError::Failed { position, restriction, .. } => {
             let status = with_hint(Status::invalid_argument(text), evaluation_hint(*restriction));
             match position {
-                Some(at) => with_position(status, at),
+                Some(at) => with_position(
+                    status,
+                    &SourcePosition { file: at.file.clone(), line: at.line, column: at.column },
+                ),
                 None => status,
             }
         }

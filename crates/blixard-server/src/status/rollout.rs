@@ -1,7 +1,7 @@
 //! The gRPC codes and hints for rejected rollouts and rollbacks.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::RolloutRejection;
-use blixard_proto::hint::with_hint;
 use tonic::{Code, Status};
 
 pub(super) fn rejection(rejection: &RolloutRejection) -> Status {

@@ -1,7 +1,7 @@
 //! Statuses and hints for the rejections of secrets and key rotations.
 
+use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::SecretRejection;
-use blixard_proto::hint::with_hint;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &SecretRejection) -> Status {

@@ -2,7 +2,7 @@
 
 mod sentence;
 
-use blixard_proto::v1::{Event, ListAuditRequest, RecentEventsRequest};
+use blixard_api::v1::{Event, ListAuditRequest, RecentEventsRequest};
 use maud::{Markup, html};
 use tonic::Status;
 

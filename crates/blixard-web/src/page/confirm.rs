@@ -3,7 +3,7 @@
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Redirect;
-use blixard_proto::v1::{GenerationOutcome, GetVmRequest, MoveVmRequest, Restore, RollbackRequest};
+use blixard_api::v1::{GenerationOutcome, GetVmRequest, MoveVmRequest, Restore, RollbackRequest};
 use blixard_view::{move_route, restore_preview};
 use maud::html;
 use tonic::{Response, Status};

@@ -1,6 +1,6 @@
 //! The status of backups, the recent operations, and the snapshots.
 
-use blixard_proto::v1::{
+use blixard_api::v1::{
     BackupChecks, BackupStatus, BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, Operation,
     OperationStatus, Snapshot,
 };

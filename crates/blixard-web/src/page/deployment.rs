@@ -1,7 +1,7 @@
 //! The list of deployments, and the waves and changes of one.
 
 use axum::extract::Path;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
     VmSummary,
 };

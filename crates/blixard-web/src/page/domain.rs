@@ -1,6 +1,6 @@
 //! The domains of the ingress.
 
-use blixard_proto::v1::{IngressDomain, ListDomainsRequest};
+use blixard_api::v1::{IngressDomain, ListDomainsRequest};
 use blixard_view::Label as _;
 use maud::{Markup, html};
 

@@ -1,7 +1,7 @@
 //! The Git repositories that the cluster deploys from, and the failed builds with their logs.
 
 use axum::extract::Path;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     BuildLogRequest, FailedBuild, GitopsRepository, GitopsStatus, ListFailedBuildsRequest, ListGitopsRequest,
 };
 use blixard_view::{lines, short_commit};

@@ -5,7 +5,7 @@ pub(super) mod logs;
 use std::collections::BTreeMap;
 
 use axum::extract::Path;
-use blixard_proto::v1::{GetVmRequest, GroupSummary, SearchGroupsRequest, Vm};
+use blixard_api::v1::{GetVmRequest, GroupSummary, SearchGroupsRequest, Vm};
 use blixard_types::VmId;
 use blixard_view::short_commit;
 use maud::{Markup, html};

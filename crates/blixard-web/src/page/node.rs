@@ -1,9 +1,7 @@
 //! The list of nodes, and the page of one node.
 
 use axum::extract::Path;
-use blixard_proto::v1::{
-    Node, NodeOverview, NodeState, OverviewRequest, OverviewResponse, Role, UsageRequest,
-};
+use blixard_api::v1::{Node, NodeOverview, NodeState, OverviewRequest, OverviewResponse, Role, UsageRequest};
 use blixard_view::{Label as _, size, size_of_mib};
 use maud::{Markup, html};
 use tonic::Status;

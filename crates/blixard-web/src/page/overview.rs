@@ -1,7 +1,7 @@
 //! The overview: problems first, then totals, and the hosts with their VMs.
 
-use blixard_proto::v1::problem::Subject;
-use blixard_proto::v1::{Allocation, ClusterHealth, NodeOverview, Problem};
+use blixard_api::v1::problem::Subject;
+use blixard_api::v1::{Allocation, ClusterHealth, NodeOverview, Problem};
 use blixard_view::{mebibytes, size_of_mib};
 use maud::{Markup, html};
 

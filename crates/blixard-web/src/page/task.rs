@@ -1,6 +1,6 @@
 //! The list of tasks, and the runs of one.
 
-use blixard_proto::v1::{ListTasksRequest, TaskInfo, TaskRun};
+use blixard_api::v1::{ListTasksRequest, TaskInfo, TaskRun};
 use blixard_view::time_taken;
 use maud::{Markup, html};
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! Tenants with their quotas, the names of secrets, and users with their API tokens. The API filters each list by the
 //! user's roles.
 
-use blixard_proto::v1::{
+use blixard_api::v1::{
     Allocation, ApiToken, ListSecretsRequest, ListTenantsRequest, ListUsersRequest, QuotaUse, SecretInfo,
     User,
 };

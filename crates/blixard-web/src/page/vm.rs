@@ -11,7 +11,7 @@ use std::sync::Arc;
 use axum::RequestPartsExt as _;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
-use blixard_proto::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus, VmSummary};
+use blixard_api::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus, VmSummary};
 use blixard_view::mebibytes;
 use maud::{Markup, html};
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_proto::v1::{
+use blixard_api::v1::{
     Allocation, ListVolumesRequest, UsageRequest, UsageResponse, Volume, VolumeState, VolumeUsage,
 };
 use blixard_view::{Label as _, mebibytes, size, volume_usage, volume_use};

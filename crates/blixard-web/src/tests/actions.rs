@@ -1,6 +1,6 @@
 //! Each action shows its command, and makes the same call as that command.
 
-use blixard_proto::v1::*;
+use blixard_api::v1::*;
 
 use super::{Client, Message, Status};
 
@@ -84,7 +84,7 @@ async fn refusal_shows_its_cause_and_hint() {
     let mut client = Client::signed_in().await;
     client.api.fails(
         "VmService/Restart",
-        blixard_proto::hint::with_hint(Status::permission_denied("needs a role"), "run `x`"),
+        blixard_api::hint::with_hint(Status::permission_denied("needs a role"), "run `x`"),
     );
     let form = client.own_form().await;
     let response = client.post("/actions/restart/web", &form).await;
@@ -94,7 +94,7 @@ async fn refusal_shows_its_cause_and_hint() {
 
 #[tokio::test]
 async fn moves_are_confirmed() {
-    use blixard_proto::v1::{MoveVmRequest, MoveVolumesRequest};
+    use blixard_api::v1::{MoveVmRequest, MoveVolumesRequest};
     let moved = confirm::<MoveVmRequest>("move/a/b", "vm move a/b", "OperationService/Move").await;
     assert_eq!((&*moved.vm, moved.dry_run), ("a/b", false));
     let command = "node drain n1 --move-volumes";

@@ -1,7 +1,7 @@
 //! The pages of groups.
 
 use axum::http::StatusCode;
-use blixard_proto::v1::*;
+use blixard_api::v1::*;
 
 use super::{Client, Status};
 

@@ -1,6 +1,6 @@
 //! The pages that show a guest's journal and figures, and the output of a task's run.
 
-use blixard_proto::v1::*;
+use blixard_api::v1::*;
 
 use super::Client;
 

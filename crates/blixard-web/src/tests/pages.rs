@@ -1,6 +1,6 @@
 //! The contents of pages.
 
-use blixard_proto::v1::*;
+use blixard_api::v1::*;
 
 use super::{Client, FakeApi, Status};
 

@@ -1,6 +1,6 @@
 //! Sessions, and requests from other websites.
 
-use blixard_proto::v1::{SetDesiredRequest, WhoAmIResponse};
+use blixard_api::v1::{SetDesiredRequest, WhoAmIResponse};
 use futures_util::FutureExt as _;
 
 use super::*;

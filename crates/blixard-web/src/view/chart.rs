@@ -1,6 +1,6 @@
 //! Line charts of resource use, as SVG.
 
-use blixard_proto::v1::UsageSample;
+use blixard_api::v1::UsageSample;
 use blixard_view::size;
 use maud::{Markup, html};
 

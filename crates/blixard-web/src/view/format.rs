@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use blixard_proto::split_console;
+use blixard_model::codec::exit::split_console;
 use blixard_view::{age, sanitize, utc};
 use maud::{Markup, html};
 

@@ -1,6 +1,6 @@
 //! The badges of statuses. The colour is never the only difference between two of them.
 
-use blixard_proto::v1::{Node, NodeOverview, NodeState, Severity, VmStatus};
+use blixard_api::v1::{Node, NodeOverview, NodeState, Severity, VmStatus};
 use blixard_view::{HOST_DOWN, Label, node_status};
 use maud::{Markup, Render, html};
 

@@ -1,7 +1,7 @@
 //! Small elements that several pages use.
 
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::{Allocation, VmPort};
+use blixard_api::hint::hint_of;
+use blixard_api::v1::{Allocation, VmPort};
 use maud::{Markup, Render, html};
 use tonic::Status;
 

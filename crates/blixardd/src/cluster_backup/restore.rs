@@ -10,6 +10,7 @@ use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use blixard_convert::encode_envelope;
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::model::command::{Command, Envelope, MembershipCommand};
 use blixard_core::model::{ClusterState, Departure, Role};
@@ -17,7 +18,6 @@ use blixard_core::ports::Entropy as _;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey, Root};
-use blixard_proto::encode_envelope;
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::StateStore;
 use blixard_types::{LogPosition, NodeId, NodeName, RequestId, chain};
@@ -197,5 +197,5 @@ pub(super) fn apply(state_store: &StateStore, command: Command, at: UnixMillis) 
     let last = state_store.read(|state| state.applied);
     let entry = encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at, by: None, command })?;
     let outcome = state_store.apply(LogPosition { index: last.index + 1, ..last }, &entry)?;
-    blixard_proto::decode_outcome(&outcome)?.map(drop).map_err(|rejection| chain(&rejection).into())
+    blixard_convert::decode_outcome(&outcome)?.map(drop).map_err(|rejection| chain(&rejection).into())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use blixard_api::hint::hint_of;
 use blixard_core::fencing::assignment::data::{History, Upload};
 use blixard_core::model::command::{Command, DataCommand};
 use blixard_core::model::data::{Attempt, UpkeepTask};
@@ -10,7 +11,6 @@ use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::backups::is_due;
 use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
-use blixard_proto::hint::hint_of;
 use blixard_server::leader::duties::Duty;
 use blixard_storage::Restic;
 use blixard_types::chain;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::backup_service_server::BackupService;
+use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
 use blixard_core::model::ClusterState;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, ClusterKey};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::backup_service_server::BackupService;
-use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
 use blixard_server::{Server, StateStore, is_root_or_declared_admin};
 use blixard_types::chain;
 use tonic::{Extensions, Request, Response, Status};

@@ -115,11 +115,8 @@ async fn machine_with_new_name_becomes_new_node() {
     let credentials = KeyFiles::below(&machine.config.storage.data_dir).credentials().unwrap().unwrap();
     assert_eq!(state.peer_status(node, credentials.identity().serial), PeerStatus::Member);
     assert_eq!(state.peer_status(NodeId(1), CertificateSerial(1)), PeerStatus::Replaced);
-    let shown = |id| blixard_proto::node_view(&state, NodeId(id), &state.nodes[&NodeId(id)]).state();
-    assert_eq!(
-        [1, 2].map(shown),
-        [blixard_proto::v1::NodeState::Lost, blixard_proto::v1::NodeState::Leaving]
-    );
+    let shown = |id| blixard_convert::node_view(&state, NodeId(id), &state.nodes[&NodeId(id)]).state();
+    assert_eq!([1, 2].map(shown), [blixard_api::v1::NodeState::Lost, blixard_api::v1::NodeState::Leaving]);
 }
 
 #[tokio::test]

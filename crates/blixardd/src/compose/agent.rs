@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use blixard_closure::{Downloads, Fetcher};
+use blixard_convert::Hello;
 use blixard_core::host::unit::HostLayout;
 use blixard_core::model::NodeFacts;
 use blixard_core::ports::ingress::Proxy;
@@ -17,7 +18,6 @@ use blixard_linux::qmp::Qmp;
 use blixard_linux::tap::IpNetworks;
 use blixard_network::{LinuxNetwork, NetworkSettings};
 use blixard_nix::NixCli;
-use blixard_proto::Hello;
 use blixard_storage::Restic;
 use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
 use blixard_transport::mesh::Mesh;

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use blixard_api::v1::backup_service_server::BackupServiceServer;
+use blixard_api::v1::host_service_server::HostServiceServer;
+use blixard_api::v1::join_service_server::{JoinService, JoinServiceServer};
+use blixard_api::v1::local_service_server::LocalServiceServer;
 use blixard_closure::ClosureServer;
 use blixard_host::{Host, console, guest, import};
-use blixard_proto::v1::backup_service_server::BackupServiceServer;
-use blixard_proto::v1::host_service_server::HostServiceServer;
-use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
-use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_raft::RaftNode;
 use blixard_server::{Gate, Listener, NotificationService, Server, Services, StoreService};
 use blixard_systemd::Journalctl;
@@ -170,8 +170,8 @@ fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::v1::join_service_client::JoinServiceClient;
-    use blixard_proto::v1::{JoinRequest, JoinResponse};
+    use blixard_api::v1::join_service_client::JoinServiceClient;
+    use blixard_api::v1::{JoinRequest, JoinResponse};
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
     use tokio_stream::wrappers::TcpListenerStream;

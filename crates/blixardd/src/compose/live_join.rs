@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::local_service_server::LocalService;
+use blixard_api::v1::{JoinClusterRequest, JoinClusterResponse};
+use blixard_convert::random_id;
 use blixard_pki::{JoinToken, KeyFiles};
-use blixard_proto::hint::with_hint;
-use blixard_proto::random_id;
-use blixard_proto::v1::local_service_server::LocalService;
-use blixard_proto::v1::{JoinClusterRequest, JoinClusterResponse};
 use blixard_server::{LocalUser, StateStore};
 use blixard_types::{ClusterId, chain};
 use serde::{Deserialize, Serialize};

@@ -154,12 +154,12 @@ pub(super) fn addresses(
 
 #[cfg(test)]
 mod tests {
+    use blixard_convert::encode_envelope;
     use blixard_core::model::command::{Command, Envelope, MembershipCommand};
     use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::model::{Creation, Volume, VolumeDisposition};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
 
     use super::*;

@@ -4,6 +4,7 @@ mod sources;
 
 use std::sync::Arc;
 
+use blixard_api::v1::host_monitoring_service_server::HostMonitoringServiceServer;
 use blixard_core::ports::ingress::Proxy;
 use blixard_host::Host;
 use blixard_linux::meter::KernelMeter;
@@ -12,7 +13,6 @@ use blixard_metrics::{
     ApiMetrics, ListNodes, MeteredFetcher, MeteredUnits, MeteredWatchdog, ProxySource, Sources, Targets,
     UsageMonitor,
 };
-use blixard_proto::v1::host_monitoring_service_server::HostMonitoringServiceServer;
 use blixard_server::{Gate, Keyring, Server};
 use blixard_systemd::Systemd;
 use blixard_types::{NodeId, NodeName, STORE_DIR};

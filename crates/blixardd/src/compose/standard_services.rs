@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1;
 use blixard_core::ports::consensus::SharedConsensus;
-use blixard_proto::v1;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -117,7 +117,7 @@ impl Health for QuorumHealth {
 
 fn reflection() -> Builder<'static> {
     let described = Builder::configure()
-        .register_encoded_file_descriptor_set(blixard_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(blixard_api::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
     LISTED.into_iter().fold(described, Builder::with_service_name)
 }

@@ -5,15 +5,15 @@
 
 use std::path::Path;
 
+use blixard_api::hint::hint_of;
+use blixard_api::v1::join_service_client::JoinServiceClient;
+use blixard_api::v1::{JoinRequest, JoinResponse, Rejoin};
+use blixard_convert::{node_address, random_id, roles_to};
 use blixard_core::model::Roles;
 use blixard_pki::{
     Credentials, CredentialsError, FileError, JoinToken, JoiningError, KeyFiles, NodeKey, Root, RootError,
     joining_client,
 };
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::join_service_client::JoinServiceClient;
-use blixard_proto::v1::{JoinRequest, JoinResponse, Rejoin};
-use blixard_proto::{node_address, random_id, roles_to};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -52,7 +52,7 @@ pub(crate) enum ResponseError {
     #[error("the server's CA does not match the join token")]
     OtherAuthority,
     #[error(transparent)]
-    Field(#[from] blixard_proto::ConvertError),
+    Field(#[from] blixard_convert::ConvertError),
     #[error("the certificate in the join response was issued for another node")]
     OtherNode,
 }
@@ -187,7 +187,8 @@ pub(crate) fn save_membership(
     }
     let servers =
         response.servers.iter().map(|server| Ok((NodeId(server.node), node_address(&server.address)?)));
-    let servers = servers.collect::<Result<_, blixard_proto::ConvertError>>().map_err(ResponseError::from)?;
+    let servers =
+        servers.collect::<Result<_, blixard_convert::ConvertError>>().map_err(ResponseError::from)?;
     files.save_root(&root)?;
     files.save_credentials(key, &response.certificate)?;
     let file = NodeFile { version: NodeFile::VERSION, node, cluster, servers };

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use blixard_proto::hint::with_hint;
+use blixard_api::hint::with_hint;
 use blixard_server::{LocalLogin, LocalUser};
 use tokio::net::UnixListener;
 use tonic::transport::server::UdsConnectInfo;

@@ -1,8 +1,8 @@
 //! A simulated server's environment: clock, random numbers, free disk space and no consoles.
 
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
-use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_server::{ConsoleAccess, Disk};
 use blixard_types::NodeId;
 use futures_util::future::BoxFuture;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use blixard_convert::{decode_envelope, encode_envelope};
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxStream, Entropy};
-use blixard_proto::{decode_envelope, encode_envelope};
 use blixard_raft::RaftNode;
 use blixard_types::{LogPosition, RequestId};
 use futures_util::future::BoxFuture;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::watch_response::Answer;
-use blixard_proto::v1::{Event, ListNodesRequest, WatchRequest};
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_api::v1::watch_response::Answer;
+use blixard_api::v1::{Event, ListNodesRequest, WatchRequest};
 use blixard_types::{NodeId, Revision};
 use tonic::transport::Channel;
 

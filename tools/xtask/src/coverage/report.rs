@@ -6,7 +6,7 @@ use std::path::Path;
 
 const PERCENT_MIN: f64 = 90.0;
 /// The rows that must reach the minimum without scenarios.
-const REQUIRED: [&str; 4] = ["blixard-core", "blixard-proto", "blixard-types", TOTAL];
+const REQUIRED: [&str; 4] = ["blixard-core", "blixard-convert", "blixard-types", TOTAL];
 /// Names of files and directories that only tests compile.
 const TEST_MODULES: [&str; 10] = [
     "tests",
@@ -95,6 +95,6 @@ mod tests {
         let table = coverage.table(None).split_whitespace().skip(6).collect::<Vec<_>>().join(" ");
         assert_eq!(table, "blixard-core 2 50.0 % - blixard-types 2 100.0 % - total 4 75.0 % -");
         let error = coverage.check().unwrap_err().to_string();
-        assert!(error.ends_with(": blixard-core, blixard-proto, total"), "{error}");
+        assert!(error.ends_with(": blixard-core, blixard-convert, total"), "{error}");
     }
 }

@@ -4,8 +4,9 @@
 //! apps ──▶ services ──▶ adapters ──▶ core ──▶ model ──▶ types    tooling may use all layers and is never shipped
 //! ```
 //!
-//! In addition, an adapter may depend on no other adapter except `blixard-proto`, services may not depend on each
-//! other, and core and types may not use a crate that provides a clock, a runtime, a network or a disk.
+//! In addition, an adapter may depend only on the shared adapters, services may not depend on each other, and the core
+//! and the layers below it may not use a crate that provides a clock, a runtime, a network or a disk. The clients and the
+//! generated code do not depend on the core, and no shipped crate depends on the frozen `blixard-proto`.
 
 use super::Finding;
 use super::manifest::Manifest;
@@ -18,6 +19,8 @@ enum Layer {
     Adapter,
     Service,
     App,
+    /// Kept for outside programs.
+    Frozen,
     Tooling,
 }
 
@@ -36,7 +39,8 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-nix", Layer::Adapter),
     ("blixard-closure", Layer::Adapter),
     ("blixard-systemd", Layer::Adapter),
-    ("blixard-proto", Layer::Adapter),
+    ("blixard-api", Layer::Adapter),
+    ("blixard-convert", Layer::Adapter),
     ("blixard-pki", Layer::Adapter),
     ("blixard-peer", Layer::Adapter),
     ("blixard-guest", Layer::Adapter),
@@ -49,6 +53,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixardd", Layer::App),
     ("blixard-cli", Layer::App),
     ("blixard-lease", Layer::App),
+    ("blixard-proto", Layer::Frozen),
     ("blixard-fakes", Layer::Tooling),
     ("blixard-e2e", Layer::Tooling),
     ("blixard-sim", Layer::Tooling),
@@ -57,7 +62,12 @@ const LAYERS: &[(&str, Layer)] = &[
 ];
 
 /// The only adapters that other adapters may use.
-const SHARED_ADAPTERS: [&str; 2] = ["blixard-proto", "blixard-launcher"];
+const SHARED_ADAPTERS: [&str; 3] = ["blixard-api", "blixard-convert", "blixard-launcher"];
+
+/// Crates that an edit of the core must not rebuild. They may depend only on each other and on the layers below the core,
+/// which also rules out an indirect dependency.
+const WITHOUT_CORE: [&str; 6] =
+    ["blixard-api", "blixard-cli", "blixard-guest", "blixard-pki", "blixard-view", "blixard-web"];
 
 /// Crates that core and types may not depend on.
 const IMPURE: [&str; 8] = ["tokio", "rand", "getrandom", "fastrand", "uuid", "tonic", "zbus", "openraft"];
@@ -81,7 +91,7 @@ fn check_one(manifest: &Manifest) -> Vec<Finding> {
     };
     let ours = |need: &String| Some((need.clone(), layer_of(need)?));
     let edges = manifest.needs.iter().filter_map(ours).filter_map(|(need, below)| {
-        let why = broken_edge(layer, &need, below)?;
+        let why = broken_edge(layer, &need, below).or_else(|| edge_to_core(name, &need, below))?;
         Some(finding(format!("{name} ({layer:?}) depends on {need} ({below:?}): {why}")))
     });
     let impure = manifest.needs.iter().filter(|need| layer <= Layer::Core && IMPURE.contains(&need.as_str()));
@@ -98,17 +108,27 @@ fn broken_edge(from: Layer, need: &str, to: Layer) -> Option<&'static str> {
     match (from, to) {
         (Layer::Tooling, _) => None,
         (_, Layer::Tooling) => Some("tooling must not be part of a shipped binary; make it a dev-dependency"),
+        (_, Layer::Frozen) => {
+            Some("no shipped program links the frozen API; use blixard-api and blixard-convert")
+        }
         _ if from > to => None,
         (Layer::Adapter, Layer::Adapter) if SHARED_ADAPTERS.contains(&need) => None,
         (Layer::Adapter, Layer::Adapter) => {
             Some("an adapter wraps one external system and must not depend on another adapter")
         }
         (Layer::Service, Layer::Service) => {
-            Some("services must not depend on each other; they communicate through blixard-proto")
+            Some("services must not depend on each other; they communicate through blixard-api")
         }
         (Layer::App, Layer::App) => Some("an app is composed of lower layers, not of other apps"),
         _ => Some("dependencies point down only"),
     }
+}
+
+/// Returns why the crate `name` may not depend on `need` in layer `to`, if that edge can lead to the core.
+fn edge_to_core(name: &str, need: &str, to: Layer) -> Option<&'static str> {
+    let can_reach_core = to >= Layer::Core && !WITHOUT_CORE.contains(&need);
+    (WITHOUT_CORE.contains(&name) && can_reach_core)
+        .then_some("an edit of the core must not rebuild this crate; move the shared item to blixard-model")
 }
 
 #[cfg(test)]
@@ -146,8 +166,23 @@ mod tests {
     }
 
     #[test]
-    fn adapter_may_use_only_proto_adapter() {
-        assert!(reasons("blixard-raft", &["blixard-proto"]).is_empty());
+    fn clients_cannot_reach_the_core() {
+        assert!(reasons("blixard-cli", &["blixard-model", "blixard-api", "blixard-pki"]).is_empty());
+        for client in ["blixard-api", "blixard-cli", "blixard-pki", "blixard-view", "blixard-web"] {
+            assert_eq!(reasons(client, &["blixard-core", "blixard-convert"]).len(), 2, "{client}");
+        }
+    }
+
+    #[test]
+    fn shipped_crates_cannot_depend_on_the_frozen_api() {
+        for shipped in ["blixard-raft", "blixard-server", "blixardd"] {
+            assert_eq!(reasons(shipped, &["blixard-proto"]).len(), 1, "{shipped}");
+        }
+    }
+
+    #[test]
+    fn adapter_may_use_only_shared_adapters() {
+        assert!(reasons("blixard-raft", &["blixard-api", "blixard-convert"]).is_empty());
         assert_eq!(reasons("blixard-raft", &["blixard-nix"]).len(), 1);
     }
 

@@ -85,7 +85,7 @@ const NONDETERMINISTIC: [(&str, &str); 7] = [
 const REPLICATED: [&str; 4] = [
     "crates/blixard-types/src/",
     "crates/blixard-core/src/",
-    "crates/blixard-proto/src/",
+    "crates/blixard-convert/src/",
     "crates/blixard-server/src/state_store",
 ];
 
@@ -196,7 +196,7 @@ mod tests {
             assert!(rules("crates/blixard-raft/src/a.rs", &content).is_empty(), "{line}");
             assert!(rules("crates/blixard-core/src/a/tests.rs", &content).is_empty(), "{line}");
             for path in [
-                "blixard-proto/src/a.rs",
+                "blixard-convert/src/a.rs",
                 "blixard-server/src/state_store.rs",
                 "blixard-server/src/state_store/a.rs",
             ] {

@@ -1,7 +1,7 @@
 //! Lists, unpins and deletes the backups of one VM.
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{BackupDetails, BackupHistory, ChangeBackupRequest, VolumeBackup};
+use blixard_api::v1::{BackupDetails, BackupHistory, ChangeBackupRequest, VolumeBackup};
+use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{one_line, short_backup_id, size, utc};
 use serde_json::{Value, json};

@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::ApplyPolicyRequest;
+use blixard_api::v1::ApplyPolicyRequest;
+use blixard_model::Feature;
 use blixard_view::{count, lines, one_line};
 use clap::Args;
 use serde_json::json;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
-use blixard_core::model::Feature;
-use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use blixard_model::Feature;
 use blixard_view::{count, size};
 use clap::Args;
 use tokio_stream::{Stream, StreamExt as _};

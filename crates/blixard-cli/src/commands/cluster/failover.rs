@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{SetFailoverRequest, StatusRequest};
+use blixard_api::v1::{SetFailoverRequest, StatusRequest};
+use blixard_model::Feature;
 use clap::Subcommand;
 
 use crate::compatibility::{Requires as _, unsupported};

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::InitRequest;
+use blixard_api::v1::InitRequest;
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::time::Duration;
 
-use blixard_proto::v1::{JoinClusterRequest, StatusRequest};
+use blixard_api::v1::{JoinClusterRequest, StatusRequest};
 use blixard_view::duration;
 
 use crate::connect::Target;

@@ -2,8 +2,8 @@
 
 use std::io::{self, Write as _};
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{self, EnableNetworkRequest, NetworkStatusRequest};
+use blixard_api::v1::{self, EnableNetworkRequest, NetworkStatusRequest};
+use blixard_model::Feature;
 use blixard_types::network::AddressRange;
 use blixard_view::one_line;
 use clap::Subcommand;

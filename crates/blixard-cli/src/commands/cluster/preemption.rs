@@ -1,6 +1,6 @@
 //! `blixard cluster preemption`.
 
-use blixard_proto::v1::{SetPreemptionRequest, StatusRequest};
+use blixard_api::v1::{SetPreemptionRequest, StatusRequest};
 use clap::ValueEnum;
 
 use crate::error::{Failure, Result};

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::{RotateCaRequest, RotateCaResponse, RotationPhase};
+use blixard_api::v1::{RotateCaRequest, RotateCaResponse, RotationPhase};
 use clap::Args;
 use data_encoding::HEXLOWER;
 

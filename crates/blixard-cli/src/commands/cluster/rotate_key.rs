@@ -3,8 +3,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
+use blixard_api::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
+use blixard_model::Feature;
 use blixard_view::{count, one_line};
 use clap::Args;
 use data_encoding::HEXLOWER;

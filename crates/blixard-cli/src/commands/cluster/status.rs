@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{self, StatusRequest};
+use blixard_api::v1::{self, StatusRequest};
 use blixard_view::{Label as _, mebibytes, one_line};
 use data_encoding::HEXLOWER;
 use serde::Serialize;

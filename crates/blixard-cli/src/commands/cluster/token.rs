@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use blixard_proto::v1::{self, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role};
+use blixard_api::v1::{self, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role};
 use blixard_types::NodeName;
 use blixard_view::{Label as _, utc};
 use clap::{Subcommand, ValueEnum};

@@ -2,9 +2,9 @@
 
 use std::io::Write as _;
 
-use blixard_proto::SWITCH_DETAIL;
-use blixard_proto::v1::deploy_event::Planned;
-use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
+use blixard_api::SWITCH_DETAIL;
+use blixard_api::v1::deploy_event::Planned;
+use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
 use blixard_view::{Label as _, one_line};
 use clap::Args;
 use serde::Serialize;
@@ -134,7 +134,7 @@ pub(super) async fn start(
     args: &DeployArgs,
 ) -> Result<Streaming<DeployEvent>, Status> {
     let mut client = session.deploy();
-    let request = blixard_proto::with_restart(tonic::Request::new(request), args.restart);
+    let request = blixard_api::with_restart(tonic::Request::new(request), args.restart);
     let response = match args.plan.clone() {
         Some(plan_id) => {
             client.apply_plan(request.map(|deploy| ApplyPlanRequest { deploy: Some(deploy), plan_id })).await

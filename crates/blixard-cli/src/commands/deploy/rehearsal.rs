@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::{self, OperationStatus};
+use blixard_api::v1::{self, OperationStatus};
 use serde_json::json;
 
 use crate::error::{Failure, Result};

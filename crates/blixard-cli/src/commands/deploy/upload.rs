@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_proto::v1::upload_request::{NarEnd, Offer, Part};
-use blixard_proto::v1::upload_response::Event;
-use blixard_proto::v1::{OfferedSource, UploadRequest, UploadResponse};
+use blixard_api::v1::upload_request::{NarEnd, Offer, Part};
+use blixard_api::v1::upload_response::Event;
+use blixard_api::v1::{OfferedSource, UploadRequest, UploadResponse};
 use blixard_types::{Sha256Hash, StorePath};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -5,8 +5,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{DeploymentRecord, DeploymentStatus, GetDeploymentRequest};
+use blixard_api::v1::{DeploymentRecord, DeploymentStatus, GetDeploymentRequest};
+use blixard_model::Feature;
 use blixard_view::duration;
 use clap::Args;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{GetGitopsRequest, GitopsRepository, GitopsStatus, SyncGitopsRequest};
+use blixard_api::v1::{GetGitopsRequest, GitopsRepository, GitopsStatus, SyncGitopsRequest};
+use blixard_model::Feature;
 use blixard_view::{Label as _, cell, duration, one_line, short_commit};
 use clap::Args;
 

@@ -3,9 +3,9 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_core::model::Feature;
-use blixard_core::network::haproxy::log::REQUESTS_MAX;
-use blixard_proto::v1::{IngressRequest, ListRequestsRequest};
+use blixard_api::LOGGED_REQUESTS_MAX;
+use blixard_api::v1::{IngressRequest, ListRequestsRequest};
+use blixard_model::Feature;
 use blixard_types::Domain;
 use blixard_view::{one_line, utc};
 use clap::Args;
@@ -26,7 +26,7 @@ pub(crate) struct LogsArgs {
     #[arg(short, long)]
     follow: bool,
     /// How many of the newest requests to print, up to 1000.
-    #[arg(short = 'n', long, visible_alias = "tail", value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=i64::from(REQUESTS_MAX)))]
+    #[arg(short = 'n', long, visible_alias = "tail", value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=i64::from(LOGGED_REQUESTS_MAX)))]
     lines: u32,
 }
 
@@ -37,7 +37,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
     loop {
         let call = waiting_call(request.clone(), Duration::from_secs(10));
         let mut found = session.network().list_requests(call).await.requires(Feature::HttpRoutes)?;
-        if !request.positions.is_empty() && found.requests.len() == REQUESTS_MAX as usize {
+        if !request.positions.is_empty() && found.requests.len() == LOGGED_REQUESTS_MAX as usize {
             found.warnings.push("requests arrive too fast, so some are left out".to_owned());
         }
         for warning in found.warnings.iter().filter(|warning| !known.contains(*warning)) {
@@ -48,7 +48,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
         if !args.follow {
             return Ok(());
         }
-        (request.positions, request.limit, known) = (found.positions, REQUESTS_MAX, found.warnings);
+        (request.positions, request.limit, known) = (found.positions, LOGGED_REQUESTS_MAX, found.warnings);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{self, Admission, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_api::v1::{self, Admission, SetAdmissionRequest, SetAdmissionResponse};
 use blixard_view::{Label as _, count, node_status, one_line};
 use serde::Serialize;
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::node_verdict::Verdict;
-use blixard_proto::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_api::v1::node_verdict::Verdict;
+use blixard_api::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
 use blixard_view::{cell, count, duration};
 use clap::Args;
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_proto::v1::{self, DeclareLostRequest};
+use blixard_api::v1::{self, DeclareLostRequest};
 use blixard_view::{count, one_line};
 use clap::Args;
 use serde::Serialize;

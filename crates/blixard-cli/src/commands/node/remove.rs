@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::RemoveNodeRequest;
+use blixard_api::v1::RemoveNodeRequest;
 use blixard_view::{count, duration};
 use clap::Args;
 use serde::Serialize;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
-use blixard_proto::v1::{Admission, SetAdmissionRequest, StatusRequest};
+use blixard_api::v1::{Admission, SetAdmissionRequest, StatusRequest};
 use blixard_view::{cell, count, duration, one_line};
 use clap::Args;
 use serde_json::json;

@@ -6,8 +6,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest, TaskRun};
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::{LogLine, LogLineKind, LogsRequest, TaskRun};
 use blixard_view::{one_line, sanitize};
 use tokio::time::sleep;
 use tonic::{Status, Streaming};

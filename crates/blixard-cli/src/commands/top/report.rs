@@ -5,7 +5,7 @@ pub(crate) mod text;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use blixard_proto::v1;
+use blixard_api::v1;
 use blixard_view::Label as _;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::{self, Desired, RestartVmRequest, SetDesiredRequest};
+use blixard_api::v1::{self, Desired, RestartVmRequest, SetDesiredRequest};
 use blixard_view::{indent_below, one_line};
 use tonic::Status;
 

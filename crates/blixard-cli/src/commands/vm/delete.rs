@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse};
+use blixard_api::v1::{DeleteVmRequest, DeleteVmResponse};
 use blixard_types::VmId;
 use blixard_types::spec::{is_directory, is_in_place};
 use blixard_view::one_line;

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::{DiffRequest, DiffResponse};
+use blixard_api::v1::{DiffRequest, DiffResponse};
 use clap::Args;
 use serde::Serialize;
 

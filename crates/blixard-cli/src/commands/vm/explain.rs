@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use blixard_proto::v1::{self, ExplainVmRequest, node_verdict};
+use blixard_api::v1::{self, ExplainVmRequest, node_verdict};
 use blixard_types::VmId;
 use blixard_view::{Label as _, mebibytes, one_line, score_reasons, utc};
 use serde::Serialize;

@@ -15,11 +15,11 @@ mod streams;
 use std::io;
 use std::pin::Pin;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::{GuestEof, GuestInput, GuestOpen, GuestOutput};
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::guest_output::Output;
+use blixard_api::v1::{GuestEof, GuestInput, GuestOpen, GuestOutput};
+use blixard_model::Feature;
 use blixard_types::VmId;
 use bytes::Bytes;
 use clap::Subcommand;

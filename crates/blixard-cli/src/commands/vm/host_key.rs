@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{HostKeyRequest, HostKeyResponse};
+use blixard_api::v1::{HostKeyRequest, HostKeyResponse};
+use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::one_line;
 use serde_json::{Value, json};

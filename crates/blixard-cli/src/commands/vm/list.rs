@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use blixard_proto::v1::VmStatus;
+use blixard_api::v1::VmStatus;
 use blixard_types::{TenantName, VmId};
 use blixard_view::Label as _;
 use clap::Args;

@@ -5,7 +5,7 @@ mod journal;
 
 use std::io::Write as _;
 
-use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
+use blixard_api::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::{TenantName, VmId};
 use blixard_view::{one_line, sanitize, utc};
 use clap::Args;

@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{
+use blixard_api::v1::{
     CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest, MoveVmResponse, OperationKind,
 };
+use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{mebibytes, move_downtime, move_route, one_line};
 use clap::Args;

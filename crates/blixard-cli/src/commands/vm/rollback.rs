@@ -1,8 +1,8 @@
 //! `blixard vm rollback`.
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::RestoreSnapshotRequest;
-use blixard_proto::v1::restore_snapshot_request::{Rollback, Source};
+use blixard_api::v1::RestoreSnapshotRequest;
+use blixard_api::v1::restore_snapshot_request::{Rollback, Source};
+use blixard_model::Feature;
 use clap::Args;
 
 use crate::args::VmArg;

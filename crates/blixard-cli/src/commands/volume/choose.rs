@@ -1,8 +1,8 @@
 //! `blixard volume choose`.
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::ChooseDataRequest;
-use blixard_proto::v1::choose_data_request::Choice;
+use blixard_api::v1::ChooseDataRequest;
+use blixard_api::v1::choose_data_request::Choice;
+use blixard_model::Feature;
 use blixard_types::{NodeName, VmId};
 use clap::{ArgGroup, Args};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! `blixard volume copy`.
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::CopyVolumesRequest;
+use blixard_api::v1::CopyVolumesRequest;
+use blixard_model::Feature;
 use blixard_types::{NodeName, SnapshotName, VmId};
 use clap::Args;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
-use blixard_core::model::Feature;
-use blixard_proto::v1::export_volume_response::{Extent, Part};
-use blixard_proto::v1::{self, ExportVolumeRequest, ExportVolumeResponse};
+use blixard_api::v1::export_volume_response::{Extent, Part};
+use blixard_api::v1::{self, ExportVolumeRequest, ExportVolumeResponse};
+use blixard_model::Feature;
 use blixard_types::{SnapshotName, VolumeId};
 use blixard_view::{one_line, size};
 use clap::Args;

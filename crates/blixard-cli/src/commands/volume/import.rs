@@ -6,8 +6,8 @@ mod target;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use blixard_proto::v1::import_volume_request::{End, Header, Part};
-use blixard_proto::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
+use blixard_api::v1::import_volume_request::{End, Header, Part};
+use blixard_api::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
 use blixard_types::spec::{Spec, VolumeKind, is_directory, is_in_place};
 use blixard_types::{NameError, VolumeId};
 use blixard_view::one_line;

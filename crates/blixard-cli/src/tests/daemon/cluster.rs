@@ -88,13 +88,13 @@ impl ClusterService for Services {
 
     async fn set_failover(
         &self,
-        request: Request<blixard_proto::v1::SetFailoverRequest>,
-    ) -> Result<Response<blixard_proto::v1::FailoverStatus>, Status> {
+        request: Request<blixard_api::v1::SetFailoverRequest>,
+    ) -> Result<Response<blixard_api::v1::FailoverStatus>, Status> {
         let paused = request.into_inner().paused;
         let [unconfirmed, disarmed] =
             [paused, !paused].map(|set| Vec::from_iter(set.then(|| "n3".to_owned())));
-        let status = blixard_proto::v1::FailoverStatus::default();
-        Ok(Response::new(blixard_proto::v1::FailoverStatus {
+        let status = blixard_api::v1::FailoverStatus::default();
+        Ok(Response::new(blixard_api::v1::FailoverStatus {
             paused,
             paused_by_operator: paused,
             unconfirmed,

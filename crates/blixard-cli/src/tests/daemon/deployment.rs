@@ -1,7 +1,7 @@
 //! The fake daemon's `DeploymentService`. Every method responds with the first record of the script, or its events.
 
-use blixard_proto::v1::deployment_service_server::DeploymentService;
-use blixard_proto::v1::{
+use blixard_api::v1::deployment_service_server::DeploymentService;
+use blixard_api::v1::{
     ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
     ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
 };
@@ -76,7 +76,7 @@ impl DeploymentService for Services {
 
     async fn scale(
         &self,
-        _: Request<blixard_proto::v1::ScaleRequest>,
+        _: Request<blixard_api::v1::ScaleRequest>,
     ) -> Result<Response<Self::ScaleStream>, Status> {
         Err(Status::unimplemented(""))
     }

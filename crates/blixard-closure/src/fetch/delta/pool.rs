@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use blixard_api::v1::block_request::{Describe, Request};
+use blixard_api::v1::block_service_client::BlockServiceClient;
+use blixard_api::v1::{BlockRequest, BlockResponse};
+use blixard_convert::manifest_request;
 use blixard_core::store::delta::{BLOCK_BYTES, LinkSpeed};
 use blixard_core::store::transfer::{PathIndex, PeerFault, PeerRetry};
-use blixard_proto::manifest_request;
-use blixard_proto::v1::block_request::{Describe, Request};
-use blixard_proto::v1::block_service_client::BlockServiceClient;
-use blixard_proto::v1::{BlockRequest, BlockResponse};
 use blixard_types::{ClosureRef, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;

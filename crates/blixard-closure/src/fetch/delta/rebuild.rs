@@ -7,8 +7,8 @@
 use std::io;
 use std::ops::Range;
 
+use blixard_api::v1::block_request::{Hashes, Request};
 use blixard_core::store::delta::{BLOCK_BYTES, BLOCKS_PER_REQUEST, Batch, HASHES_PER_REQUEST, batches};
-use blixard_proto::v1::block_request::{Hashes, Request};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;

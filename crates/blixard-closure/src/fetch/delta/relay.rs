@@ -2,9 +2,9 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use blixard_api::v1::block_request::{Blocks, Request};
 use blixard_core::store::relay::{RelayMonitor, Route};
 use blixard_core::store::transfer::PathIndex;
-use blixard_proto::v1::block_request::{Blocks, Request};
 use blixard_types::NodeId;
 use bytes::Bytes;
 use tokio::time::Instant;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use blixard_api::v1::block_service_server::{BlockService, BlockServiceServer};
+use blixard_api::v1::{BlockRequest, BlockResponse};
 use blixard_core::ports::BoxFuture;
-use blixard_proto::v1::block_service_server::{BlockService, BlockServiceServer};
-use blixard_proto::v1::{BlockRequest, BlockResponse};
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use tokio::task::JoinSet;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use blixard_api::v1::closure_service_server::{ClosureService, ClosureServiceServer};
+use blixard_api::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
+use blixard_convert::manifest_parts;
 use blixard_core::ports::BoxFuture;
-use blixard_proto::manifest_parts;
-use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
-use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_types::{Manifest, NodeId};
 use futures_util::{Stream, StreamExt as _, stream};
 use hyper_util::rt::TokioIo;

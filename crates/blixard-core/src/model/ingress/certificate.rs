@@ -3,13 +3,10 @@
 //! Let's Encrypt allows 5 failures for a name in an hour, and 5 certificates for it in a week. The limits here stay one
 //! below those.
 
-use blixard_types::{SecretId, Sha256Hash};
+pub use blixard_model::certificate::{CHAIN_MAX_BYTES, Issued, Origin};
 use serde::{Deserialize, Serialize};
 
 use crate::time::UnixMillis;
-
-/// The largest chain that is stored.
-pub const CHAIN_MAX_BYTES: usize = 16 << 10;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -42,26 +39,6 @@ pub struct Certificate {
     pub limited_until: Option<UnixMillis>,
 }
 
-/// A certificate that the proxies can present.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Issued {
-    /// The hash of the chain.
-    pub id: Sha256Hash,
-    pub not_before: UnixMillis,
-    pub not_after: UnixMillis,
-    pub origin: Origin,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub enum Origin {
-    /// The private key is not stored. A server derives it from the cluster key `key`, the name and `nonce`.
-    Acme { server: String, chain: String, key: Sha256Hash, nonce: Sha256Hash },
-    /// This version of the secret has the chain and the key.
-    Secret { id: SecretId, version: u64 },
-}
-
 /// Why an attempt has failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -72,13 +49,6 @@ pub struct OrderFailure {
     /// The end of the rate limit that the authority has reported. Set only from state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limited_until: Option<UnixMillis>,
-}
-
-impl Issued {
-    /// Two thirds of the lifetime.
-    pub fn renewal_time(&self) -> UnixMillis {
-        UnixMillis(self.not_before.0.saturating_add(self.not_after.since(self.not_before) / 3 * 2))
-    }
 }
 
 fn push_recent(times: &mut Vec<UnixMillis>, at: UnixMillis) {

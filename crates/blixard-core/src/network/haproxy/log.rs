@@ -4,9 +4,6 @@ use blixard_types::{Domain, TenantName};
 
 use crate::time::UnixMillis;
 
-/// The most requests that one host returns at once.
-pub const REQUESTS_MAX: u32 = 1000;
-
 /// `%HPO` is the path without its query. The fields that a client chooses come last.
 pub(super) const RULES: &str = r#"  log stdout len 1024 format raw daemon
   log-format "%[var(txn.owner)] %ST %Ta %B %ts %[var(txn.cause,-)] %s %ci %HM %[var(txn.host)] %HPO"

@@ -1,8 +1,8 @@
 //! A long-lived HTTP/2 connection stays below the limit on unread small frames.
 
-use blixard_proto::v1::GuestInput;
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_service_client::GuestServiceClient;
+use blixard_api::v1::GuestInput;
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_service_client::GuestServiceClient;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;

@@ -1,11 +1,11 @@
 //! Creates, lists, renews and revokes API tokens.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, RenewApiTokenRequest};
 use blixard_core::model::access::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal, Role};
 use blixard_pki::{AccessToken, TokenSecret};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, RenewApiTokenRequest};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use tonic::Status;
 

@@ -2,6 +2,14 @@
 
 use std::time::Duration;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_api::v1::peer_service_client::PeerServiceClient;
+use blixard_api::v1::{
+    CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest, RemoveNodeRequest,
+    RemoveNodeResponse, RenameNodeRequest, RenameNodeResponse,
+};
+use blixard_convert::{roles_from, roles_to};
 use blixard_core::cluster::membership::obstacle;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::pending::restore_hint;
@@ -9,14 +17,6 @@ use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, Departure, Node, Presence, Principal, Role, Roles};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
-use blixard_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest, RemoveNodeRequest,
-    RemoveNodeResponse, RenameNodeRequest, RenameNodeResponse,
-};
-use blixard_proto::{roles, roles_to};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
@@ -54,7 +54,7 @@ impl ClusterApi {
         by: Option<Principal>,
     ) -> Result<CreateTokenResponse, Status> {
         let id = self.server.request_id(&request.request_id)?;
-        let wanted = roles(&request.roles)?;
+        let wanted = roles_from(&request.roles)?;
         let every: Roles = [Role::Server, Role::Host, Role::Builder].into();
         let allowed = if wanted.is_empty() { every } else { wanted };
         let no_authority = || status::rejection(&MembershipRejection::NoAuthority.into());
@@ -301,8 +301,8 @@ fn lost_disk_hint(state: &ClusterState, node: NodeId, now: UnixMillis) -> Option
 mod tests {
     use std::sync::Arc;
 
+    use blixard_api::v1::cluster_service_server::ClusterServiceServer;
     use blixard_core::model::Fence;
-    use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
     use futures_util::future::BoxFuture;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;

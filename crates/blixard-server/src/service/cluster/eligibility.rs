@@ -1,5 +1,10 @@
 //! Operator requests that change a node's scheduling eligibility or declare it lost.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{
+    DeclareLostRequest, DeclareLostResponse, NodeState, SetAdmissionRequest, SetAdmissionResponse, StayingVm,
+};
+use blixard_convert::{eligibility_from, node_state};
 use blixard_core::fencing::declare_lost::{Objection, Reachability, objections};
 use blixard_core::model;
 use blixard_core::model::command::{Command, FenceCommand};
@@ -7,11 +12,6 @@ use blixard_core::model::{ClusterState, Principal};
 use blixard_core::scheduler::drain;
 use blixard_core::scheduler::standby::spare::{SoleCopy, sole_copies};
 use blixard_core::time::UnixMillis;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{
-    DeclareLostRequest, DeclareLostResponse, NodeState, SetAdmissionRequest, SetAdmissionResponse, StayingVm,
-};
-use blixard_proto::{eligibility_from, node_state};
 use blixard_types::NodeId;
 use tonic::Status;
 

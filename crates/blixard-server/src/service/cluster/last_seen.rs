@@ -1,7 +1,7 @@
 //! When each node's last heartbeat arrived. Heartbeats are not replicated, so a follower queries the leader.
 
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::{ListNodesRequest, Node};
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_api::v1::{ListNodesRequest, Node};
 use blixard_types::NodeId;
 
 use super::ClusterApi;
@@ -40,7 +40,7 @@ impl ClusterApi {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
+    use blixard_api::v1::cluster_service_server::ClusterServiceServer;
     use futures_util::future::BoxFuture;
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::Status;

@@ -1,9 +1,9 @@
 //! Starts a rotation of the certificate authority (CA), and reports its progress. The nodes advance it by themselves.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{RotateCaRequest, RotateCaResponse};
 use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, Feature, Node, Principal};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
 use tonic::{Extensions, Status};
 
 use super::ClusterApi;
@@ -87,8 +87,8 @@ fn progress(state: &ClusterState) -> RotateCaResponse {
 
 #[cfg(test)]
 mod tests {
+    use blixard_api::hint::hint_of;
     use blixard_core::model::version::StateMachineVersion;
-    use blixard_proto::hint::hint_of;
     use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 
     use super::*;

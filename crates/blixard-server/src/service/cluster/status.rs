@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_api::v1::{MemberReport, MemberStatus, StatusRequest, StatusResponse, StorageUse};
 use blixard_core::model::{ClusterState, HealthStatus, Phase, Preemption, Run};
 use blixard_core::ports::members::Member;
-use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::{MemberReport, MemberStatus, StatusRequest, StatusResponse, StorageUse};
 use blixard_types::{LogPosition, NodeId};
 use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
@@ -256,7 +256,7 @@ mod tests {
     async fn only_nodes_with_heartbeat_have_last_seen() {
         let bench = Bench::leading().await;
         let _pending = bench.ask(3).await;
-        let mut nodes = [2, 3].map(|id| blixard_proto::v1::Node { id, ..blixard_proto::v1::Node::default() });
+        let mut nodes = [2, 3].map(|id| blixard_api::v1::Node { id, ..blixard_api::v1::Node::default() });
         ClusterApi { server: bench.server.clone() }.add_last_seen(&mut nodes, false).await;
         assert_eq!(nodes.map(|node| node.last_seen_ms.is_some()), [false, true]);
     }

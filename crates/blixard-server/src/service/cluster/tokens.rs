@@ -1,12 +1,12 @@
 //! Lists and revokes join tokens.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, TokenInfo};
+use blixard_convert::roles_to;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::{ClusterState, Feature, Principal, Token};
 use blixard_core::time::UnixMillis;
 use blixard_pki::JoinToken;
-use blixard_proto::hint::with_hint;
-use blixard_proto::roles_to;
-use blixard_proto::v1::{ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, TokenInfo};
 use blixard_types::Sha256Hash;
 use tonic::Status;
 

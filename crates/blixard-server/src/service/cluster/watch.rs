@@ -1,11 +1,11 @@
 //! Streams events in order, starting after a revision. Events are part of the replicated state, so a watcher can resume
 //! on another server without gaps or duplicates.
 
+use blixard_api::v1::watch_response::Answer;
+use blixard_api::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
+use blixard_convert::event_view;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{self, ClusterState, Compacted};
-use blixard_proto::event_view;
-use blixard_proto::v1::watch_response::Answer;
-use blixard_proto::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
 use blixard_types::{Incarnation, Revision};
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -1,5 +1,12 @@
 //! `VolumeBackupService`.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::volume_backup_service_server::VolumeBackupService;
+use blixard_api::v1::{
+    self, BackupSource, BackupStatusRequest, BackupStatusResponse, CreateVolumeBackupRequest,
+    ListVolumeBackupsResponse, RestoreBackupRequest, VerifyBackupRequest,
+};
+use blixard_convert::{backup_status_view, vm_id};
 use blixard_core::backups::ListedBackup;
 use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
@@ -7,13 +14,6 @@ use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::upkeep;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::volume_backup_service_server::VolumeBackupService;
-use blixard_proto::v1::{
-    self, BackupSource, BackupStatusRequest, BackupStatusResponse, CreateVolumeBackupRequest,
-    ListVolumeBackupsResponse, RestoreBackupRequest, VerifyBackupRequest,
-};
-use blixard_proto::{backup_status_view, vm_id};
 use blixard_types::{RepositoryName, VmId};
 use tonic::{Request, Response, Status};
 

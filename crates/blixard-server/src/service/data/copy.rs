@@ -1,10 +1,10 @@
 //! `VolumeService.Copy`.
 
+use blixard_api::v1::{CopyVolumesRequest, Restore};
+use blixard_convert::vm_id;
 use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{CopyRequest, OperationRequest};
-use blixard_proto::v1::{CopyVolumesRequest, Restore};
-use blixard_proto::vm_id;
 use tonic::{Request, Status};
 
 use super::DataApi;

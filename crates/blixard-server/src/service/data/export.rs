@@ -1,13 +1,11 @@
 //! `VolumeService.Export`: waits for the host's copy, and relays it to the caller.
 
+use blixard_api::v1::export_volume_response::Part;
+use blixard_api::v1::{self, ExportVolumeRequest, ExportVolumeResponse, OperationStatus, ReadExportRequest};
+use blixard_convert::volume_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::OperationPhase;
-use blixard_proto::v1::export_volume_response::Part;
-use blixard_proto::v1::{
-    self, ExportVolumeRequest, ExportVolumeResponse, OperationStatus, ReadExportRequest,
-};
-use blixard_proto::volume_id;
 use blixard_types::{OperationId, VolumeId};
 use tokio::sync::mpsc::Sender;
 use tonic::{Request, Status};

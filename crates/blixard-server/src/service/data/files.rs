@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::files_part::{End, Part};
+use blixard_api::v1::volume_file_service_server::VolumeFileService;
+use blixard_api::v1::{
+    BackupSource, FileEntry, FilesPart, HostFilesRequest, OpenRepository, ReadFilesRequest,
+};
+use blixard_convert::{encode_json, vm_id};
 use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::data::Images;
 use blixard_core::ports::files::{FilesQuery, FilesSource};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::files_part::{End, Part};
-use blixard_proto::v1::volume_file_service_server::VolumeFileService;
-use blixard_proto::v1::{
-    BackupSource, FileEntry, FilesPart, HostFilesRequest, OpenRepository, ReadFilesRequest,
-};
-use blixard_proto::{encode_json, vm_id};
 use blixard_types::{NodeId, SnapshotName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};

@@ -1,5 +1,10 @@
 //! The calls that move one VM, or everything on a host.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{
+    self, MoveVmRequest, MoveVmResponse, MoveVolumesRequest, MoveVolumesResponse, RemainingVm,
+};
+use blixard_convert::{operation_view, vm_id};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, FenceCommand, MoveRequest, OperationRequest};
 use blixard_core::model::data::Operation;
@@ -9,11 +14,6 @@ use blixard_core::scheduler::Planner;
 use blixard_core::scheduler::drain::{self, DrainBlocker, DrainPlan, volumes};
 use blixard_core::scheduler::moves::{self, NoTarget};
 use blixard_core::time::UnixMillis;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{
-    self, MoveVmRequest, MoveVmResponse, MoveVolumesRequest, MoveVolumesResponse, RemainingVm,
-};
-use blixard_proto::{operation_view, vm_id};
 use blixard_types::{NodeId, VmId};
 use tonic::Status;
 

@@ -1,12 +1,10 @@
 //! `OperationPeerService`: takes hosts' reports, and sends them the secrets of the repository that they need now.
 
+use blixard_api::v1::operation_peer_service_server::OperationPeerService;
+use blixard_api::v1::{OpenRepository, OperationReport, OperationReportResponse, OperationRepositoryRequest};
+use blixard_convert::{decode_json, encode_repository, random_id};
 use blixard_core::model::command::{Command, DataCommand, DataReport};
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_proto::v1::operation_peer_service_server::OperationPeerService;
-use blixard_proto::v1::{
-    OpenRepository, OperationReport, OperationReportResponse, OperationRepositoryRequest,
-};
-use blixard_proto::{decode_json, encode_repository, random_id};
 use blixard_types::{DaemonId, OperationId};
 use tonic::{Request, Response, Status};
 

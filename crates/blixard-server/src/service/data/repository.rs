@@ -1,5 +1,9 @@
 //! Reads a VM's backups. Their list is in their repository, so a server asks a host for it.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::host_data_service_client::HostDataServiceClient;
+use blixard_api::v1::{self, BackupSource, OpenRepository, VolumeBackup};
+use blixard_convert::{encode_repository, vm_id};
 use blixard_core::backups;
 use blixard_core::backups::ListedBackup;
 use blixard_core::model::command::Download;
@@ -9,10 +13,6 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature, Role};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::time::UnixMillis;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::host_data_service_client::HostDataServiceClient;
-use blixard_proto::v1::{self, BackupSource, OpenRepository, VolumeBackup};
-use blixard_proto::{encode_repository, vm_id};
 use blixard_types::{ClusterId, NodeId, NodeName, RepositoryName, VmId};
 use tonic::Status;
 use tonic::transport::Channel;

@@ -1,15 +1,15 @@
 //! `SnapshotService`: create, list, delete, restore.
 
-use blixard_core::model::ClusterState;
-use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::{Command, DataCommand, OperationRequest};
-use blixard_proto::v1::restore_snapshot_request::Source;
-use blixard_proto::v1::snapshot_service_server::SnapshotService;
-use blixard_proto::v1::{
+use blixard_api::v1::restore_snapshot_request::Source;
+use blixard_api::v1::snapshot_service_server::SnapshotService;
+use blixard_api::v1::{
     CreateSnapshotRequest, DeleteSnapshotRequest, DeleteSnapshotResponse, ListSnapshotsRequest,
     ListSnapshotsResponse, Operation, Restore, RestoreSnapshotRequest,
 };
-use blixard_proto::{snapshot_view, vm_id};
+use blixard_convert::{snapshot_view, vm_id};
+use blixard_core::model::ClusterState;
+use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::{Command, DataCommand, OperationRequest};
 use blixard_types::{GenerationNumber, SnapshotName, VmId};
 use tonic::{Request, Response, Status};
 

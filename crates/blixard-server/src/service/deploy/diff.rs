@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{ClosureDiff, DiffRequest, DiffResponse};
 use blixard_core::deploy::closure_diff::{self, Inventories, Inventory};
 use blixard_core::deploy::{history, spec_diff};
 use blixard_core::model::ClusterState;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::NixStore;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse};
 use blixard_types::{ClosureRef, GenerationNumber, StorePath, VmId};
 use tonic::Status;
 
@@ -53,7 +53,7 @@ fn compare_specs(
     let from =
         request.from.map(GenerationNumber).or(previous).ok_or_else(|| absent(format!("before {to}")))?;
     let (before, old_spec) = generation(from)?;
-    let spec_changes = blixard_proto::spec_changes(&spec_diff::compare(old_spec, new_spec));
+    let spec_changes = blixard_convert::spec_changes(&spec_diff::compare(old_spec, new_spec));
     let response = DiffResponse { vm: id.to_string(), from: from.0, to: to.0, spec_changes, closure: None };
     Ok((response, ClosurePair { before: Some(before.clone()), after: after.clone() }))
 }
@@ -70,7 +70,7 @@ pub(super) async fn compare_closures(
             None => Inventories::new(),
         };
         for ClosurePair { before, after } in pairs {
-            diffs.push(blixard_proto::closure_diff(closure_diff::compare(
+            diffs.push(blixard_convert::closure_diff(closure_diff::compare(
                 before.as_ref(),
                 after,
                 &inventories,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::DeployedVm;
 use blixard_core::status::ingress::sign_in_problem;
-use blixard_proto::{certificate_problem, ingress_problems};
+use blixard_core::status::ingress::{certificate_problem, ingress_problems};
 use blixard_types::Domain;
 
 use super::events::{Events, emit_messages};

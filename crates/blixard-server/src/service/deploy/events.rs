@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::v1::deploy_event::{self, Event, Message};
+use blixard_api::v1::{DeployEvent, UnlistedVm};
 use blixard_core::deploy::dry_run::Absence;
 use blixard_core::model::ClusterState;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixProgress;
-use blixard_proto::v1::deploy_event::{self, Event, Message};
-use blixard_proto::v1::{DeployEvent, UnlistedVm};
 use blixard_types::{Spec, VmId};
 use tokio::sync::mpsc;
 
@@ -51,7 +51,7 @@ pub(super) struct Call {
 
 impl Call {
     async fn emit_committed(&self, Committed { deployment, number, vms, unlisted }: Committed) {
-        let mut accepted = blixard_proto::accepted(deployment, &vms);
+        let mut accepted = blixard_convert::accepted(deployment, &vms);
         if let Some(Event::Accepted(accepted)) = &mut accepted.event {
             accepted.number = number;
         }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use blixard_api::v1::deploy_event::{Addresses, Event, Finished};
+use blixard_api::v1::{DeployEvent, UnlistedVm};
 use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
 use blixard_core::model::command::{DeployedVm, VmChange};
 use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_proto::v1::deploy_event::{Addresses, Event, Finished};
-use blixard_proto::v1::{DeployEvent, UnlistedVm};
 use blixard_types::VmId;
 use tonic::Status;
 
@@ -57,7 +57,7 @@ pub(crate) async fn follow(
 
 async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
     let vms: Vec<_> = server.state.read(|state| {
-        vms.iter().filter_map(|deployed| blixard_proto::address_view(state, &deployed.vm)).collect()
+        vms.iter().filter_map(|deployed| blixard_convert::address_view(state, &deployed.vm)).collect()
     });
     if !vms.is_empty() {
         emit(events, Event::Addresses(Addresses { vms })).await;
@@ -170,7 +170,7 @@ fn current(
             let stage = hosts.fail_on_timeout(state, &vm, stage, now, &mut since.still);
             // If the VM timed out while it was being rolled back, its failure message must mention the rollback too.
             let stage = if was_final { stage } else { after_rollback(state, deployed, stage) };
-            let event = blixard_proto::stage_reached(state, &vm, &stage);
+            let event = blixard_convert::stage_reached(state, &vm, &stage);
             reached.push((vm, stage, event));
         }
         (reached, is_due)
@@ -215,10 +215,10 @@ fn kept_after_failure(state: &ClusterState, vms: &[DeployedVm]) -> Vec<UnlistedV
 
 #[cfg(test)]
 mod tests {
+    use blixard_api::v1;
     use blixard_core::model::Desired;
     use blixard_core::model::command::{Command, MembershipCommand, VmChange};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_proto::v1;
     use blixard_types::spec::{Identity, Network, Port, Protocol};
     use blixard_types::{GenerationNumber, NodeId, Spec};
     use tokio::sync::mpsc;

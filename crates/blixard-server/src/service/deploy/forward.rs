@@ -1,11 +1,11 @@
 //! Forwards deployment calls from a server that is not a builder to one that is.
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::deploy_service_client::DeployServiceClient;
+use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest};
+use blixard_api::with_restart;
+use blixard_convert::principal::{PRINCIPAL, principal_value};
 use blixard_core::model::Principal;
-use blixard_proto::hint::with_hint;
-use blixard_proto::principal::{PRINCIPAL, principal_value};
-use blixard_proto::v1::deploy_service_client::DeployServiceClient;
-use blixard_proto::v1::{ApplyPlanRequest, DeployEvent, DeployRequest};
-use blixard_proto::with_restart;
 use blixard_types::NodeName;
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
@@ -72,7 +72,7 @@ pub(in crate::service) fn builder_lost(builder: &NodeName, status: Status) -> St
 #[cfg(test)]
 mod tests {
 
-    use blixard_proto::hint::hint_of;
+    use blixard_api::hint::hint_of;
     use tonic::transport::Endpoint;
 
     use super::*;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::v1::deploy_event::{Event, Finished, Planned};
 use blixard_core::deploy::dry_run::{DryRunOptions, preview, preview_built};
 use blixard_core::deploy::plan_id::plan_id;
 use blixard_core::model::Vm;
 use blixard_core::model::command::VmDefinition;
 use blixard_core::model::rejection::Rejection;
-use blixard_proto::v1::deploy_event::{Event, Finished, Planned};
 use blixard_types::{DeploymentId, VmId};
 use tonic::Status;
 
@@ -54,7 +54,7 @@ impl Call {
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
             let vms = preview(state, flake.identity(), options, vms, now)?;
             let planned =
-                Planned { vms: blixard_proto::planned_vms(state, &vms, &unbuilt), id: String::new() };
+                Planned { vms: blixard_convert::planned_vms(state, &vms, &unbuilt), id: String::new() };
             Ok(Preview { planned, warnings, unlisted })
         });
         self.finish(or_refusals(preview, resolved, &flake).await?).await;
@@ -88,7 +88,7 @@ impl Call {
             let options =
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
             let vms = preview_built(state, flake.identity(), options, vms, now)?;
-            let planned = Planned { vms: blixard_proto::planned_vms(state, &vms, &BTreeSet::new()), id };
+            let planned = Planned { vms: blixard_convert::planned_vms(state, &vms, &BTreeSet::new()), id };
             Ok((Preview { planned, warnings, unlisted }, closures))
         });
         let (mut preview, closures) = or_refusals(result, resolved, flake).await?;

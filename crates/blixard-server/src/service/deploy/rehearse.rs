@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use blixard_api::v1::deploy_event::{Event, Finished};
+use blixard_api::v1::{LogLine, LogsRequest, OperationStatus};
 use blixard_core::model::ClusterState;
 use blixard_core::model::exit::{CONSOLE_TAIL, split_console};
-use blixard_proto::v1::deploy_event::{Event, Finished};
-use blixard_proto::v1::{LogLine, LogsRequest, OperationStatus};
 use blixard_types::{DeploymentId, NodeId, OperationId, VmId};
 use futures_util::TryStreamExt;
 use tonic::Status;

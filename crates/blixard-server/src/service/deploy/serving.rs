@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use blixard_api::v1::AwaitRoutesRequest;
+use blixard_convert::encode_map_change;
 use blixard_core::fencing::assignment::Expectations;
 use blixard_core::model::command::DeployedVm;
 use blixard_core::model::{ClusterState, Diagnosis, Feature, Node, Presence, Role};
 use blixard_core::network::map::{MapChange, MapVm};
-use blixard_proto::encode_map_change;
-use blixard_proto::v1::AwaitRoutesRequest;
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};

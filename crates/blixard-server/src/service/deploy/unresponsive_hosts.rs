@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use blixard_api::v1::LeaderRequest;
+use blixard_api::v1::deploy_event::{Event, Message};
+use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::deploy::progress::Stage;
 use blixard_core::model::command::DeployedVm;
 use blixard_core::model::{ClusterState, Fence, Presence};
 use blixard_core::time::BootMillis;
-use blixard_proto::v1::LeaderRequest;
-use blixard_proto::v1::deploy_event::{Event, Message};
-use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::timeout;

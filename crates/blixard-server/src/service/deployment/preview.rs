@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{DeploymentRecord, RollbackPreview};
 use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::model::rejection::{Rejection, RolloutRejection};
 use blixard_core::model::{ClusterState, Deployment};
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::{DeploymentRecord, RollbackPreview};
 use blixard_types::RequestId;
 use tonic::Status;
 

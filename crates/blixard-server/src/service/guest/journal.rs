@@ -1,10 +1,10 @@
 //! Relays a guest's journal, and follows it from one instance of the VM to the next.
 
+use blixard_api::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
+use blixard_convert::vm_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, Feature, Instance};
 use blixard_core::ports::changes::Changes;
-use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
-use blixard_proto::vm_id;
 use blixard_types::VmId;
 use futures_util::{TryStreamExt as _, stream};
 use tonic::Status;

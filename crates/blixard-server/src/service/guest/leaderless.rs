@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_proto::hint::with_hint;
+use blixard_api::hint::with_hint;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use tokio::time::{Instant, sleep};

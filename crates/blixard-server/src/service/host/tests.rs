@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 
+use blixard_convert::{decode_envelope, encode_outcome};
 use blixard_core::model::command::Outcome;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts, VmReport};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxFuture, BoxStream, Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
-use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
 

@@ -1,8 +1,8 @@
 //! Searches the retained events.
 
+use blixard_api::v1::{Event, RecentEventsRequest, RecentEventsResponse};
+use blixard_convert::{event_view, vm_id};
 use blixard_core::model::ClusterState;
-use blixard_proto::v1::{Event, RecentEventsRequest, RecentEventsResponse};
-use blixard_proto::{event_view, vm_id};
 use tonic::Status;
 
 use super::page::{Search, page};

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use blixard_api::v1::{GroupSummary, SearchGroupsRequest, SearchGroupsResponse};
+use blixard_convert::vm_id;
 use blixard_core::problems::{ClusterView, VmRow};
 use blixard_core::status::vm::VmStatus;
-use blixard_proto::v1::{GroupSummary, SearchGroupsRequest, SearchGroupsResponse};
-use blixard_proto::vm_id;
 use blixard_types::VmId;
 use tonic::Status;
 

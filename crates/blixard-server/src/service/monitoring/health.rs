@@ -1,8 +1,8 @@
 //! The cluster's totals, and the problems that need attention.
 
+use blixard_api::v1::{ClusterHealth, ClusterHealthRequest};
 use blixard_core::problems::{self, ClusterView, Measurements, VmRow, is_lost};
 use blixard_core::status::vm::VmStatus;
-use blixard_proto::v1::{ClusterHealth, ClusterHealthRequest};
 use blixard_types::NodeId;
 
 use super::view::Allocations;
@@ -40,7 +40,7 @@ pub(super) fn health(
         vcpus: Some(total.vcpus),
         disk_mib: Some(total.disk_mib),
         problems_total: problems.len() as u64,
-        problems: problems.into_iter().take(limit).map(Into::into).collect(),
+        problems: problems.into_iter().take(limit).map(blixard_convert::problem_view).collect(),
         revision: state.applied.revision().0,
     }
 }

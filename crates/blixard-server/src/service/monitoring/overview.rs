@@ -3,13 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use blixard_api::v1::{NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse};
+use blixard_convert::{HostLoad, host_loads, node_view_with, vm_status_to};
 use blixard_core::model::{ClusterState, Node};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::problems::{ClusterView, VmRow};
-use blixard_proto::v1::{
-    NodeOverview, OverviewRequest, OverviewResponse, SearchVmsRequest, SearchVmsResponse,
-};
-use blixard_proto::{HostLoad, host_loads, node_view_with};
 use blixard_types::{Domain, NodeId, Spec, VmId};
 use tonic::Status;
 
@@ -70,7 +68,7 @@ pub(super) fn vm_matches(view: &ClusterView<'_>, search: &Search, row: &VmRow<'_
             || search.port.is_some() && ports.any(|port| port == search.port)
     };
     search.occurs_in(row.id)
-        || search.status == Some(row.status.into())
+        || search.status == Some(vm_status_to(row.status))
         || search.address.is_some() && state.address_in_use(row.id) == search.address
         || state.target_spec(row.vm).is_some_and(spec_matches)
         || domains(state, row.vm.rollout.group.as_ref().unwrap_or(row.id))

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use blixard_proto::v1::VmStatus;
+use blixard_api::v1::VmStatus;
 use tonic::Status;
 
 const LIMIT_DEFAULT: u32 = 50;

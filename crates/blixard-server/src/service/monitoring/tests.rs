@@ -5,6 +5,7 @@ mod findings;
 mod groups;
 mod hosts;
 
+use blixard_api::v1::Problem;
 use blixard_core::model::access::Grants;
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::{
@@ -14,7 +15,6 @@ use blixard_core::model::{
 use blixard_core::problems::{FAILURE_SHOWN_MS, Observation};
 use blixard_core::scheduler;
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::Problem;
 use blixard_types::NodeId;
 use blixard_types::{Epoch, GenerationNumber, Revision};
 use tonic::Code;
@@ -117,7 +117,7 @@ impl Inputs {
         let nodes =
             overview::nodes(&self.view(), &self.raft, &self.caller, &request).unwrap().nodes.into_iter();
         let names =
-            |vms: Vec<blixard_proto::v1::VmSummary>| vms.into_iter().map(|vm| vm.vm).collect::<Vec<_>>();
+            |vms: Vec<blixard_api::v1::VmSummary>| vms.into_iter().map(|vm| vm.vm).collect::<Vec<_>>();
         nodes.map(|one| format!("{}:{}", one.node.unwrap().name, names(one.vms).join(","))).collect()
     }
 

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::model::{NodeFacts, Role};
-use blixard_core::problems::ClusterView;
-use blixard_proto::hint::with_hint;
-use blixard_proto::host_loads;
-use blixard_proto::v1::{
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{
     HostUsageRequest, NodeUsage, UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse, VmUsage,
 };
+use blixard_convert::{host_loads, vm_status_to};
+use blixard_core::model::{NodeFacts, Role};
+use blixard_core::problems::ClusterView;
 use blixard_types::{NodeId, TenantName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
@@ -104,7 +104,7 @@ pub(super) fn rows(view: &ClusterView<'_>, request: &UsageRequest) -> Result<Vec
         rows.vms.push(VmUsage {
             vm: row.id.to_string(),
             node: rows.host.name.clone(),
-            status: blixard_proto::v1::VmStatus::from(row.status).into(),
+            status: vm_status_to(row.status).into(),
             sample: None,
             volumes: Vec::new(),
             vcpus: resources.map_or(0, |resources| resources.vcpus.into()),

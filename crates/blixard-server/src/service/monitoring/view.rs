@@ -1,8 +1,9 @@
 //! The rows and totals that several lists show.
 
+use blixard_api::v1::{Allocation, VmSummary};
+use blixard_convert::vm_status_to;
 use blixard_core::model::{Node, Role, Usage};
 use blixard_core::problems::{ClusterView, VmRow};
-use blixard_proto::v1::{Allocation, VmStatus, VmSummary};
 
 pub(super) fn summary(view: &ClusterView<'_>, row: &VmRow<'_>) -> VmSummary {
     let (state, VmRow { id, vm, status, host_down, .. }) = (view.state, *row);
@@ -10,7 +11,7 @@ pub(super) fn summary(view: &ClusterView<'_>, row: &VmRow<'_>) -> VmSummary {
     let node = vm.run.host().or(vm.last_host).and_then(|node| state.nodes.get(&node));
     VmSummary {
         vm: id.to_string(),
-        status: VmStatus::from(status).into(),
+        status: vm_status_to(status).into(),
         node: node.map(|node| node.name.to_string()).unwrap_or_default(),
         reason: view.reason(row),
         generation: vm.target.0,

@@ -7,10 +7,10 @@ use std::cell::LazyCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use blixard_api::v1::NetworkMapChange;
+use blixard_convert::encode_map_change;
 use blixard_core::network::map::MapTracker;
 use blixard_core::ports::changes::Changes;
-use blixard_proto::encode_map_change;
-use blixard_proto::v1::NetworkMapChange;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{self};

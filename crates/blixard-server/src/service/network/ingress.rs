@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_api::v1::fetch_certificates_response::Bundle;
+use blixard_api::v1::{
+    IngressRoute, ListDomainsResponse, ListRoutesResponse, RenewCertificateRequest, RenewCertificateResponse,
+};
+use blixard_convert::domain_view;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::Origin;
 use blixard_core::model::rejection::IngressRejection;
+use blixard_core::status::ingress::ingress_problems;
 use blixard_core::status::ingress::sign_in_problem;
-use blixard_proto::v1::fetch_certificates_response::Bundle;
-use blixard_proto::v1::{
-    IngressRoute, ListDomainsResponse, ListRoutesResponse, RenewCertificateRequest, RenewCertificateResponse,
-};
-use blixard_proto::{domain_view, ingress_problems};
 use blixard_types::{Domain, NodeId};
 use tonic::Status;
 

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
+use blixard_api::LOGGED_REQUESTS_MAX;
+use blixard_api::v1::{ListRequestsRequest, ListRequestsResponse, ReadRequestsRequest, ReadRequestsResponse};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::first_name;
 use blixard_core::model::rejection::IngressRejection;
-use blixard_core::network::haproxy::log::REQUESTS_MAX;
-use blixard_proto::v1::{
-    ListRequestsRequest, ListRequestsResponse, ReadRequestsRequest, ReadRequestsResponse,
-};
 use blixard_types::{Domain, NodeId, TenantName};
 use futures_util::future::join_all;
 use tonic::{Code, Status};
@@ -27,8 +25,8 @@ impl NetworkApi {
     ) -> Result<ListRequestsResponse, Status> {
         let ListRequestsRequest { domain, limit, positions } = request;
         let tenant = self.tenant_of(ingress::domain(&domain)?, caller)?;
-        if limit > REQUESTS_MAX {
-            return Err(Status::invalid_argument(format!("limit: at most {REQUESTS_MAX} requests")));
+        if limit > LOGGED_REQUESTS_MAX {
+            return Err(Status::invalid_argument(format!("limit: at most {LOGGED_REQUESTS_MAX} requests")));
         }
         let hosts: Vec<_> = self
             .server

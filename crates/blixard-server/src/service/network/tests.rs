@@ -1,10 +1,10 @@
 //! Tests the network map's streams and the checks of `Enable`. Time is paused.
 
+use blixard_api::hint::hint_of;
+use blixard_api::v1::NetworkMapChange;
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
+use blixard_convert::decode_map_change;
 use blixard_core::network::map::MapChange;
-use blixard_proto::decode_map_change;
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::NetworkMapChange;
-use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tonic::transport::Channel;

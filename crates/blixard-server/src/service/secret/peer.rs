@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use blixard_api::v1::secret_peer_service_server::SecretPeerService;
+use blixard_api::v1::{
+    FetchCertificatesRequest, FetchCertificatesResponse, FetchSecretsRequest, FetchSecretsResponse,
+    GetClusterKeyRequest, GetClusterKeyResponse, PutClusterKeyRequest, PutClusterKeyResponse,
+};
+use blixard_convert::vm_id;
 use blixard_core::model::InstanceName;
 use blixard_core::model::data::MoveMethod;
 use blixard_core::model::rejection::SecretRejection;
 use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_pki::ClusterKey;
-use blixard_proto::v1::secret_peer_service_server::SecretPeerService;
-use blixard_proto::v1::{
-    FetchCertificatesRequest, FetchCertificatesResponse, FetchSecretsRequest, FetchSecretsResponse,
-    GetClusterKeyRequest, GetClusterKeyResponse, PutClusterKeyRequest, PutClusterKeyResponse,
-};
-use blixard_proto::vm_id;
 use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
 use tonic::{Request, Response, Status};
 

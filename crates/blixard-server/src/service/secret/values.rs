@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{ApplySecretsRequest, SecretRequest, SecretRollout, SetSecretRequest};
+use blixard_convert::secret_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose};
-use blixard_proto::hint::with_hint;
-use blixard_proto::secret_id;
-use blixard_proto::v1::{ApplySecretsRequest, SecretRequest, SecretRollout, SetSecretRequest};
 use blixard_types::{SecretId, VmId};
 use tonic::{Request, Status};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::{CollectStoreRequest, CollectStoreResponse};
 use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError, NixStore};
 use blixard_core::store::gc_roots::RootName;
-use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse};
 use tonic::Status;
 
 use super::Scope;

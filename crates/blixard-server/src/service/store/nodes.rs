@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use blixard_api::v1::store_service_client::StoreServiceClient;
+use blixard_api::v1::{CollectStoreRequest, CollectStoreResponse, StoreGarbage};
 use blixard_core::model::Node;
-use blixard_proto::v1::store_service_client::StoreServiceClient;
-use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse, StoreGarbage};
 use blixard_types::NodeId;
 use futures_util::future::join_all;
 use tonic::{Code, Request, Status};

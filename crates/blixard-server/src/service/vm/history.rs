@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::ready;
 use std::time::Duration;
 
+use blixard_api::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_core::model::{ClusterState, EventKind, Presence, Role};
-use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::{GenerationNumber, NodeId, VmId};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

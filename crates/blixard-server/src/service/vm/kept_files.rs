@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use blixard_api::v1::StateDirRequest;
 use blixard_core::model::{ClusterState, Files};
-use blixard_proto::v1::StateDirRequest;
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! Words an event as a sentence, with links to its VM and its node.
 
-use blixard_proto::v1::Event;
+use blixard_api::v1::Event;
 use maud::{Markup, html};
 
 use super::{message, node_link, vm_link};

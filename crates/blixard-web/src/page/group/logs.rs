@@ -1,7 +1,7 @@
 //! The logs of a group's replicas, merged by time.
 
 use axum::extract::{Path, Query};
-use blixard_proto::v1::LogsRequest;
+use blixard_api::v1::LogsRequest;
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use maud::{Markup, html};

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use axum::extract::Query;
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::IntoResponse;
-use blixard_proto::v1::{GuestJournalRequest, JournalQuery, LogsRequest, WaitTaskRequest};
+use blixard_api::v1::{GuestJournalRequest, JournalQuery, LogsRequest, WaitTaskRequest};
 use blixard_view::utc;
 use futures_util::TryStreamExt as _;
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! A VM's volumes, snapshots and backups.
 
-use blixard_proto::v1::{
+use blixard_api::v1::{
     BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot,
 };
 use blixard_view::{mebibytes, short_backup_id, size, snapshot_note, utc};

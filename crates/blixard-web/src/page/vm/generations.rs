@@ -1,7 +1,7 @@
 //! A VM's generations, and the differences between two of them.
 
 use axum::extract::Query;
-use blixard_proto::v1::{ClosureDiff, DiffRequest, DiffResponse, GenerationOutcome};
+use blixard_api::v1::{ClosureDiff, DiffRequest, DiffResponse, GenerationOutcome};
 use blixard_view::{short_commit, size};
 use maud::{Markup, html};
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 //! Why a VM is on its host, or on none.
 
-use blixard_proto::v1::ExplainVmRequest;
-use blixard_proto::v1::node_verdict::Verdict;
+use blixard_api::v1::ExplainVmRequest;
+use blixard_api::v1::node_verdict::Verdict;
 use blixard_view::{mebibytes, score_reasons};
 use maud::html;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_proto::v1::{Allocation, UsageHistoryRequest};
+use blixard_api::v1::{Allocation, UsageHistoryRequest};
 use blixard_view::{mebibytes, short_commit, size};
 use maud::{Markup, html};
 

@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 
+use blixard_api::hint::with_hint;
+use blixard_api::v1::WhoAmIRequest;
+use blixard_api::v1::access_service_client::AccessServiceClient;
 use blixard_core::ports::BoxFuture;
-use blixard_proto::hint::with_hint;
-use blixard_proto::v1::WhoAmIRequest;
-use blixard_proto::v1::access_service_client::AccessServiceClient;
 use blixard_server::LocalUser;
 use tonic::body::Body;
 use tonic::codegen::Service;

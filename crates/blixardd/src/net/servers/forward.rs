@@ -7,9 +7,9 @@ use std::marker::PhantomData;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use blixard_api::v1::deploy_service_server;
+use blixard_convert::principal::PRINCIPAL;
 use blixard_core::ports::BoxFuture;
-use blixard_proto::principal::PRINCIPAL;
-use blixard_proto::v1::deploy_service_server;
 use blixard_server::{LOGIN, LocalLogin, LocalUser};
 use blixard_types::NodeId;
 use tonic::Status;

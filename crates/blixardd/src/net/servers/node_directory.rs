@@ -9,10 +9,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use blixard_convert::directory_to;
 use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_core::model::{PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
-use blixard_proto::directory_to;
 use blixard_types::{NodeAddress, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::{Desired, GetVmRequest, SetDesiredRequest};
 use blixard_pki::AccessToken;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{Desired, GetVmRequest, SetDesiredRequest};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::task::JoinSet;

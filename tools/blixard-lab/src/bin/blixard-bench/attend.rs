@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::{HostMessage, host_message, server_message};
+use blixard_convert::{Hello, HostReport, decode_grant, encode_heartbeat, encode_hello, encode_host_report};
 use blixard_core::fencing::assignment::{AssignmentSet, Intent};
 use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HealthStatus, HostPolicy, NodeFacts, VmReport};
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::{HostMessage, host_message, server_message};
-use blixard_proto::{Hello, HostReport, decode_grant, encode_heartbeat, encode_hello, encode_host_report};
 use blixard_types::{DaemonId, NodeId};
 use clap::Args;
 use futures_util::future::join_all;

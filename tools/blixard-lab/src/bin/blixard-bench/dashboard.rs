@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use blixard_api::v1::ListVmsRequest;
+use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
-use blixard_proto::v1::ListVmsRequest;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{Gate, Listener, Server, services};
 use blixard_types::Spec;

@@ -9,12 +9,12 @@ mod raw;
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
+use blixard_api::v1;
+use blixard_api::v1::access_service_client::AccessServiceClient;
+use blixard_api::v1::secret_service_client::SecretServiceClient;
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::volume_service_client::VolumeServiceClient;
 use blixard_pki::{AccessToken, TokenSecret};
-use blixard_proto::v1;
-use blixard_proto::v1::access_service_client::AccessServiceClient;
-use blixard_proto::v1::secret_service_client::SecretServiceClient;
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::volume_service_client::VolumeServiceClient;
 use clap::Args;
 use prost::Message as _;
 use serde_json::json;
@@ -117,7 +117,7 @@ impl Refusal {
 /// Checks that the cases cover exactly the RPCs in the descriptors.
 fn check_complete(cases: &[Case]) -> anyhow::Result<usize> {
     let mut described = BTreeSet::new();
-    for file in prost_types::FileDescriptorSet::decode(blixard_proto::DESCRIPTORS)?.file {
+    for file in prost_types::FileDescriptorSet::decode(blixard_api::DESCRIPTORS)?.file {
         for service in &file.service {
             let prefix = format!("/{}.{}", file.package(), service.name());
             described.extend(service.method.iter().map(|method| format!("{prefix}/{}", method.name())));

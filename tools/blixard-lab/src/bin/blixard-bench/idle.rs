@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, TakeOver, VmDefinition};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, Role};
@@ -17,7 +18,6 @@ use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_pki::KeyFiles;
-use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{

@@ -6,8 +6,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, ensure};
-use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_proto::v1::{NetworkMapChange, WatchNetworkRequest};
+use blixard_api::v1::host_service_client::HostServiceClient;
+use blixard_api::v1::{NetworkMapChange, WatchNetworkRequest};
 use clap::Args;
 use prost::Message as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use blixard_proto::v1::vm_service_client::VmServiceClient;
-use blixard_proto::v1::{Desired, GetVmRequest, SetDesiredRequest};
+use blixard_api::v1::vm_service_client::VmServiceClient;
+use blixard_api::v1::{Desired, GetVmRequest, SetDesiredRequest};
 use clap::Args;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -2,12 +2,12 @@
 
 use std::pin::Pin;
 
-use blixard_closure::ClosureServer;
-use blixard_proto::v1::block_service_server::BlockService;
-use blixard_proto::v1::closure_service_server::ClosureService;
-use blixard_proto::v1::{
+use blixard_api::v1::block_service_server::BlockService;
+use blixard_api::v1::closure_service_server::ClosureService;
+use blixard_api::v1::{
     BlockRequest, BlockResponse, FetchRequest, ManifestPart, ManifestRequest, NarPart, PathRecord,
 };
+use blixard_closure::ClosureServer;
 use clap::ValueEnum;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};

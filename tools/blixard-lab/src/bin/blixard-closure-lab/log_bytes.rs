@@ -1,9 +1,9 @@
 //! Measures the Raft log size of a deployed VM.
 
+use blixard_convert::encode_envelope;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
 use blixard_core::time::UnixMillis;
-use blixard_proto::encode_envelope;
 use blixard_types::{
     DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, Spec, StorePath,
 };

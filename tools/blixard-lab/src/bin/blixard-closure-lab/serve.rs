@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use blixard_api::v1::block_service_server::BlockServiceServer;
+use blixard_api::v1::closure_service_server::ClosureServiceServer;
 use blixard_closure::{ClosureServer, ServeLimits};
-use blixard_proto::v1::block_service_server::BlockServiceServer;
-use blixard_proto::v1::closure_service_server::ClosureServiceServer;
 use blixard_types::NodeId;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};

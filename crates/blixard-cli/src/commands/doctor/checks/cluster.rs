@@ -1,6 +1,6 @@
 //! The checks of `blixard doctor` that concern the local daemon and the other nodes.
 
-use blixard_proto::v1::{ListDomainsResponse, StatusResponse};
+use blixard_api::v1::{ListDomainsResponse, StatusResponse};
 use blixard_view::{count, one_line};
 
 use super::{Check, Status};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::v1::{Admission, MoveVolumesRequest, MoveVolumesResponse, Operation, RemainingVm};
+use blixard_api::v1::{Admission, MoveVolumesRequest, MoveVolumesResponse, Operation, RemainingVm};
+use blixard_model::Feature;
 use blixard_view::{count, move_downtime, move_route, one_line};
 use serde_json::json;
 
@@ -59,7 +59,7 @@ pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: Drai
     }
     progress.show(session, &found).await?;
     let request = cordon::request(node, Admission::Draining)?;
-    let request = blixard_proto::v1::SetAdmissionRequest { max_parallel: args.max_parallel, ..request };
+    let request = blixard_api::v1::SetAdmissionRequest { max_parallel: args.max_parallel, ..request };
     let emptied = cordon::submit(session, &request).await?;
     await_copies(session, request, emptied).await?.print(session)
 }

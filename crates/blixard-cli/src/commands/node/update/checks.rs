@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_proto::v1::{MemberReport, MemberRole, StatusResponse};
+use blixard_api::v1::{MemberReport, MemberRole, StatusResponse};
 use blixard_view::count;
 
 use crate::error::{Failure, Result};
@@ -132,7 +132,7 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use blixard_proto::v1::{self, MemberStatus, NodeState, Role};
+    use blixard_api::v1::{self, MemberStatus, NodeState, Role};
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::io::{self, Read, Write};
 use std::pin::pin;
 use std::time::Duration;
 
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::guest_output::Output;
-use blixard_proto::v1::{ConsoleAttached, Desired, GetVmRequest, GuestConsole};
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::guest_output::Output;
+use blixard_api::v1::{ConsoleAttached, Desired, GetVmRequest, GuestConsole};
 use blixard_types::VmId;
 use blixard_view::{one_line, sanitize};
 use bytes::Bytes;

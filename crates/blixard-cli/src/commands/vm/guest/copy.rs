@@ -7,12 +7,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use blixard_api::v1::GuestUpload;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::guest_output::Output;
 use blixard_guest::archive::{
     self, Destination, EXIT_INCOMPLETE, Holes, Note, OUTSIDE_ERROR, Part, Unpacking,
 };
-use blixard_proto::v1::GuestUpload;
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::guest_output::Output;
 use blixard_types::VmId;
 use blixard_view::one_line;
 use clap::Args;

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use blixard_proto::v1::guest_input::Input;
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::{GuestExec, TerminalSize};
+use blixard_api::v1::guest_input::Input;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::{GuestExec, TerminalSize};
 use clap::Args;
 use rustix::termios::tcgetwinsize;
 use tokio::signal::unix::{Signal, SignalKind, signal};

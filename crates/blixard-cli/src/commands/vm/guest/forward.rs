@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 use std::str::FromStr;
 
-use blixard_proto::v1::GetVmRequest;
-use blixard_proto::v1::guest_open::Operation;
-use blixard_proto::v1::guest_output::Output;
+use blixard_api::v1::GetVmRequest;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::guest_output::Output;
 use blixard_types::VmId;
 use bytes::Bytes;
 use clap::Args;

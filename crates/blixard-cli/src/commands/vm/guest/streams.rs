@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use blixard_proto::v1::guest_output::Output;
+use blixard_api::v1::guest_output::Output;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::pin::Pin;
 use std::time::Duration;
 
-use blixard_proto::v1::{GuestJournalEntry, LogLine, LogLineKind};
+use blixard_api::v1::{GuestJournalEntry, LogLine, LogLineKind};
 use blixard_types::VmId;
 use blixard_view::one_line;
 use tokio_stream::{Stream, StreamExt as _, StreamMap};

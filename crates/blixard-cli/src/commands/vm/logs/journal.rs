@@ -2,9 +2,9 @@
 
 use std::io::Write as _;
 
-use blixard_core::model::Feature;
-use blixard_proto::hint::hint_of;
-use blixard_proto::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
+use blixard_api::hint::hint_of;
+use blixard_api::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
+use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{one_line, sanitize};
 use serde::Serialize;

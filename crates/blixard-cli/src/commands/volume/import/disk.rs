@@ -6,7 +6,7 @@ use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use blixard_proto::v1::import_volume_request::Extent;
+use blixard_api::v1::import_volume_request::Extent;
 use bytes::Bytes;
 use rustix::io::Errno;
 

@@ -3,7 +3,7 @@
 //! An imported disk waits on one host, and the scheduler does not know about it. So the import is accepted only if the
 //! VM cannot start anywhere else: on another host it would get an empty volume.
 
-use blixard_proto::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState};
+use blixard_api::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState};
 use blixard_types::spec::VolumeKind;
 use blixard_types::{Spec, VolumeId};
 

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use blixard_convert::{decode_envelope, encode_envelope, encode_outcome};
 use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
@@ -15,7 +16,6 @@ use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, 
 use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::UnixMillis;
 use blixard_pki::KeyFiles;
-use blixard_proto::{decode_envelope, encode_envelope, encode_outcome};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId, Sha256Hash, Spec,
     StorePath, VmId,

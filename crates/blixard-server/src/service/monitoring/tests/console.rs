@@ -1,8 +1,8 @@
 //! Who can read the console lines in a failure's reason.
 
+use blixard_api::v1::vm_service_server::VmService as _;
+use blixard_api::v1::{ExplainVmRequest, GetVmRequest, ListVmsRequest};
 use blixard_core::model::exit::CONSOLE_TAIL;
-use blixard_proto::v1::vm_service_server::VmService as _;
-use blixard_proto::v1::{ExplainVmRequest, GetVmRequest, ListVmsRequest};
 
 use super::*;
 use crate::service::vm::VmApi;

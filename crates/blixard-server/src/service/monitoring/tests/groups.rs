@@ -1,6 +1,6 @@
 //! Tests of the list of groups, and of the search for labels, ports and domains.
 
-use blixard_proto::v1::{GroupSummary, SearchGroupsRequest};
+use blixard_api::v1::{GroupSummary, SearchGroupsRequest};
 use blixard_types::VmId;
 
 use super::*;

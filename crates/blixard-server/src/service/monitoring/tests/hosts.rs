@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
+use blixard_api::v1::host_monitoring_service_client::HostMonitoringServiceClient;
+use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
+use blixard_api::v1::{HostUsageRequest, HostUsageResponse, UsageSample};
 use blixard_core::model::Role;
 use blixard_core::time::BootMillis;
-use blixard_proto::v1::console_service_client::ConsoleServiceClient;
-use blixard_proto::v1::host_monitoring_service_client::HostMonitoringServiceClient;
-use blixard_proto::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
-use blixard_proto::v1::{HostUsageRequest, HostUsageResponse, UsageSample};
 use futures_util::future::BoxFuture;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};
@@ -45,7 +45,7 @@ impl HostMonitoringService for Meter {
     async fn usage(&self, _: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
         let vms = ["blog/web", "shop/db", "shop/deleted"].map(|vm| (vm.to_owned(), UsageSample::default()));
         let volume =
-            |name: &str| blixard_proto::v1::VolumeUsage { volume: name.to_owned(), ..Default::default() };
+            |name: &str| blixard_api::v1::VolumeUsage { volume: name.to_owned(), ..Default::default() };
         let volumes = vec![volume("blog/web:data"), volume("shop/db:data")];
         Ok(Response::new(HostUsageResponse {
             host: Some(UsageSample::default()),

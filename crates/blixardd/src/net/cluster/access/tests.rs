@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
+use blixard_api::v1::host_service_server::{HostService, HostServiceServer};
+use blixard_api::v1::{
+    AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, LogLine, LogsRequest, NetworkMapChange,
+    ServerMessage, StateDirRequest, StateDirResponse, WatchNetworkRequest,
+};
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxFuture, BoxStream, Clock as _};
 use blixard_host::ServerAccess as _;
 use blixard_pki::{Authority, Credentials, MutualTls, NodeKey, Subject};
-use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
-use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
-use blixard_proto::v1::{
-    AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, LogLine, LogsRequest, NetworkMapChange,
-    ServerMessage, StateDirRequest, StateDirResponse, WatchNetworkRequest,
-};
 use blixard_server::ConsoleAccess as _;
 use blixard_transport::mesh::Mesh;
 use blixard_transport::peer_listener::incoming;

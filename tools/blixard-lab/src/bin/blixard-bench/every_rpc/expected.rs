@@ -3,7 +3,7 @@
 
 mod data;
 
-use blixard_proto::v1::{self, guest_input, guest_open, upload_request};
+use blixard_api::v1::{self, guest_input, guest_open, upload_request};
 use prost::Message;
 use tonic::Code;
 

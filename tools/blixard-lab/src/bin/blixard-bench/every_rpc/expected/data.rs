@@ -1,6 +1,6 @@
 //! The cases for snapshots, backups of volumes and their operations.
 
-use blixard_proto::v1;
+use blixard_api::v1;
 use tonic::Code;
 
 use super::{Case, Level, Objects, Scope, VM, VOLUME, case};

@@ -1,11 +1,11 @@
 //! The runs of a task.
 
+use blixard_api::v1::{self, TaskRunStatus, TaskTrigger, VmStatus};
+use blixard_convert::{stage_reached, task_run_view, vm_status};
 use blixard_core::deploy::progress::Stage;
 use blixard_core::model::VmReport;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::time::UnixMillis;
-use blixard_proto::v1::{self, TaskRunStatus, TaskTrigger, VmStatus};
-use blixard_proto::{stage_reached, task_run_view, vm_status};
 use blixard_types::spec::{Restart, Schedule, VmKind};
 use blixard_types::{GenerationNumber, Spec};
 

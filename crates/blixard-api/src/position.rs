@@ -1,12 +1,22 @@
 //! Carries the source position of a failed flake evaluation in the metadata of a gRPC status.
 
-use blixard_core::ports::nix::SourcePosition;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 /// The gRPC metadata key of an evaluation error's source position. It ends in `-bin` because a file name may contain
 /// non-ASCII text. The value is `line:column:file`.
 const KEY: &str = "blixard-position-bin";
+
+/// The position in a user's Nix source file at which a flake evaluation failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourcePosition {
+    /// The file, relative to the flake's source if it is inside it.
+    pub file: String,
+    /// The line number in the source file, starting at 1.
+    pub line: u64,
+    /// The column number in the source file, starting at 1.
+    pub column: u64,
+}
 
 /// Adds the source position of a flake evaluation error to a gRPC status.
 #[must_use]

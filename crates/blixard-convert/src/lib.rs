@@ -1,38 +1,78 @@
-//! Conversions of the values that several messages share.
+//! All conversions between the messages of `blixard-api` and the types of `blixard-types` and `blixard-core`.
+//!
+//! This crate also encodes commands and outcomes. It validates external input once, so that other crates see only valid
+//! names, paths and specs. This file has the values that several messages share.
+//!
+//! Out of scope: which node sends a message, and when.
 
-pub(crate) mod closure;
-pub(crate) mod cluster;
-pub(crate) mod command;
-pub(crate) mod data;
-pub(crate) mod deploy;
-pub(crate) mod deployment;
+#![warn(missing_docs)]
+
+mod closure;
+mod cluster;
+mod command;
+mod data;
+mod deploy;
+mod deployment;
 mod diagnosis;
-pub(crate) mod diff;
-pub(crate) mod directory;
-pub(crate) mod event;
+mod diff;
+mod directory;
+mod event;
 mod facts;
-pub(crate) mod fence;
-pub(crate) mod gitops;
-pub(crate) mod host;
-pub(crate) mod ingress;
-pub(crate) mod membership;
-pub(crate) mod network;
-pub(crate) mod outcome;
-pub(crate) mod placement;
-pub(crate) mod secret;
+mod fence;
+mod gitops;
+mod host;
+mod ingress;
+mod membership;
+mod network;
+mod outcome;
+mod placement;
+pub mod principal;
+mod secret;
 mod status;
-pub(crate) mod task;
-pub(crate) mod vm;
-pub(crate) mod volume;
+mod task;
+mod vm;
+mod volume;
 
+use blixard_api::v1;
 use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
 use blixard_types::{
     ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, Spec, StorePath, VmId, VolumeId,
     VolumeName,
 };
 
-use crate::v1;
+pub use closure::{ManifestReader, fetch_closure, manifest_parts, manifest_request};
+pub use cluster::{HostLoad, host_loads, node_state, node_view, node_view_with};
+pub use command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
+pub use command::{ENVELOPE_VERSION, decode_envelope, encode_envelope};
+pub use data::{
+    backup_status_view, decode_json, decode_repository, encode_json, encode_repository, operation_view,
+    snapshot_view,
+};
+pub use deploy::{accepted, locked_source, offered_source, planned, planned_vms, stage_reached};
+pub use deployment::deployment_view;
+pub use diff::{closure_diff, spec_changes};
+pub use directory::{directory_from, directory_to};
+pub use event::event_view;
 pub(crate) use facts::{facts_from, facts_to};
+pub use fence::eligibility_from;
+pub use gitops::{failed_build_view, gitops_view};
+pub use host::{
+    Hello, HostReport, SESSION_TAKEN, decode_grant, decode_heartbeat, decode_hello, decode_host_report,
+    encode_grant, encode_heartbeat, encode_hello, encode_host_report,
+};
+pub use ingress::domain_view;
+pub use membership::roles_to;
+pub use network::{
+    address_range, address_view, decode_map_change, decode_network_report, encode_map_change,
+    encode_network_report, port_number,
+};
+pub use outcome::{OutcomeError, decode_outcome, encode_outcome};
+pub use placement::{preemption, rebalance_view};
+pub use secret::secret_id;
+pub use status::{deployment_status_to, gitops_status_to, problem_view, severity_to, vm_status_to};
+pub use task::task_run_view;
+pub use vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
+pub use volume::volume_view;
 
 /// A protobuf message has a missing or invalid field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -112,7 +152,8 @@ pub(crate) fn closure_to(closure: &ClosureRef) -> v1::ClosureRef {
     }
 }
 
-pub(crate) fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, ConvertError> {
+/// Validates a closure reference, which must be present.
+pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, ConvertError> {
     let closure = closure.ok_or_else(|| ConvertError::missing("closure"))?;
     Ok(ClosureRef {
         root: store_path("closure.root", &closure.root)?,

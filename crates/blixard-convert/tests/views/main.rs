@@ -12,6 +12,5 @@ mod fixture;
 mod deploy;
 mod history;
 mod placement;
-mod stubs;
 mod task;
 mod volume;

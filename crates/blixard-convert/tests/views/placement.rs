@@ -1,12 +1,12 @@
 //! `vm explain` and `cluster rebalance`.
 
+use blixard_api::v1::VmStatus;
+use blixard_api::v1::node_verdict::Verdict;
+use blixard_convert::{explanation_view, rebalance_view};
 use blixard_core::model::HealthStatus;
 use blixard_core::model::command::{Command, PlacementCommand};
 use blixard_core::scheduler::explain::explain;
 use blixard_core::scheduler::rebalance::plan::plan;
-use blixard_proto::v1::VmStatus;
-use blixard_proto::v1::node_verdict::Verdict;
-use blixard_proto::{explanation_view, rebalance_view};
 
 use crate::fixture::{Cluster, place, report, running, spec, vm};
 

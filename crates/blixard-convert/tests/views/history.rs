@@ -1,12 +1,12 @@
 //! A VM after a generation has failed.
 
+use blixard_api::v1::deploy_event::Event;
+use blixard_api::v1::{self, GenerationOutcome};
+use blixard_convert::{explanation_view, stage_reached, vm_view};
 use blixard_core::deploy::progress::Stage;
 use blixard_core::model::HealthStatus;
 use blixard_core::model::command::{Command, RolloutCommand};
 use blixard_core::scheduler::explain::explain;
-use blixard_proto::v1::deploy_event::Event;
-use blixard_proto::v1::{self, GenerationOutcome};
-use blixard_proto::{explanation_view, stage_reached, vm_view};
 
 use crate::fixture::{Cluster, failed, place, report, running, spec, starting, vm};
 

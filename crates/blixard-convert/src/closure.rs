@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 
-use super::{ConvertError, closure_from as reference_from, closure_to, hash, hash_bytes};
+use super::{ConvertError, closure_to, hash, hash_bytes};
 use crate::v1;
 
 /// Store path records per gRPC message of a closure manifest, chosen to stay far below the message size limit.
@@ -15,11 +15,6 @@ const REFERENCES_MAX: usize = 4 << 20;
 /// The longest possible file name, in bytes.
 const BASENAME_MAX: usize = 255;
 const STORE: &str = "/nix/store/";
-
-/// Decodes the reference that identifies a Nix closure from protobuf.
-pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, ConvertError> {
-    reference_from(closure)
-}
 
 /// Builds the request for the list of a closure's store paths.
 #[must_use]

@@ -208,5 +208,5 @@ pub fn vm_status(
     now: Option<UnixMillis>,
 ) -> (VmStatus, String) {
     let (status, reason) = blixard_core::status::vm::vm_status(state, id, vm, waiting, now);
-    (status.into(), reason)
+    (crate::vm_status_to(status), reason)
 }

@@ -8,7 +8,7 @@ use blixard_core::status::deployment::{reason, status};
 use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 
-use crate::v1::{self, DeploymentStatus, DeploymentStepStatus};
+use crate::v1::{self, DeploymentStepStatus};
 
 /// Converts a record with the VMs for which `is_visible` is true. `waiting` tells why each waiting VM waits.
 #[must_use]
@@ -33,7 +33,7 @@ pub fn deployment_view(
     v1::DeploymentRecord {
         number,
         kind: kind.into(),
-        status: DeploymentStatus::from(status(number, deployment, waiting)).into(),
+        status: crate::deployment_status_to(status(number, deployment, waiting)).into(),
         source: deployment.source.to_string(),
         flake_name: deployment.named.as_ref().map(|named| named.name.to_string()).unwrap_or_default(),
         commit: deployment.commit.clone().unwrap_or_default(),
@@ -128,9 +128,9 @@ mod tests {
         let waiting = [(id("shop/web"), Wait::Promotion(7))].into();
         let view =
             |number| deployment_view(&ClusterState::default(), number, &deployment(), &waiting, |_| true);
-        assert_eq!(view(7).status(), DeploymentStatus::AwaitingPromotion);
+        assert_eq!(view(7).status(), v1::DeploymentStatus::AwaitingPromotion);
         assert_eq!(view(7).steps[1].reason, Wait::Promotion(7).to_string());
-        assert_eq!(view(8).status(), DeploymentStatus::Running);
+        assert_eq!(view(8).status(), v1::DeploymentStatus::Running);
     }
 
     #[test]
@@ -140,6 +140,6 @@ mod tests {
         let view = deployment_view(&ClusterState::default(), 7, &deployment, &BTreeMap::new(), |_| true);
         let steps: Vec<_> = view.steps.iter().map(v1::DeploymentStep::status).collect();
         assert_eq!(steps, [DeploymentStepStatus::Reverted, DeploymentStepStatus::Reverting]);
-        assert_eq!((view.status(), view.vms_done), (DeploymentStatus::Reverting, 0));
+        assert_eq!((view.status(), view.vms_done), (v1::DeploymentStatus::Reverting, 0));
     }
 }

@@ -7,7 +7,7 @@ use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_with_limit};
 use prost::Message as _;
 
 use super::ENVELOPE_VERSION;
-use crate::convert::ConvertError;
+use crate::ConvertError;
 use crate::v1;
 
 /// Maximum size of a compressed log entry after decompression.

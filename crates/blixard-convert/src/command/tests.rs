@@ -271,12 +271,11 @@ fn commands() -> Vec<Command> {
     all.extend(membership());
     let enable = NetworkCommand::Enable { range: "172.20.0.0/24".parse().unwrap() };
     let tunnel = NetworkCommand::AnnounceTunnel { node: NodeId(2), key: "key".to_owned(), port: u16::MAX };
-    let network =
-        NetworkCommand::Report { node: NodeId(2), report: crate::convert::network::example_report() };
+    let network = NetworkCommand::Report { node: NodeId(2), report: crate::network::example_report() };
     all.extend([enable, tunnel, network].map(Command::Network));
-    all.extend(crate::convert::secret::examples().map(Command::Secret));
+    all.extend(crate::secret::examples().map(Command::Secret));
     all.extend(super::access::examples().map(Command::Access));
-    all.extend(crate::convert::task::examples().map(Command::Task));
+    all.extend(crate::task::examples().map(Command::Task));
     let rollouts = [
         RolloutCommand::Advance,
         RolloutCommand::Control { deployment: 4, control: Control::Abort },

@@ -82,14 +82,3 @@ pub fn node_state(node: &Node) -> v1::NodeState {
         (.., Eligibility::Open) => v1::NodeState::Joining,
     }
 }
-
-/// Returns the name that a role has in the configuration file.
-#[must_use]
-pub fn role_name(role: v1::Role) -> &'static str {
-    match role {
-        v1::Role::Unspecified => "unknown",
-        v1::Role::Server => "server",
-        v1::Role::Host => "host",
-        v1::Role::Builder => "builder",
-    }
-}

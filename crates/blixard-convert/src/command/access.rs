@@ -3,8 +3,8 @@
 use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 
-use crate::convert::{ConvertError, hash, hash_bytes};
 use crate::v1::envelope;
+use crate::{ConvertError, hash, hash_bytes};
 
 pub(super) fn user_name(text: &str) -> Result<UserName, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("user", &error))

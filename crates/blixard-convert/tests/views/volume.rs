@@ -1,8 +1,8 @@
 //! Volumes, and VMs that are deleted with their files.
 
+use blixard_api::v1::{self, VmStatus, VolumeState};
+use blixard_convert::{vm_view, volume_view};
 use blixard_core::model::{Desired, HealthStatus, NodeFacts, VmReport};
-use blixard_proto::v1::{self, VmStatus, VolumeState};
-use blixard_proto::{vm_view, volume_view};
 use blixard_types::Spec;
 use blixard_types::spec::VolumeKind;
 

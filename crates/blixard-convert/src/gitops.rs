@@ -5,7 +5,7 @@ use blixard_core::model::{ClusterState, FailedBuild};
 use blixard_core::status::gitops::{Condition, condition};
 use blixard_types::GitopsName;
 
-use crate::v1::{self, GitopsStatus};
+use crate::{gitops_status_to, v1};
 
 /// `awaits_promotion` tells whether the deployment of this number does.
 pub fn gitops_view(
@@ -29,8 +29,8 @@ pub fn gitops_view(
         branch: tracker.policy.branch.clone(),
         directory: tracker.policy.directory.clone(),
         user: tracker.policy.user.to_string(),
-        status: GitopsStatus::from(status).into(),
-        outcome: GitopsStatus::from(outcome).into(),
+        status: gitops_status_to(status).into(),
+        outcome: gitops_status_to(outcome).into(),
         deployment,
         build,
         error,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::v1::{self, DiffKind, Fate, VmChange};
+use blixard_convert::{closure_diff, locked_source, offered_source, planned_vms};
 use blixard_core::deploy::closure_diff::{Change, ClosureDiff, PackageChange, UnitChange};
 use blixard_core::deploy::dry_run::{DryRunOptions, preview_built};
 use blixard_core::model::command::{DeployRollout, TakeOver};
 use blixard_core::model::{HealthStatus, SourceId};
-use blixard_proto::v1::{self, DiffKind, Fate, VmChange};
-use blixard_proto::{closure_diff, locked_source, offered_source, planned_vms};
 use blixard_types::{Sha256Hash, StorePath};
 
 use crate::fixture::{Cluster, SOURCE, definition, place, report, running, spec, store_path, vm};

@@ -65,7 +65,9 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
         let (action, node, detail) = match &vm.action {
             PlannedAction::Unchanged(node) => (v1::Fate::Stays, name(node), String::new()),
             PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
-            PlannedAction::Switches(node) => (v1::Fate::Stays, name(node), crate::SWITCH_DETAIL.to_owned()),
+            PlannedAction::Switches(node) => {
+                (v1::Fate::Stays, name(node), blixard_api::SWITCH_DETAIL.to_owned())
+            }
             PlannedAction::CannotSwitch(node, reason) => (v1::Fate::Restarts, name(node), reason.clone()),
             PlannedAction::Surges(node, needs) => {
                 let vcpus = blixard_types::text::count(needs.vcpus, "vCPU");
@@ -134,7 +136,7 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         Stage::Waiting(reason) => (v1::Stage::Waiting, String::new(), reason.clone()),
         Stage::Fetching(node) => (v1::Stage::Fetching, name(node), String::new()),
         Stage::Starting(node) => (v1::Stage::Starting, name(node), String::new()),
-        Stage::Switching(node) => (v1::Stage::Starting, name(node), crate::SWITCH_DETAIL.to_owned()),
+        Stage::Switching(node) => (v1::Stage::Starting, name(node), blixard_api::SWITCH_DETAIL.to_owned()),
         Stage::Checking(node) => (v1::Stage::Checking, name(node), String::new()),
         Stage::Healthy(node) => (v1::Stage::Healthy, name(node), String::new()),
         Stage::Runs(node) => (v1::Stage::Runs, name(node), String::new()),

@@ -1,0 +1,17 @@
+//! Edits the generated server traits. The build script of `blixard-proto` uses this file too.
+
+/// Gives each method of the server traits a default body, so that a new method breaks no implementation.
+///
+/// tonic's `generate_default_stubs` also removes the associated stream types, which released implementations define.
+pub(crate) fn with_default_stubs(code: &str) -> String {
+    const METHOD: &str = "\n        async fn ";
+    const BODY: &str =
+        r#"{ drop(request); Err(tonic::Status::unimplemented("this server lacks the method")) }"#;
+    let mut parts = code.split(METHOD);
+    let mut stubbed = parts.next().unwrap_or_default().to_owned();
+    for method in parts {
+        stubbed += METHOD;
+        stubbed += &method.replacen(';', BODY, 1);
+    }
+    stubbed
+}

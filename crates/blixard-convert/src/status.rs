@@ -1,0 +1,47 @@
+//! Converts the core's statuses to those of the API.
+
+use blixard_core::problems::{Problem, Severity, Subject};
+use blixard_core::status::deployment::DeploymentStatus;
+use blixard_core::status::gitops::GitopsStatus;
+use blixard_core::status::vm::VmStatus;
+
+use crate::v1;
+
+macro_rules! same_variants {
+    ($function:ident, $name:ident: $($variant:ident)*) => {
+        /// Returns the API's variant of the same name.
+        pub fn $function(value: $name) -> v1::$name {
+            match value {
+                $($name::$variant => v1::$name::$variant,)*
+            }
+        }
+    };
+}
+
+same_variants!(vm_status_to, VmStatus:
+    Pending Fetching Starting Running Healthy Unhealthy Paused Stopping Stopped Succeeded Failed Deleting
+);
+same_variants!(gitops_status_to, GitopsStatus:
+    Waiting Building Deploying AwaitingPromotion Deployed BuildFailed Failed Reverted Aborted Superseded
+    Refused FetchFailed Paused
+);
+same_variants!(deployment_status_to, DeploymentStatus:
+    Running Paused AwaitingPromotion Reverting Succeeded Failed Reverted Aborted Superseded
+);
+same_variants!(severity_to, Severity: Warning Critical);
+
+/// Converts a problem.
+pub fn problem_view(problem: Problem) -> v1::Problem {
+    let subject = match problem.subject {
+        Subject::Cluster => None,
+        Subject::Node(name) => Some(v1::problem::Subject::Node(name)),
+        Subject::Vm(vm) => Some(v1::problem::Subject::Vm(vm.to_string())),
+        Subject::Deployment(number) => Some(v1::problem::Subject::Deployment(number)),
+    };
+    v1::Problem {
+        severity: severity_to(problem.severity).into(),
+        subject,
+        summary: problem.summary,
+        command: problem.command,
+    }
+}

@@ -1,0 +1,5 @@
+//! Checks that `blixard-proto` and `blixard-types` keep the API of release 0.3.0.
+
+#![cfg(test)]
+
+mod stubs;
