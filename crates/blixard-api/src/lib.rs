@@ -5,6 +5,7 @@
 
 #![warn(missing_docs)]
 
+pub mod compat;
 pub mod hint;
 pub mod http2;
 pub mod missing_input;
@@ -28,16 +29,3 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// The largest `limit` of a request for the access log of the ingress.
 pub const LOGGED_REQUESTS_MAX: u32 = 1000;
-
-/// The `detail` of `FATE_STAYS` and `STAGE_STARTING` for a guest that activates its new generation without a reboot.
-pub const SWITCH_DETAIL: &str = "switches";
-/// The metadata key with which a deployment or a plan restarts the VMs that have `update.strategy = "switch"`.
-pub const RESTART_KEY: &str = "blixard-restart";
-
-/// Adds [`RESTART_KEY`] to a request if `restarts` is set.
-pub fn with_restart<T>(mut request: tonic::Request<T>, restarts: bool) -> tonic::Request<T> {
-    if restarts {
-        request.metadata_mut().insert(RESTART_KEY, tonic::metadata::MetadataValue::from_static("true"));
-    }
-    request
-}

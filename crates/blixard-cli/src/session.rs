@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use blixard_api::v1::WhoAmIRequest;
+use blixard_model::{Feature, StateMachineVersion};
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -42,6 +44,13 @@ impl Session<'_> {
     /// Takes the signal of Ctrl-C, so that the caller can wait for it while it uses the session.
     pub(crate) fn take_interrupt(&mut self) -> Interrupt {
         std::mem::replace(&mut self.interrupt, Box::pin(std::future::pending()))
+    }
+
+    /// Whether every server is known to support the feature. A server ignores request fields that it does not know, so a
+    /// command uses the older form of a call unless this is true. That call then reports any error of the connection.
+    pub(crate) async fn cluster_has(&self, feature: Feature) -> bool {
+        let response = self.access().who_am_i(call(WhoAmIRequest {})).await;
+        response.is_ok_and(|response| StateMachineVersion(response.get_ref().machine_version).has(feature))
     }
 
     /// Names a remote cluster before a command changes it.

@@ -184,6 +184,12 @@ pub fn snapshot_view(
         reason: reason.into(),
         by: snapshot.by.map(|by| by.named(state)).unwrap_or_default(),
         deleting: snapshot.deleting,
+        data: snapshot
+            .identities
+            .iter()
+            .map(|(volume, data)| (volume.to_string(), data.to_string()))
+            .collect(),
+        cluster: state.identity.map(|identity| identity.cluster.to_string()).unwrap_or_default(),
     }
 }
 
@@ -208,7 +214,18 @@ pub fn backup_status_view(
     let view = status_view(backup.schedule.as_ref(), &own.backups, backups::health_of(state, vm, now)?);
     let error = upkeep::status_of(state, vm).and_then(|found| found.retention.as_ref()?.error.clone());
     let reason = error.filter(|_| view.reason.is_empty()).unwrap_or(view.reason);
-    Some(v1::BackupStatus { reason, vm: vm.to_string(), repository: backup.to.to_string(), ..view })
+    let checks = Some(checks_view(state, vm, &own.backups));
+    Some(v1::BackupStatus { reason, checks, vm: vm.to_string(), repository: backup.to.to_string(), ..view })
+}
+
+fn checks_view(state: &ClusterState, vm: &VmId, backups: &BackupStatus) -> v1::backup_checks::Entry {
+    let check = upkeep::status_of(state, vm).and_then(|status| status.check.as_ref());
+    let error = check.into_iter().chain(&backups.verification).find_map(|last| last.error.clone());
+    v1::backup_checks::Entry {
+        verified_at_ms: backups.verified.last().map(|(_, at)| at.0),
+        checked_at_ms: check.filter(|last| last.error.is_none()).map(|last| last.at.0),
+        reason: error.unwrap_or_default(),
+    }
 }
 
 fn status_view(schedule: Option<&Schedule>, status: &BackupStatus, health: BackupHealth) -> v1::BackupStatus {

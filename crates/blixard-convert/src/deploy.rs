@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::compat::SWITCH_DETAIL;
 use blixard_core::deploy::dry_run::{PlannedAction, VmPreview};
 use blixard_core::deploy::progress::Stage;
 use blixard_core::model::ClusterState;
@@ -65,9 +66,7 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
         let (action, node, detail) = match &vm.action {
             PlannedAction::Unchanged(node) => (v1::Fate::Stays, name(node), String::new()),
             PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
-            PlannedAction::Switches(node) => {
-                (v1::Fate::Stays, name(node), blixard_api::SWITCH_DETAIL.to_owned())
-            }
+            PlannedAction::Switches(node) => (v1::Fate::Stays, name(node), SWITCH_DETAIL.to_owned()),
             PlannedAction::CannotSwitch(node, reason) => (v1::Fate::Restarts, name(node), reason.clone()),
             PlannedAction::Surges(node, needs) => {
                 let vcpus = blixard_types::text::count(needs.vcpus, "vCPU");
@@ -98,6 +97,7 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
             closure: None,
             wave: vm.wave,
             canary: vm.canary,
+            switches: matches!(vm.action, PlannedAction::Switches(_)),
         }
     };
     vms.iter().map(vm).collect()
@@ -136,7 +136,7 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         Stage::Waiting(reason) => (v1::Stage::Waiting, String::new(), reason.clone()),
         Stage::Fetching(node) => (v1::Stage::Fetching, name(node), String::new()),
         Stage::Starting(node) => (v1::Stage::Starting, name(node), String::new()),
-        Stage::Switching(node) => (v1::Stage::Starting, name(node), blixard_api::SWITCH_DETAIL.to_owned()),
+        Stage::Switching(node) => (v1::Stage::Starting, name(node), SWITCH_DETAIL.to_owned()),
         Stage::Checking(node) => (v1::Stage::Checking, name(node), String::new()),
         Stage::Healthy(node) => (v1::Stage::Healthy, name(node), String::new()),
         Stage::Runs(node) => (v1::Stage::Runs, name(node), String::new()),
@@ -158,6 +158,7 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         healthy_generation: healthy.map(|vm| vm.target.0),
         group: present.and_then(|vm| vm.rollout.group.as_ref()).map(ToString::to_string).unwrap_or_default(),
         scheduled: *stage == Stage::Scheduled,
+        switches: matches!(stage, Stage::Switching(_)),
     };
     v1::DeployEvent { event: Some(deploy_event::Event::Stage(reached)) }
 }

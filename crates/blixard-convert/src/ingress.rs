@@ -3,7 +3,7 @@
 use blixard_core::model::ingress::{CertificateSupply, IngressChange, Site};
 use blixard_core::model::{ClusterState, Deletion, Vm};
 use blixard_core::network::map::MapVm;
-use blixard_core::status::ingress::certificate_problem;
+use blixard_core::status::ingress::{certificate_problem, sign_in_problem};
 use blixard_core::time::UnixMillis;
 
 use crate::v1::{self, CertificateSource};
@@ -42,6 +42,16 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
         expires_at_ms: state.ingress.served(domain).map_or(0, |(_, issued)| issued.not_after.0),
         next_attempt_at_ms: due.map_or(0, |due| due.max(now).0),
         error: certificate_problem(state, domain, now).unwrap_or_default(),
+        route: Some(route_view(state, site)),
+    }
+}
+
+fn route_view(state: &ClusterState, site: Site<'_>) -> v1::IngressRoute {
+    let sign_in = site.auth().and_then(|auth| auth.workload(site.workload.tenant()));
+    v1::IngressRoute {
+        redirect_to: site.redirect.map(ToString::to_string).unwrap_or_default(),
+        sign_in: sign_in.map(|vm| vm.to_string()).unwrap_or_default(),
+        error: sign_in_problem(state, site).unwrap_or_default(),
     }
 }
 

@@ -64,5 +64,6 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         rbd_image: volume.rbd.clone().unwrap_or_default(),
         host_lost: volume.rbd.is_none() && host.is_none_or(|host| host.presence != Presence::Present),
         life: volume.instance.0,
+        data: Some(volume.identity.map(|identity| identity.to_string()).unwrap_or_default()),
     }
 }

@@ -24,8 +24,8 @@ pub mod v1 {
 /// The `FileDescriptorSet` of [`v1`], encoded, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+pub use blixard_api::compat::{RESTART_KEY, SWITCH_DETAIL, with_restart};
 pub use blixard_api::position::SourcePosition;
-pub use blixard_api::{RESTART_KEY, SWITCH_DETAIL, with_restart};
 pub use blixard_convert::{
     ConvertError, ENVELOPE_VERSION, Hello, HostLoad, HostReport, OutcomeError, SESSION_TAKEN,
     UNCOMPRESSED_MAX_BYTES, address_range, compress_envelope, decode_envelope, decode_json, decode_outcome,

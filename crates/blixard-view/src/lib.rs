@@ -3,6 +3,7 @@
 //! Layout and colour depend on the medium, so each program has its own. The functions here are pure.
 
 mod data;
+mod ingress;
 mod label;
 pub mod sanitize;
 mod summary;
@@ -15,6 +16,7 @@ pub use data::{
     move_downtime, move_route, operation_note, operation_progress, operation_status, restore_preview,
     restore_source, short_backup_id, snapshot_note,
 };
+pub use ingress::domain_clients;
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit, user_roles};
 pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};

@@ -408,6 +408,7 @@ impl Workload {
                     node: node.to_string(),
                     live: *live,
                     dry_run: false,
+                    leave_shares: false,
                 };
                 drop(OperationServiceClient::new(channel).r#move(body).await?);
             }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use blixard_api::compat::complete_backup_statuses;
 use blixard_api::v1::{
     self, BackupSource, BackupStatusRequest, CreateVolumeBackupRequest, RestoreBackupRequest,
     VerifyBackupRequest,
@@ -17,7 +18,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::compatibility::{Requires as _, lacks_method};
+use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::operation::restore::{self, RestoreArgs};
 use crate::operation::{self, OperationWait, files};
@@ -239,13 +240,15 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
     let mut client = session.volume_backups();
     match command {
         BackupCommand::Create { vm, repository, init, pin, wait } => {
+            let needs_older_call = pin && !session.cluster_has(Feature::ApiFields).await;
             let request = CreateVolumeBackupRequest {
                 request_id: request_id()?,
                 vm: vm.to_string(),
                 repository: text(repository.as_ref()),
                 init,
+                pin: pin && !needs_older_call,
             };
-            let begun = if pin {
+            let begun = if needs_older_call {
                 client.create_pinned(call(request)).await.requires(Feature::DataIdentity)?
             } else {
                 client.create(call(request)).await.requires(Feature::Operations)?
@@ -327,8 +330,8 @@ struct Status {
 }
 
 impl Status {
-    fn of(status: v1::BackupStatus, checks: &v1::BackupChecks) -> Self {
-        let checks = checks.vms.get(&status.vm).cloned().unwrap_or_default();
+    fn of(mut status: v1::BackupStatus) -> Self {
+        let checks = status.checks.take().unwrap_or_default();
         let health = status.health().label();
         let v1::BackupStatus { vm, repository, cron, time_zone, last_at_ms, next_at_ms, reason, .. } = status;
         Self {
@@ -347,18 +350,13 @@ impl Status {
 }
 
 async fn statuses(session: &mut Session<'_>) -> Result {
-    let response = session
-        .volume_backups()
-        .status(call(BackupStatusRequest::default()))
-        .await
-        .requires(Feature::Operations)?;
-    let checks = match session.volume_backups().checks(call(BackupStatusRequest { stale: true })).await {
-        Err(status) if lacks_method(&status) => v1::BackupChecks::default(),
-        checks => checks?.into_inner(),
-    };
-    let status = |own| Status::of(own, &checks);
-    let (vms, cluster): (Vec<_>, _) =
-        (response.vms.into_iter().map(status).collect(), response.cluster.map(status));
+    let mut client = session.volume_backups();
+    let mut response =
+        client.status(call(BackupStatusRequest::default())).await.requires(Feature::Operations)?;
+    complete_backup_statuses(&mut response.vms, client.checks(call(BackupStatusRequest { stale: true })))
+        .await?;
+    let vms: Vec<_> = response.vms.into_iter().map(Status::of).collect();
+    let cluster = response.cluster.map(Status::of);
     let rows: Vec<_> = cluster.iter().chain(&vms).collect();
     let names = rows.iter().map(|status| status.vm.as_deref().unwrap_or(CLUSTER));
     let none = "no VM sets `blixard.vm.backup`";

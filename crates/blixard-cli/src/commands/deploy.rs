@@ -153,6 +153,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
         prune: args.prune,
         show_trace: args.show_trace,
         no_eval_cache: args.cache.no_eval_cache,
+        restart: args.restart,
     };
     let good = tokio::select! {
         // A result that is already available wins over an interruption.

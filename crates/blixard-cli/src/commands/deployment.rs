@@ -87,7 +87,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
         }
         DeploymentCommand::Show { number, watch, stale } => {
             let record = follow::get(session, number, stale.stale).await?;
-            crate::resources::deployment::report_notes(session, record.number).await;
+            crate::resources::deployment::report_notes(session, record.clone()).await;
             return if watch {
                 follow::watch(session, record, stale.stale).await
             } else {

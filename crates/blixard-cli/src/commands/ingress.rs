@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use blixard_api::compat::complete_domains;
 use blixard_api::v1::{self, ListDomainsRequest, RenewCertificateRequest};
 use blixard_model::Feature;
 use blixard_types::Domain;
-use blixard_view::{Label as _, cell, one_line};
+use blixard_view::{Label as _, cell, domain_clients, one_line};
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
@@ -64,11 +65,15 @@ struct Site {
     redirect_to: Option<String>,
     sign_in: Option<String>,
     sign_in_error: Option<String>,
+    #[serde(skip)]
+    clients: &'static str,
 }
 
 impl From<v1::IngressDomain> for Site {
     fn from(site: v1::IngressDomain) -> Self {
+        let route = site.route.clone().unwrap_or_default();
         Self {
+            clients: domain_clients(&site),
             certificate: site.source().label(),
             domain: site.domain,
             url: site.url,
@@ -80,9 +85,9 @@ impl From<v1::IngressDomain> for Site {
             expires_at_ms: Some(site.expires_at_ms).filter(|at| *at > 0),
             next_attempt_at_ms: Some(site.next_attempt_at_ms).filter(|at| *at > 0),
             error: some(site.error),
-            redirect_to: None,
-            sign_in: None,
-            sign_in_error: None,
+            redirect_to: some(route.redirect_to),
+            sign_in: some(route.sign_in),
+            sign_in_error: some(route.error),
         }
     }
 }
@@ -96,26 +101,11 @@ pub(super) async fn run(session: &mut Session<'_>, command: IngressCommand) -> R
 }
 
 async fn list(session: &mut Session<'_>, stale: bool) -> Result {
-    let listed = session
-        .network()
-        .list_domains(call(ListDomainsRequest { stale }))
-        .await
-        .requires(Feature::Ingress)?;
-    let mut routes = match session.network().list_routes(call(ListDomainsRequest { stale })).await {
-        // An older server has no such routes.
-        Err(status) if status.code() == tonic::Code::Unimplemented => [].into(),
-        other => other.requires(Feature::HttpRoutes)?.routes,
-    };
-    let with_route = |site: v1::IngressDomain| {
-        let v1::IngressRoute { redirect_to, sign_in, error } = routes.remove(&site.url).unwrap_or_default();
-        Site {
-            redirect_to: some(redirect_to),
-            sign_in: some(sign_in),
-            sign_in_error: some(error),
-            ..site.into()
-        }
-    };
-    let sites: Vec<Site> = listed.domains.into_iter().map(with_route).collect();
+    let mut client = session.network();
+    let request = ListDomainsRequest { stale };
+    let mut listed = client.list_domains(call(request)).await.requires(Feature::Ingress)?;
+    complete_domains(&mut listed.domains, client.list_routes(call(request))).await?;
+    let sites: Vec<Site> = listed.domains.into_iter().map(Site::from).collect();
     for problem in &listed.problems {
         session.reporter.line(format!("warning: {}", one_line(problem)));
     }
@@ -135,13 +125,7 @@ fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
             cell(&site.url),
             site.redirect_to.as_ref().map_or_else(|| cell(&site.vm), |target| cell(&format!("to {target}"))),
             format!("{}/{}", site.healthy_replicas, site.replicas),
-            match (site.allow_clients.is_empty() || site.redirect_to.is_some(), &site.sign_in) {
-                (true, None) => "all",
-                (true, Some(_)) => "signed-in",
-                (false, None) => "listed",
-                (false, Some(_)) => "listed,signed-in",
-            }
-            .to_owned(),
+            site.clients.to_owned(),
             site.certificate.to_owned(),
             or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms))),
         ]);

@@ -1,9 +1,11 @@
 //! `blixard snapshot`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use blixard_api::compat::complete_snapshots;
 use blixard_api::v1::restore_snapshot_request::Source;
 use blixard_api::v1::{
     self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
@@ -23,7 +25,6 @@ use crate::operation::{self, OperationWait, files};
 use crate::output::json::some;
 use crate::output::table::Table;
 use crate::output::{Out, list, or_nothing};
-use crate::resources::copies::Identities;
 use crate::session::{Session, call, millis, request_id, waiting_call};
 
 /// How long `snapshot delete` waits for the host.
@@ -138,12 +139,13 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
                 vm: vm.map(|vm| vm.to_string()).unwrap_or_default(),
                 stale: stale.stale,
             };
-            let snapshots = client.list(call(request)).await.requires(Feature::Operations)?.snapshots;
-            let identities = Identities::read(session).await;
-            let all: Vec<_> = snapshots.iter().map(|own| Snapshot::of(own.clone(), &identities)).collect();
+            let mut snapshots = client.list(call(request)).await.requires(Feature::Operations)?.snapshots;
+            let request = v1::ListVolumesRequest { tenant: String::new(), stale: true };
+            complete_snapshots(&mut snapshots, session.volumes().list_identities(call(request))).await?;
+            let all: Vec<_> = snapshots.iter().cloned().map(Snapshot::of).collect();
             let names = snapshots.iter().map(|snapshot| &snapshot.name);
             session.print_list(&json!({ "snapshots": all }), names, "no snapshots", |out| {
-                write_table(out, &snapshots, &identities)
+                write_table(out, &snapshots)
             })
         }
         SnapshotCommand::Files { snapshot, path } => files::list(session, snapshot.files(path)).await,
@@ -209,8 +211,9 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn of(snapshot: v1::Snapshot, identities: &Identities) -> Self {
-        let (data, cluster) = (identities.of_snapshot(&snapshot), some(identities.0.cluster.clone()));
+    fn of(snapshot: v1::Snapshot) -> Self {
+        let data = identities(&snapshot);
+        let cluster = some(snapshot.cluster.clone());
         let reason = snapshot.reason().label();
         let v1::Snapshot { vm, name, node, taken_at_ms, generation, volumes, size_mib, by, deleting, .. } =
             snapshot;
@@ -231,7 +234,12 @@ impl Snapshot {
     }
 }
 
-fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot], identities: &Identities) -> io::Result<()> {
+/// The distinct identities of a snapshot's data.
+fn identities(snapshot: &v1::Snapshot) -> Vec<String> {
+    snapshot.data.values().cloned().collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot]) -> io::Result<()> {
     let mut table = Table::new([
         "VM",
         "SNAPSHOT",
@@ -253,7 +261,7 @@ fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot], identities: &Ident
             mebibytes(snapshot.size_mib),
             snapshot.node.clone(),
             list(&snapshot.volumes, ","),
-            list(&identities.of_snapshot(snapshot), ","),
+            list(&identities(snapshot), ","),
             "this".to_owned(),
             snapshot_note(snapshot).to_owned(),
         ]);

@@ -20,7 +20,6 @@ use crate::args::StaleArg;
 use crate::error::{Failure, Result};
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
-use crate::resources::copies::Identities;
 use crate::resources::volume::{Volume, read_all};
 use crate::session::{Session, call, millis, request_id, unconfirmed, waiting_call};
 use import::ImportVolumeArgs;
@@ -171,10 +170,6 @@ async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool
     let mut volumes = read_all(session, tenant.as_ref(), stale).await?;
     if !session.quiet || session.format == Format::Json {
         volumes.measure(session, tenant.as_ref()).await;
-        let identities = Identities::read(session).await;
-        for volume in &mut volumes.volumes {
-            volume.data = identities.of_volume(&volume.volume, volume.instance);
-        }
     }
     let names = volumes.volumes.iter().map(|volume| &volume.volume);
     session.print_list(&volumes, names, "no volumes", |out| write_table(out, &volumes.volumes))

@@ -1,5 +1,6 @@
 //! The summary of a deployment's record.
 
+use blixard_api::compat::complete_deployment;
 use blixard_api::v1::DeploymentRecord;
 use blixard_view::{Label as _, one_line};
 use serde_json::{Value, json};
@@ -33,11 +34,13 @@ pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
     })
 }
 
-/// Prints what a deployment means for data. An older daemon does not know that.
-pub(crate) async fn report_notes(session: &mut Session<'_>, number: u64) {
-    let request = blixard_api::v1::GetDeploymentRequest { number, stale: true };
-    let Ok(notes) = session.deployments().notes(call(request)).await else { return };
-    for line in notes.into_inner().lines {
+/// Prints what a deployment means for data. The notes are optional, so a failure to read them is ignored.
+pub(crate) async fn report_notes(session: &mut Session<'_>, mut record: DeploymentRecord) {
+    let request = blixard_api::v1::GetDeploymentRequest { number: record.number, stale: true };
+    let Ok(()) = complete_deployment(&mut record, session.deployments().notes(call(request))).await else {
+        return;
+    };
+    for line in record.notes.unwrap_or_default().lines {
         match line.strip_prefix("warning: ") {
             Some(warning) => session.reporter.warning(format_args!("{}", one_line(warning))),
             None => session.reporter.line(one_line(&line)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::compat::complete_volumes;
 use blixard_api::v1::{self, ListVolumesRequest, UsageRequest, VolumeState};
 use blixard_types::TenantName;
 use blixard_view::{Label as _, percent_full, volume_usage, volume_use};
@@ -51,7 +52,7 @@ pub(crate) struct Volume {
     /// The name of its image in Ceph. `node` is [`CEPH`] then.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) rbd_image: String,
-    /// The identity of its data. Only `volume list` has this key.
+    /// The identity of its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) data: Option<String>,
     #[serde(skip)]
@@ -104,7 +105,7 @@ impl From<v1::Volume> for Volume {
             host_lost: volume.host_lost,
             rbd_image: volume.rbd_image,
             space: None,
-            data: None,
+            data: volume.data.filter(|identity| !identity.is_empty()),
         }
     }
 }
@@ -116,7 +117,14 @@ pub(crate) async fn read_all(
     stale: bool,
 ) -> Result<Volumes> {
     let tenant = tenant.map(ToString::to_string).unwrap_or_default();
-    let response = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
+    let mut client = session.volumes();
+    let mut response =
+        client.list(call(ListVolumesRequest { tenant: tenant.clone(), stale })).await?.into_inner();
+    complete_volumes(
+        &mut response.volumes,
+        client.list_identities(call(ListVolumesRequest { tenant, stale: true })),
+    )
+    .await?;
     let read = ReadAt::new(response.incarnation, response.revision);
     Ok(Volumes { volumes: response.volumes.into_iter().map(Volume::from).collect(), read })
 }

@@ -166,7 +166,7 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
         (Stage::Failed, Some(_)) => ("healthy".to_owned(), ';'),
         (Stage::Waiting, Some(_)) => ("healthy, waiting".to_owned(), ':'),
         (Stage::Stopped, _) if reached.scheduled => ("scheduled".to_owned(), ':'),
-        (Stage::Starting, _) if detail == blixard_api::SWITCH_DETAIL => {
+        (Stage::Starting, _) if reached.is_switch() => {
             return format!("{}: switching{on}", reached.vm);
         }
         (Stage::Checking, _) => (format!("running{on}, checking health"), ':'),

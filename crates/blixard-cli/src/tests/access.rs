@@ -55,7 +55,7 @@ fn stored(id: String, expires_ms: u64) -> v1::ApiToken {
 impl AccessService for Services {
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
         let roles = [("shop".to_owned(), "deployer".to_owned())].into();
-        self.reply(request, |_| v1::WhoAmIResponse { name: "ci".to_owned(), admin: false, roles })
+        self.reply(request, |_| v1::WhoAmIResponse { name: "ci".to_owned(), roles, ..Default::default() })
     }
 
     async fn apply_policy(&self, _: Request<v1::ApplyPolicyRequest>) -> Reply<v1::ApplyPolicyResponse> {

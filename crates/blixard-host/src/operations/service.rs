@@ -48,6 +48,7 @@ impl HostDataService for Operations {
             id,
             taken_at_ms: taken.0,
             added_bytes,
+            ..VolumeBackup::default()
         };
         Ok(Response::new(ListVolumeBackupsResponse {
             backups: listed.into_iter().map(backup).collect(),

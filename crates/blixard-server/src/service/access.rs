@@ -39,6 +39,7 @@ impl AccessService for AccessApi {
             name: name.unwrap_or_default(),
             admin: caller.grants().admin,
             roles: roles.collect(),
+            machine_version: self.server.state.read(|state| state.machine_version.0),
         }))
     }
 

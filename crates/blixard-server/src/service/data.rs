@@ -208,15 +208,20 @@ impl OperationService for DataApi {
         request: Request<v1::MoveVmRequest>,
     ) -> Result<Response<v1::MoveVmResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.server.move_vm(&caller, request, OperationRequest::Move).await.map(Response::new)
+        let moved = if request.leave_shares {
+            self.server.move_without_shares(&caller, request).await
+        } else {
+            self.server.move_vm(&caller, request, OperationRequest::Move).await
+        };
+        moved.map(Response::new)
     }
 
     async fn move_without_shares(
         &self,
-        request: Request<v1::MoveVmRequest>,
+        mut request: Request<v1::MoveVmRequest>,
     ) -> Result<Response<v1::MoveVmResponse>, Status> {
-        let (request, caller) = self.server.called(request)?;
-        self.server.move_without_shares(&caller, request).await.map(Response::new)
+        request.get_mut().leave_shares = true;
+        self.r#move(request).await
     }
 
     async fn move_volumes(

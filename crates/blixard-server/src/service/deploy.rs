@@ -12,7 +12,7 @@ mod unresponsive_hosts;
 
 use std::sync::Arc;
 
-use blixard_api::RESTART_KEY;
+use blixard_api::compat::RESTART_KEY;
 use blixard_api::v1::deploy_service_client::DeployServiceClient;
 use blixard_api::v1::deploy_service_server::DeployService;
 use blixard_api::v1::{
@@ -69,18 +69,16 @@ impl DeployService for DeployApi {
     type DeployStream = ResponseStream<DeployEvent>;
 
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
-        let restarts = request.metadata().contains_key(RESTART_KEY);
-        let (request, caller) = self.server.called(request)?;
+        let (request, caller) = self.server.called(read_restart_key(request))?;
         let effect = if request.dry_run { Effect::DryRun } else { Effect::Real };
-        self.start(request, caller, effect, restarts).await
+        self.start(request, caller, effect).await
     }
 
     type PlanStream = ResponseStream<DeployEvent>;
 
     async fn plan(&self, request: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
-        let restarts = request.metadata().contains_key(RESTART_KEY);
-        let (request, caller) = self.server.called(request)?;
-        self.start(request, caller, Effect::Plan, restarts).await
+        let (request, caller) = self.server.called(read_restart_key(request))?;
+        self.start(request, caller, Effect::Plan).await
     }
 
     type RehearseStream = ResponseStream<DeployEvent>;
@@ -90,7 +88,7 @@ impl DeployService for DeployApi {
         request: Request<DeployRequest>,
     ) -> Result<Response<Self::RehearseStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.start(DeployRequest { prune: false, ..request }, caller, Effect::Rehearse, false).await
+        self.start(DeployRequest { prune: false, restart: false, ..request }, caller, Effect::Rehearse).await
     }
 
     type ApplyPlanStream = ResponseStream<DeployEvent>;
@@ -99,7 +97,7 @@ impl DeployService for DeployApi {
         &self,
         request: Request<ApplyPlanRequest>,
     ) -> Result<Response<Self::ApplyPlanStream>, Status> {
-        let restarts = request.metadata().contains_key(RESTART_KEY);
+        let has_restart_key = request.metadata().contains_key(RESTART_KEY);
         let (ApplyPlanRequest { deploy, plan_id }, caller) = self.server.called(request)?;
         let request = deploy.filter(|deploy| !deploy.dry_run);
         let request =
@@ -107,7 +105,8 @@ impl DeployService for DeployApi {
         if plan_id.len() != 16 || !plan_id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Status::invalid_argument("plan_id must be 16 hexadecimal digits"));
         }
-        self.start(request, caller, Effect::ApplyPlan(plan_id), restarts).await
+        let restart = request.restart || has_restart_key;
+        self.start(DeployRequest { restart, ..request }, caller, Effect::ApplyPlan(plan_id)).await
     }
 
     async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
@@ -160,12 +159,11 @@ impl DeployApi {
         request: DeployRequest,
         caller: Caller,
         effect: Effect,
-        restarts: bool,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         if self.server.builder.is_none() {
-            return self.forward_deploy(request, &caller, effect, restarts).await;
+            return self.forward_deploy(request, &caller, effect).await;
         }
-        let order = DeployOrder { restarts, ..order(&self.server, request, &effect, &caller)? };
+        let order = order(&self.server, request, &effect, &caller)?;
         let stream = answers(EVENTS_QUEUED, |events| {
             let call = Call { server: self.server.clone(), caller: caller.clone(), events };
             run(Arc::new(call), self.clone(), order, effect)
@@ -177,6 +175,12 @@ impl DeployApi {
         let redacted = stream.map(move |event| event.map(|event| redact(&server, &caller, event)));
         Ok(Response::new(Box::pin(redacted)))
     }
+}
+
+/// Sets `restart` if the request has the older form of that field.
+fn read_restart_key(mut request: Request<DeployRequest>) -> Request<DeployRequest> {
+    request.get_mut().restart |= request.metadata().contains_key(RESTART_KEY);
+    request
 }
 
 async fn run(
@@ -233,6 +237,6 @@ fn order(
         uses_cache: !request.no_eval_cache,
         is_preview: matches!(effect, Effect::DryRun | Effect::Plan | Effect::Rehearse),
         gitops: None,
-        restarts: false,
+        restarts: request.restart,
     })
 }

@@ -41,6 +41,15 @@ pub struct DeploymentApi {
     pub(super) hosts: Arc<dyn ConsoleAccess>,
 }
 
+fn notes(state: &ClusterState, caller: &Caller, number: u64) -> Option<DeploymentNotes> {
+    let record = state.rollouts.deployments.get(&number)?;
+    let kept =
+        record.kept.iter().map(|vm| (vm, format!("{vm}: kept, because the deployment did not succeed")));
+    let notes = record.notes.iter().map(|note| (&note.vm, note.to_string())).chain(kept);
+    let visible = notes.filter(|(vm, _)| caller.sees(vm.tenant()));
+    Some(DeploymentNotes { lines: visible.map(|(_, line)| caller.redact(state, &line)).collect() })
+}
+
 #[tonic::async_trait]
 impl DeploymentService for DeploymentApi {
     async fn list(
@@ -68,29 +77,16 @@ impl DeploymentService for DeploymentApi {
         self.server.linearize_unless(stale).await?;
         let number =
             if number == 0 { self.server.state.read(|state| newest(state, &caller))? } else { number };
-        self.respond(number, &caller)
+        let mut response = self.respond(number, &caller)?;
+        response.get_mut().notes = self.server.state.read(|state| notes(state, &caller, number));
+        Ok(response)
     }
 
     async fn notes(
         &self,
         request: Request<GetDeploymentRequest>,
     ) -> Result<Response<DeploymentNotes>, Status> {
-        let caller = self.server.caller(&request)?;
-        let number = self.get(request).await?.get_ref().number;
-        let lines = self.server.state.read(|state| {
-            let record = state.rollouts.deployments.get(&number)?;
-            let kept = record
-                .kept
-                .iter()
-                .map(|vm| (vm, format!("{vm}: kept, because the deployment did not succeed")));
-            let all = record.notes.iter().map(|note| (&note.vm, note.to_string())).chain(kept);
-            Some(
-                all.filter(|(vm, _)| caller.sees(vm.tenant()))
-                    .map(|(_, line)| caller.redact(state, &line))
-                    .collect(),
-            )
-        });
-        Ok(Response::new(DeploymentNotes { lines: lines.unwrap_or_default() }))
+        Ok(self.get(request).await?.map(|record| record.notes.unwrap_or_default()))
     }
 
     async fn promote(

@@ -13,7 +13,7 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::network_service_server::NetworkService;
 use blixard_api::v1::{
     AnnounceTunnelRequest, CheckNetworkRequest, CheckNetworkResponse, EnableNetworkRequest,
-    EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse,
+    EnableNetworkResponse, HostNetworkCheck, IngressRoute, InspectNetworkRequest, InspectNetworkResponse,
     ListDomainsRequest, ListDomainsResponse, ListRequestsRequest, ListRequestsResponse, ListRoutesResponse,
     NetworkHost, NetworkStatusRequest, NetworkStatusResponse, RenewCertificateRequest,
     RenewCertificateResponse,
@@ -142,9 +142,10 @@ impl NetworkService for NetworkApi {
         &self,
         request: Request<ListDomainsRequest>,
     ) -> Result<Response<ListRoutesResponse>, Status> {
-        let (request, caller) = self.server.called(request)?;
-        self.server.linearize_unless(request.stale).await?;
-        Ok(Response::new(self.routes(&caller)))
+        let domains = self.list_domains(request).await?.into_inner().domains;
+        let routes = domains.into_iter().filter_map(|domain| Some((domain.url, domain.route?)));
+        let routes = routes.filter(|(_, route)| *route != IngressRoute::default()).collect();
+        Ok(Response::new(ListRoutesResponse { routes }))
     }
 
     async fn list_requests(

@@ -1,8 +1,9 @@
 //! The status of backups, the recent operations, and the snapshots.
 
+use blixard_api::compat::complete_backup_statuses;
 use blixard_api::v1::{
-    BackupChecks, BackupStatus, BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, Operation,
-    OperationStatus, Snapshot,
+    BackupStatus, BackupStatusRequest, BackupStatusResponse, ListOperationsRequest, ListSnapshotsRequest,
+    Operation, OperationStatus, Snapshot,
 };
 use blixard_view::{Label as _, mebibytes, operation_note, operation_status, snapshot_note};
 use maud::{Markup, html};
@@ -18,7 +19,7 @@ const OPERATIONS_SHOWN: usize = 20;
 
 pub(super) async fn show(visit: Context) -> PageResult {
     let api = visit.api();
-    let backups = api.volume_backups().status(BackupStatusRequest { stale: true }).await?.into_inner();
+    let backups = backup_statuses(api).await?;
     let operations = api
         .operations()
         .list(ListOperationsRequest { stale: true, ..Default::default() })
@@ -33,7 +34,7 @@ pub(super) async fn show(visit: Context) -> PageResult {
         .snapshots;
     let backups: Vec<_> = backups.cluster.into_iter().chain(backups.vms).collect();
 
-    let (listing, checks) = (&visit.listing, checks(api).await);
+    let listing = &visit.listing;
     let (backups, backup_count) =
         listing.select(&backups, |backup| format!("{} {}", backup.vm, backup.health().label()));
     let (snapshots, snapshot_count) =
@@ -41,7 +42,7 @@ pub(super) async fn show(visit: Context) -> PageResult {
     let (operations, operation_count) =
         listing.select(&operations, |operation| format!("{} {}", operation.vm, operation_status(operation)));
     let tables = html! {
-        @if !backups.is_empty() { h2 { "Backups" } (backup_table(&backups, &checks)) }
+        @if !backups.is_empty() { h2 { "Backups" } (backup_table(&backups)) }
         @if !operations.is_empty() { h2 { "Operations" } (operation_table(&operations)) }
         @if !snapshots.is_empty() { h2 { "Snapshots" } (snapshot_table(&snapshots)) }
     };
@@ -58,16 +59,15 @@ pub(super) async fn show(visit: Context) -> PageResult {
     Ok(Page::new("Backups and snapshots", content))
 }
 
-/// An older server has none.
-pub(super) async fn checks(api: &Api) -> BackupChecks {
-    api.volume_backups()
-        .checks(BackupStatusRequest { stale: true })
-        .await
-        .map(tonic::Response::into_inner)
-        .unwrap_or_default()
+pub(super) async fn backup_statuses(api: &Api) -> Result<BackupStatusResponse, tonic::Status> {
+    let mut client = api.volume_backups();
+    let request = BackupStatusRequest { stale: true };
+    let mut statuses = client.status(request).await?.into_inner();
+    complete_backup_statuses(&mut statuses.vms, client.checks(request)).await?;
+    Ok(statuses)
 }
 
-pub(super) fn backup_table(backups: &[&BackupStatus], checks: &BackupChecks) -> Markup {
+pub(super) fn backup_table(backups: &[&BackupStatus]) -> Markup {
     let rows = backups.iter().map(|backup| {
         let name = if backup.vm.is_empty() {
             html! { "The cluster" }
@@ -75,15 +75,15 @@ pub(super) fn backup_table(backups: &[&BackupStatus], checks: &BackupChecks) -> 
             html! { a.name href={ "vms/" (backup.vm) "/backups" } { (widget::vm_name(&backup.vm)) } }
         };
         let (last, next) = (optional(backup.last_at_ms.map(time)), optional(backup.next_at_ms.map(time)));
-        let own = checks.vms.get(&backup.vm).cloned().unwrap_or_default();
-        let reason = message(if backup.reason.is_empty() { &own.reason } else { &backup.reason });
+        let checks = backup.checks.clone().unwrap_or_default();
+        let reason = message(if backup.reason.is_empty() { &checks.reason } else { &backup.reason });
         cells![
             name,
             status::of(backup.health()),
             backup.repository,
             last,
             next,
-            optional(own.verified_at_ms.map(time)),
+            optional(checks.verified_at_ms.map(time)),
             reason
         ]
     });

@@ -1,19 +1,23 @@
 //! The domains of the ingress.
 
+use blixard_api::compat::complete_domains;
 use blixard_api::v1::{IngressDomain, ListDomainsRequest};
-use blixard_view::Label as _;
+use blixard_view::{Label as _, domain_clients};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};
 use crate::view::format::{message, time};
-use crate::view::status::{WARNING, badge, of_share};
+use crate::view::status::{BAD, WARNING, badge, of_share};
 use crate::view::widget::{self, cells, optional, url_link, vm_name};
 
 pub(super) async fn list(visit: Context) -> PageResult {
-    let listed = visit.api().network().list_domains(ListDomainsRequest { stale: true }).await?.into_inner();
+    let mut client = visit.api().network();
+    let request = ListDomainsRequest { stale: true };
+    let mut listed = client.list_domains(request).await?.into_inner();
+    complete_domains(&mut listed.domains, client.list_routes(request)).await?;
     let (shown, total) = visit.listing.select(&listed.domains, |site| format!("{} {}", site.domain, site.vm));
     let table = widget::table(
-        ["URL", "Healthy", "VM", "Certificate", "Expires", "Problem"],
+        ["URL", "Healthy", "VM", "Clients", "Certificate", "Expires", "Problem"],
         shown.into_iter().map(row),
     );
     let empty = widget::empty("No domains", "Set `blixard.vm.ports.NAME.domains` in your flake.");
@@ -26,14 +30,31 @@ pub(super) async fn list(visit: Context) -> PageResult {
     Ok(Page::new("Domains", content))
 }
 
-fn row(site: &IngressDomain) -> [Markup; 6] {
-    let tone = of_share(site.healthy_replicas, site.replicas);
+fn row(site: &IngressDomain) -> [Markup; 7] {
+    let route = site.route.clone().unwrap_or_default();
+    // Without its sign-in, a site serves no user, however many replicas are healthy.
+    let tone = if route.error.is_empty() { of_share(site.healthy_replicas, site.replicas) } else { BAD };
+    let target = html! {
+        @if route.redirect_to.is_empty() {
+            a href={ "vms/" (site.vm) } { (vm_name(&site.vm)) }
+        } @else {
+            "to " (message(&route.redirect_to))
+        }
+    };
+    let problems = html! {
+        @if !route.error.is_empty() { div { (message(&route.error)) } }
+        @if !site.error.is_empty() {
+            (message(&site.error))
+            @if site.next_attempt_at_ms > 0 { " (next attempt: " (time(site.next_attempt_at_ms)) ")" }
+        }
+    };
     cells![
         url_link(&site.url),
         badge(tone, format!("{} of {}", site.healthy_replicas, site.replicas)),
-        html! { a href={ "vms/" (site.vm) } { (vm_name(&site.vm)) } },
+        target,
+        domain_clients(site),
         site.source().label(),
         optional((site.expires_at_ms > 0).then(|| time(site.expires_at_ms))),
-        message(&site.error)
+        problems
     ]
 }

@@ -67,7 +67,16 @@ fn fill_with(api: &FakeApi, text: &str) {
         "VolumeService/List",
         &message!(ListVolumesResponse { volumes: [message!(Volume { image: text })] }),
     );
-    let domains = [message!(IngressDomain { url: format!("https://{text}"), vm: text, error: text })];
+    let route = message!(IngressRoute { redirect_to: text, error: text });
+    let domains = [
+        message!(IngressDomain {
+            url: format!("https://{text}"),
+            vm: text,
+            error: text,
+            route: IngressRoute::default()
+        }),
+        message!(IngressDomain { route }),
+    ];
     api.returns(
         "NetworkService/ListDomains",
         &message!(ListDomainsResponse { domains, problems: [text.to_owned()] }),
@@ -261,4 +270,32 @@ async fn values_have_the_words_and_formats_of_the_cli() {
     let memory_mib = Allocation { allocated: 1024, capacity: 4096 };
     client.api.returns("MonitoringService/Health", &message!(ClusterHealth { memory_mib }));
     client.shows("/", ">1.0 GiB<").await;
+}
+
+#[tokio::test]
+async fn site_without_its_sign_in_is_red() {
+    let url = "https://wiki.test";
+    let route = message!(IngressRoute { sign_in: "a/sso", error: "no user can sign in" });
+    // Release 0.3.0 returns the route only from `ListRoutes`.
+    for field in [Some(route.clone()), None] {
+        let mut client = Client::signed_in().await;
+        let site =
+            message!(IngressDomain { url, replicas: 1_u64, healthy_replicas: 1_u64, route: field.clone() });
+        client.api.returns("NetworkService/ListDomains", &message!(ListDomainsResponse { domains: [site] }));
+        let routes = [(url.to_owned(), route.clone())].into();
+        client.api.returns("NetworkService/ListRoutes", &ListRoutesResponse { routes });
+        for text in [r#"badge bad">1 of 1"#, "signed-in", "no user can sign in"] {
+            client.shows("/domains", text).await;
+        }
+        let older_call = client.api.received::<ListDomainsRequest>("NetworkService/ListRoutes");
+        assert_eq!(older_call.is_some(), field.is_none());
+    }
+}
+
+#[tokio::test]
+async fn redirect_shows_its_target() {
+    let mut client = Client::signed_in().await;
+    let site = message!(IngressDomain { route: message!(IngressRoute { redirect_to: "wiki.test" }) });
+    client.api.returns("NetworkService/ListDomains", &message!(ListDomainsResponse { domains: [site] }));
+    client.shows("/domains", "to wiki.test").await;
 }

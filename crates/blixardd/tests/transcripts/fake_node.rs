@@ -6,6 +6,7 @@
 pub(crate) mod flakes;
 mod haproxy;
 mod host;
+mod older_api;
 mod programs;
 #[path = "../../src/system.rs"]
 mod system;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use blixard_closure::FileSigner;
 use blixard_core::model::command::Command;
 use blixard_core::model::timings::Profile;
+use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{Role, Roles};
 use blixard_core::ports::consensus::{Consensus as _, SharedConsensus};
 use blixard_core::ports::{BoxFuture, Clock as _};
@@ -42,12 +44,14 @@ use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
+use tower::util::MapRequestLayer;
 
 use crate::HOME;
 use host::{FakeHost, Sockets};
 use system::{DataDisk, KernelEntropy, SystemClock};
 
 const FIRST: NodeId = NodeId(1);
+const FIRST_ROLES: [Role; 3] = [Role::Server, Role::Host, Role::Builder];
 
 pub(crate) struct FakeNode {
     server: Server,
@@ -68,7 +72,7 @@ impl PeerChannels for NoPeers {
 }
 
 impl FakeNode {
-    pub(crate) async fn start() -> Self {
+    pub(crate) async fn start(hold_version: Option<StateMachineVersion>) -> Self {
         let (dir, state, nix) =
             (Path::new(HOME).join("data"), Arc::new(StateStore::default()), FakeNix::new());
         std::fs::create_dir(&dir).unwrap();
@@ -103,9 +107,9 @@ impl FakeNode {
             entropy: Arc::new(KernelEntropy),
             builder: Some(builder),
         };
-        let (name, roles) = ("n1".parse().unwrap(), Roles::from([Role::Server, Role::Host, Role::Builder]));
+        let (name, roles) = ("n1".parse().unwrap(), Roles::from(FIRST_ROLES));
         bootstrap::found_cluster(&server, &name, &roles).await.unwrap();
-        bootstrap::announce(server.clone(), name, roles, None).await;
+        bootstrap::announce(server.clone(), name, roles, hold_version).await;
         // No lease may expire because the machine is busy.
         tokio::spawn(leader::leases::run(server.clone(), lease_requests, Some(Profile::Relaxed.timings())));
         let (gate, routes) = (Gate::new(server.clone()), start_services(&server, webhook.clone()));
@@ -125,7 +129,9 @@ impl FakeNode {
             Ok(request)
         };
         let connections = blixard_transport::socket_listener::incoming(UnixListener::bind(path).unwrap());
-        let server = blixard_transport::http2::socket_server().layer(InterceptorLayer::new(identify));
+        let server = blixard_transport::http2::socket_server()
+            .layer(InterceptorLayer::new(identify))
+            .layer(MapRequestLayer::new(older_api::log_call));
         tokio::spawn(server.serve_with_incoming(self.gate.guard(listener, routes), connections));
     }
 
@@ -177,6 +183,11 @@ impl FakeNode {
                     verb != "push",
                 );
             }
+            ["end-hold"] => {
+                bootstrap::announce(self.server.clone(), "n1".parse().unwrap(), FIRST_ROLES.into(), None)
+                    .await
+            }
+            ["older-reads", name] => return older_api::compare_reads(&host::socket(FIRST), name).await,
             ["messages"] => return self.webhook.take().concat(),
             ["units", name] => return self.hosts[&node(name)].running().await,
             _ => panic!("unknown control: {words:?}"),

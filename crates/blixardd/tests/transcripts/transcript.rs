@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::process::Stdio;
 use std::time::Duration;
 
+use blixard_core::model::version::StateMachineVersion;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::fake_node::{FakeNode, flakes};
@@ -87,7 +88,10 @@ impl Fakes {
             ["name-server"] => dns::start_upstream().await,
             ["query", protocol, from, server, name] => return dns::query(protocol, from, server, name).await,
             ["flake", name, json @ ..] => flakes::write(name, &json.join(" ")),
-            ["node"] => self.node = Some(FakeNode::start().await),
+            ["node"] => self.node = Some(FakeNode::start(None).await),
+            ["node", "held", version] => {
+                self.node = Some(FakeNode::start(Some(StateMachineVersion(version.parse().unwrap()))).await)
+            }
             words => return self.node.as_mut().expect("`% node` comes first").control(words).await,
         }
         String::new()

@@ -1,85 +1,66 @@
 //! Lists, unpins and deletes the backups of one VM.
 
-use blixard_api::v1::{BackupDetails, BackupHistory, ChangeBackupRequest, VolumeBackup};
+use blixard_api::compat::complete_backups;
+use blixard_api::v1::{ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
 use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{one_line, short_backup_id, size, utc};
 use serde_json::{Value, json};
 
 use super::{NamedBackup, Place, REPOSITORY_WAIT};
-use crate::compatibility::{Requires, lacks_method};
+use crate::compatibility::Requires;
 use crate::error::Result;
 use crate::output::json::some;
 use crate::output::or_nothing;
 use crate::output::table::Table;
 use crate::session::{Session, waiting_call};
 
-fn json_of(details: &BackupDetails) -> Value {
-    let VolumeBackup { id, taken_at_ms, added_bytes } = details.backup.clone().unwrap_or_default();
+fn json_of(backup: &VolumeBackup) -> Value {
     json!({
-        "id": id, "takenAtMs": taken_at_ms, "addedBytes": added_bytes, "vm": details.vm, "data": details.data,
-        "cluster": some(details.cluster.clone()), "ofThisCluster": details.of_this_cluster, "pinned": details.pinned,
-        "verifiedAtMs": details.verified_at_ms,
+        "id": backup.id, "takenAtMs": backup.taken_at_ms, "addedBytes": backup.added_bytes, "vm": backup.vm,
+        "data": backup.data, "cluster": some(backup.cluster.clone()), "ofThisCluster": backup.of_this_cluster,
+        "pinned": backup.pinned, "verifiedAtMs": backup.verified_at_ms,
     })
 }
 
-async fn read(session: &Session<'_>, vm: &VmId, place: &Place) -> Result<BackupHistory> {
-    let (mut client, request) = (session.volume_backups(), || waiting_call(place.of(vm), REPOSITORY_WAIT));
-    match client.history(request()).await {
-        Err(status) if lacks_method(&status) => {}
-        history => return Ok(history?.into_inner()),
-    }
-    let listed = client.list(request()).await.requires(Feature::Operations)?;
-    let details =
-        |backup| BackupDetails { backup: Some(backup), vm: vm.to_string(), ..BackupDetails::default() };
-    Ok(BackupHistory {
-        backups: listed.backups.into_iter().map(details).collect(),
-        repository: listed.repository,
-        node: listed.node,
-    })
+async fn read(session: &Session<'_>, vm: &VmId, place: &Place) -> Result<ListVolumeBackupsResponse> {
+    let mut client = session.volume_backups();
+    let request = || waiting_call(place.of(vm), REPOSITORY_WAIT);
+    let mut listed = client.list(request()).await.requires(Feature::Operations)?;
+    complete_backups(&mut listed.backups, &vm.to_string(), client.history(request())).await?;
+    Ok(listed)
 }
 
-fn cluster_of(details: &BackupDetails) -> String {
-    if details.of_this_cluster {
-        "this".to_owned()
-    } else {
-        or_nothing(details.cluster.get(..8).map(one_line))
-    }
+fn cluster_of(backup: &VolumeBackup) -> String {
+    if backup.of_this_cluster { "this".to_owned() } else { or_nothing(backup.cluster.get(..8).map(one_line)) }
 }
 
 pub(super) async fn list(session: &mut Session<'_>, vm: &VmId, place: &Place) -> Result {
-    let BackupHistory { backups, repository, node } = read(session, vm, place).await?;
+    let ListVolumeBackupsResponse { backups, repository, node } = read(session, vm, place).await?;
     let all: Vec<Value> = backups.iter().map(json_of).collect();
     let json = json!({ "vm": vm, "repository": repository, "node": node, "backups": all });
     let none = format!("{node} finds no backups of {vm} in the repository {repository}");
-    let rows = || backups.iter().filter_map(|details| Some((details, details.backup.as_ref()?)));
-    session.print_list(
-        &json,
-        rows().map(|(_, backup)| &backup.id).collect::<Vec<_>>().into_iter(),
-        &none,
-        |out| {
-            let mut table =
-                Table::new(["ID", "TAKEN", "AGE", "ADDED", "DATA", "CLUSTER", "VERIFIED", "NOTE"]);
-            for (details, backup) in rows() {
-                let id = if out.wide { &backup.id } else { short_backup_id(&backup.id) };
-                let notes = [
-                    details.pinned.then(|| "pinned".to_owned()),
-                    (details.vm != vm.to_string()).then(|| format!("as {}", details.vm)),
-                ];
-                table.row([
-                    id.to_owned(),
-                    utc(backup.taken_at_ms),
-                    out.age(backup.taken_at_ms),
-                    size(backup.added_bytes),
-                    or_nothing(some(one_line(&details.data.join(",")))),
-                    cluster_of(details),
-                    or_nothing(details.verified_at_ms.map(|at| out.time(at))),
-                    one_line(&notes.into_iter().flatten().collect::<Vec<_>>().join(", ")),
-                ]);
-            }
-            table.write(out)
-        },
-    )
+    session.print_list(&json, backups.iter().map(|backup| &backup.id), &none, |out| {
+        let mut table = Table::new(["ID", "TAKEN", "AGE", "ADDED", "DATA", "CLUSTER", "VERIFIED", "NOTE"]);
+        for backup in &backups {
+            let id = if out.wide { &backup.id } else { short_backup_id(&backup.id) };
+            let notes = [
+                backup.pinned.then(|| "pinned".to_owned()),
+                (backup.vm != vm.to_string()).then(|| format!("as {}", backup.vm)),
+            ];
+            table.row([
+                id.to_owned(),
+                utc(backup.taken_at_ms),
+                out.age(backup.taken_at_ms),
+                size(backup.added_bytes),
+                or_nothing(some(one_line(&backup.data.join(",")))),
+                cluster_of(backup),
+                or_nothing(backup.verified_at_ms.map(|at| out.time(at))),
+                one_line(&notes.into_iter().flatten().collect::<Vec<_>>().join(", ")),
+            ]);
+        }
+        table.write(out)
+    })
 }
 
 fn request(
@@ -95,7 +76,7 @@ pub(super) async fn unpin(session: &mut Session<'_>, backup: &NamedBackup) -> Re
     let result =
         if details.pinned { "is no longer pinned, and has another ID now" } else { "was not pinned" };
     session.print_line(
-        &json_of(&details),
+        &json_of(&details.into()),
         format_args!("{}: backup {} {result}", backup.vm, short_backup_id(&backup.id)),
     )
 }
@@ -113,7 +94,7 @@ pub(super) async fn delete(session: &mut Session<'_>, backup: &NamedBackup, dry_
     let taken = utc(details.backup.as_ref().map_or(0, |own| own.taken_at_ms));
     let verb = if dry_run { "would delete" } else { "deleted" };
     session.print_line(
-        &json!({ "backup": json_of(&details), "dryRun": dry_run }),
+        &json!({ "backup": json_of(&details.into()), "dryRun": dry_run }),
         format_args!("{}: {verb} backup {} from {taken}{facts}", backup.vm, short_backup_id(&backup.id)),
     )
 }

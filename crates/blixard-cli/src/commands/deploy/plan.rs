@@ -2,9 +2,10 @@
 
 use std::io::Write as _;
 
-use blixard_api::SWITCH_DETAIL;
+use blixard_api::compat::with_restart;
 use blixard_api::v1::deploy_event::Planned;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
+use blixard_model::Feature;
 use blixard_view::{Label as _, one_line};
 use clap::Args;
 use serde::Serialize;
@@ -134,7 +135,11 @@ pub(super) async fn start(
     args: &DeployArgs,
 ) -> Result<Streaming<DeployEvent>, Status> {
     let mut client = session.deploy();
-    let request = blixard_api::with_restart(tonic::Request::new(request), args.restart);
+    let needs_metadata = request.restart && !session.cluster_has(Feature::ApiFields).await;
+    let request = with_restart(
+        tonic::Request::new(DeployRequest { restart: request.restart && !needs_metadata, ..request }),
+        needs_metadata,
+    );
     let response = match args.plan.clone() {
         Some(plan_id) => {
             client.apply_plan(request.map(|deploy| ApplyPlanRequest { deploy: Some(deploy), plan_id })).await
@@ -166,8 +171,9 @@ pub(super) fn write(session: &mut Session<'_>, planned: Planned, unlisted: Vec<U
 
 impl From<PlannedVm> for Vm {
     fn from(vm: PlannedVm) -> Self {
+        let is_switch = vm.is_switch();
         let action = match vm.fate() {
-            Fate::Stays if vm.detail == SWITCH_DETAIL => "switches",
+            Fate::Stays if is_switch => "switches",
             Fate::Stays => "stays",
             Fate::Restarts => "restarts",
             Fate::Placed => "starts",
@@ -184,7 +190,7 @@ impl From<PlannedVm> for Vm {
             action,
             fate: action,
             node: json::some(vm.node),
-            detail: json::some(vm.detail).filter(|detail| detail != SWITCH_DETAIL),
+            detail: if is_switch { None } else { json::some(vm.detail) },
             wave: (vm.wave > 0).then_some(vm.wave),
             canary: vm.canary,
             changes: Changes::new(vm.spec_changes, vm.closure),

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use blixard_api::v1::{GetGitopsRequest, GitopsRepository, GitopsStatus, SyncGitopsRequest};
+use blixard_api::v1::{
+    GetDeploymentRequest, GetGitopsRequest, GitopsRepository, GitopsStatus, SyncGitopsRequest,
+};
 use blixard_model::Feature;
 use blixard_view::{Label as _, cell, duration, one_line, short_commit};
 use clap::Args;
@@ -67,7 +69,10 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         };
         if is_served && ![0, noted].contains(&known.deployment) {
             noted = known.deployment;
-            crate::resources::deployment::report_notes(session, noted).await;
+            let request = GetDeploymentRequest { number: noted, stale: true };
+            if let Ok(record) = session.deployments().get(call(request)).await {
+                crate::resources::deployment::report_notes(session, record.into_inner()).await;
+            }
         }
         if is_served && is_reached {
             for vm in known

@@ -51,14 +51,16 @@ pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
     if args.cancel {
         return cancel(session, vm).await;
     }
+    let needs_older_call = args.leave_directories && !session.cluster_has(Feature::ApiFields).await;
     let request = MoveVmRequest {
         request_id: request_id()?,
         vm: vm.to_string(),
         node: args.to.clone().unwrap_or_default(),
         live: (args.live || args.restart).then_some(args.live),
         dry_run: args.dry_run,
+        leave_shares: args.leave_directories && !needs_older_call,
     };
-    let MoveVmResponse { operation, why_not_live, size_mib } = if args.leave_directories {
+    let MoveVmResponse { operation, why_not_live, size_mib } = if needs_older_call {
         session.operations().move_without_shares(call(request)).await.requires(Feature::DataIdentity)?
     } else {
         session.operations().r#move(call(request)).await.requires(Feature::Moves)?

@@ -13,8 +13,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
 use blixard_core::ports::copies::BackupQuery;
-use blixard_core::schedule::upkeep;
-use blixard_types::{RepositoryName, VmId};
+use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 
 use super::repository::repository_of;
@@ -24,22 +23,6 @@ use crate::service::parse_optional;
 use crate::status;
 
 impl DataApi {
-    async fn back_up(
-        &self,
-        request: Request<CreateVolumeBackupRequest>,
-        kind: fn(RepositoryName, bool) -> OperationRequest,
-    ) -> Result<Response<v1::Operation>, Status> {
-        let (request, caller) = self.server.called(request)?;
-        let vm = vm_id(&request.vm)?;
-        caller.require_on(&vm, TenantRole::Operator)?;
-        self.server.linearize().await?;
-        let repository = self.server.state.read(|state| repository_of(state, &vm, &request.repository))?;
-        self.server
-            .begin(&caller, &request.request_id, &vm, kind(repository, request.init))
-            .await
-            .map(Response::new)
-    }
-
     /// `change` returns `None` if the backup is as requested.
     async fn change(
         &self,
@@ -64,7 +47,7 @@ impl DataApi {
         if let Some(change) = change(found).filter(|_| !request.dry_run) {
             reader.change(&found.id, &change).await?;
         }
-        Ok(Response::new(reader.details(&all, found)))
+        Ok(Response::new(reader.view(&all, found).into()))
     }
 
     /// The first request that may begin now. If there is none, the first one, whose rejection explains why.
@@ -97,8 +80,15 @@ impl VolumeBackupService for DataApi {
         let now = self.server.clock.wall();
         Ok(Response::new(self.server.state.read(|state| {
             let vms = state.data.protected.keys().filter(|vm| caller.sees(vm.tenant()));
+            let redacted_view = |vm: &VmId| {
+                let mut status = backup_status_view(state, Some(vm), now)?;
+                if let Some(checks) = &mut status.checks {
+                    checks.reason = caller.redact_reason(state, vm.tenant(), &checks.reason);
+                }
+                Some(status)
+            };
             BackupStatusResponse {
-                vms: vms.filter_map(|vm| backup_status_view(state, Some(vm), now)).collect(),
+                vms: vms.filter_map(redacted_view).collect(),
                 cluster: backup_status_view(state, None, now).filter(|_| caller.grants().admin),
             }
         })))
@@ -108,27 +98,8 @@ impl VolumeBackupService for DataApi {
         &self,
         request: Request<BackupStatusRequest>,
     ) -> Result<Response<v1::BackupChecks>, Status> {
-        let (request, caller) = self.server.called(request)?;
-        self.server.linearize_unless(request.stale).await?;
-        let vms = self.server.state.read(|state| {
-            let seen = state
-                .data
-                .protected
-                .iter()
-                .filter(|(vm, own)| caller.sees(vm.tenant()) && own.settings.backup.is_some());
-            seen.map(|(vm, own)| {
-                let check = upkeep::status_of(state, vm).and_then(|status| status.check.as_ref());
-                let error =
-                    check.into_iter().chain(&own.backups.verification).find_map(|last| last.error.as_deref());
-                let entry = v1::backup_checks::Entry {
-                    verified_at_ms: own.backups.verified.last().map(|(_, at)| at.0),
-                    checked_at_ms: check.filter(|last| last.error.is_none()).map(|last| last.at.0),
-                    reason: caller.redact_reason(state, vm.tenant(), error.unwrap_or_default()),
-                };
-                (vm.to_string(), entry)
-            })
-            .collect()
-        });
+        let statuses = self.status(request).await?.into_inner().vms;
+        let vms = statuses.into_iter().filter_map(|status| Some((status.vm, status.checks?))).collect();
         Ok(Response::new(v1::BackupChecks { vms }))
     }
 
@@ -136,42 +107,51 @@ impl VolumeBackupService for DataApi {
         &self,
         request: Request<CreateVolumeBackupRequest>,
     ) -> Result<Response<v1::Operation>, Status> {
-        self.back_up(request, |repository, initializes| OperationRequest::Backup { repository, initializes })
-            .await
+        let (request, caller) = self.server.called(request)?;
+        if request.pin {
+            caller.describe("backup create --pin", "");
+        }
+        let vm = vm_id(&request.vm)?;
+        caller.require_on(&vm, TenantRole::Operator)?;
+        self.server.linearize().await?;
+        let repository = self.server.state.read(|state| repository_of(state, &vm, &request.repository))?;
+        let backup = if request.pin {
+            OperationRequest::PinnedBackup { repository, initializes: request.init }
+        } else {
+            OperationRequest::Backup { repository, initializes: request.init }
+        };
+        self.server.begin(&caller, &request.request_id, &vm, backup).await.map(Response::new)
     }
 
     async fn create_pinned(
         &self,
-        request: Request<CreateVolumeBackupRequest>,
+        mut request: Request<CreateVolumeBackupRequest>,
     ) -> Result<Response<v1::Operation>, Status> {
-        self.back_up(request, |repository, initializes| OperationRequest::PinnedBackup {
-            repository,
-            initializes,
-        })
-        .await
+        request.get_mut().pin = true;
+        self.create(request).await
     }
 
     async fn list(
         &self,
         request: Request<BackupSource>,
     ) -> Result<Response<ListVolumeBackupsResponse>, Status> {
-        let v1::BackupHistory { backups, repository, node } = self.history(request).await?.into_inner();
-        let backups = backups.into_iter().filter_map(|details| details.backup).collect();
-        Ok(Response::new(ListVolumeBackupsResponse { backups, repository, node }))
-    }
-
-    async fn history(&self, request: Request<BackupSource>) -> Result<Response<v1::BackupHistory>, Status> {
         let (source, caller) = self.server.called(request)?;
         let vm = vm_id(&source.vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
         let mut reader = self.reader(&source, &vm).await?;
         let all = reader.list().await?;
-        let backups = all.iter().map(|backup| reader.details(&all, backup)).collect();
-        Ok(Response::new(v1::BackupHistory {
+        let backups = all.iter().map(|backup| reader.view(&all, backup)).collect();
+        Ok(Response::new(ListVolumeBackupsResponse {
             backups,
             repository: reader.name.to_string(),
             node: reader.node_name,
         }))
+    }
+
+    async fn history(&self, request: Request<BackupSource>) -> Result<Response<v1::BackupHistory>, Status> {
+        let ListVolumeBackupsResponse { backups, repository, node } = self.list(request).await?.into_inner();
+        let backups = backups.into_iter().map(v1::BackupDetails::from).collect();
+        Ok(Response::new(v1::BackupHistory { backups, repository, node }))
     }
 
     async fn unpin(

@@ -21,6 +21,9 @@ use super::refused;
 use crate::service::cluster::change::find as find_node;
 use crate::{Caller, Server};
 
+/// The name of a move without shares in the audit log.
+const LEAVE_SHARES_ACTION: &str = "vm move --leave-directories";
+
 fn no_target(error: NoTarget) -> Status {
     match error {
         NoTarget::Rejected(rejection) => refused(rejection),
@@ -49,6 +52,7 @@ impl Server {
         if request.dry_run {
             caller.only_reads();
         }
+        caller.describe(LEAVE_SHARES_ACTION, "");
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.linearize().await?;
         let only_releases = self.state.read(|state| {
@@ -58,7 +62,7 @@ impl Server {
         });
         if !only_releases {
             let moved = self.move_vm(caller, request, OperationRequest::MoveWithoutShares).await;
-            caller.describe("vm move --leave-directories", "");
+            caller.describe(LEAVE_SHARES_ACTION, "");
             return moved;
         }
         let to = self.state.read(|state| {

@@ -2,7 +2,7 @@
 
 use blixard_api::hint::with_hint;
 use blixard_api::v1::host_data_service_client::HostDataServiceClient;
-use blixard_api::v1::{self, BackupSource, OpenRepository, VolumeBackup};
+use blixard_api::v1::{BackupSource, OpenRepository, VolumeBackup};
 use blixard_convert::{encode_repository, vm_id};
 use blixard_core::backups;
 use blixard_core::backups::ListedBackup;
@@ -150,16 +150,14 @@ impl Reader {
         Err(with_hint(Status::failed_precondition(text), &hint))
     }
 
-    pub(super) fn details(&self, all: &[ListedBackup], backup: &ListedBackup) -> v1::BackupDetails {
+    pub(super) fn view(&self, all: &[ListedBackup], backup: &ListedBackup) -> VolumeBackup {
         let is_elsewhere =
             |data| all.iter().any(|other| other.id != backup.id && other.data().contains(data));
         let data = backup.data();
-        v1::BackupDetails {
-            backup: Some(VolumeBackup {
-                id: backup.id.clone(),
-                taken_at_ms: backup.taken.0,
-                added_bytes: backup.added_bytes,
-            }),
+        VolumeBackup {
+            id: backup.id.clone(),
+            taken_at_ms: backup.taken.0,
+            added_bytes: backup.added_bytes,
             vm: backup.vm.as_ref().unwrap_or(&self.vm).to_string(),
             cluster: backup.cluster.map(|id| id.to_string()).unwrap_or_default(),
             of_this_cluster: backup.cluster == Some(self.cluster),

@@ -1,9 +1,9 @@
 //! Forwards deployment calls from a server that is not a builder to one that is.
 
+use blixard_api::compat::with_restart;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::deploy_service_client::DeployServiceClient;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest};
-use blixard_api::with_restart;
 use blixard_convert::principal::{PRINCIPAL, principal_value};
 use blixard_core::model::Principal;
 use blixard_types::NodeName;
@@ -22,13 +22,14 @@ impl DeployApi {
         request: DeployRequest,
         caller: &Caller,
         effect: Effect,
-        restarts: bool,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         let by = caller.principal();
         let (name, channel) = self.builders.find(&self.server).await?;
         caller.delegate();
         let failed = move |status: Status| builder_lost(&name, status);
         let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
+        // A builder of release 0.3.0 ignores the field, so the metadata accompanies it.
+        let restarts = request.restart;
         let events = match effect {
             Effect::Real | Effect::DryRun => {
                 client.deploy(with_restart(on_behalf_of(by, request), restarts)).await

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use blixard_api::v1::fetch_certificates_response::Bundle;
-use blixard_api::v1::{
-    IngressRoute, ListDomainsResponse, ListRoutesResponse, RenewCertificateRequest, RenewCertificateResponse,
-};
+use blixard_api::v1::{ListDomainsResponse, RenewCertificateRequest, RenewCertificateResponse};
 use blixard_convert::domain_view;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
@@ -14,7 +12,6 @@ use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::Origin;
 use blixard_core::model::rejection::IngressRejection;
 use blixard_core::status::ingress::ingress_problems;
-use blixard_core::status::ingress::sign_in_problem;
 use blixard_types::{Domain, NodeId};
 use tonic::Status;
 
@@ -44,24 +41,6 @@ impl NetworkApi {
             let mut hosts: Vec<_> = state.ingress_hosts().map(|(id, _)| state.name_of(id)).collect();
             hosts.sort();
             ListDomainsResponse { domains, hosts, problems }
-        })
-    }
-
-    pub(super) fn routes(&self, caller: &Caller) -> ListRoutesResponse {
-        self.server.state.read(|state| {
-            let routes =
-                state.ingress.sites().filter(|site| caller.sees(site.workload.tenant())).map(|site| {
-                    let sign_in = site.auth().and_then(|auth| auth.workload(site.workload.tenant()));
-                    let route = IngressRoute {
-                        redirect_to: site.redirect.map(ToString::to_string).unwrap_or_default(),
-                        sign_in: sign_in.map(|vm| vm.to_string()).unwrap_or_default(),
-                        error: sign_in_problem(state, site).unwrap_or_default(),
-                    };
-                    (state.ingress.url_of(site.domain) + site.path, route)
-                });
-            ListRoutesResponse {
-                routes: routes.filter(|(_, route)| *route != IngressRoute::default()).collect(),
-            }
         })
     }
 

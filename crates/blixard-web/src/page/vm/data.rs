@@ -1,14 +1,16 @@
 //! A VM's volumes, snapshots and backups.
 
+use blixard_api::compat::complete_backups;
 use blixard_api::v1::{
-    BackupStatusRequest, ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot,
+    ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
 };
 use blixard_view::{mebibytes, short_backup_id, size, snapshot_note, utc};
 use maud::{Markup, html};
 
 use super::VmPage;
+use crate::Api;
 use crate::action::backups_of;
-use crate::page::data::{backup_table, checks, operation_table};
+use crate::page::data::{backup_statuses, backup_table, operation_table};
 use crate::page::{Page, PageResult, volume};
 use crate::view::format::time;
 use crate::view::widget::{self, action, cells, optional};
@@ -36,8 +38,8 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         .await?
         .into_inner()
         .operations;
-    let statuses = api.volume_backups().status(BackupStatusRequest { stale: true }).await?.into_inner().vms;
-    let (volumes, checks) = (volume::table(&page.visit, &volumes).await, checks(api).await);
+    let statuses = backup_statuses(api).await?.vms;
+    let volumes = volume::table(&page.visit, &volumes).await;
     let content = html! {
         h2 { "Volumes" } (volumes)
         @if !operations.is_empty() {
@@ -45,7 +47,7 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         }
         header.heading { h2 { "Backups" } .actions { (action("Back up", "backup", vm)) } }
         @if let Some(status) = statuses.iter().find(|own| own.vm == *vm) {
-            (backup_table(&[status], &checks))
+            (backup_table(&[status]))
         } @else {
             (widget::empty("No scheduled backups", "Set `blixard.vm.backup.to` in your flake."))
         }
@@ -65,30 +67,33 @@ fn snapshot_row(own: &Snapshot) -> [Markup; 5] {
     cells![own.name, time(own.taken_at_ms), mebibytes(own.size_mib), snapshot_note(own), optional(restore)]
 }
 
+async fn list_backups(api: &Api, vm: &str) -> Result<Vec<VolumeBackup>, tonic::Status> {
+    let mut client = api.volume_backups();
+    let mut backups = client.list(backups_of(&vm)).await?.into_inner().backups;
+    complete_backups(&mut backups, vm, client.history(backups_of(&vm))).await?;
+    Ok(backups)
+}
+
 /// Each request opens the repository, so the browser does not repeat it.
 pub(crate) async fn backups(page: VmPage) -> Page {
     let (vm, listing) = (&page.vm.vm, &page.visit.listing);
-    let list = match page.visit.api().volume_backups().history(backups_of(vm)).await {
+    let list = match list_backups(page.visit.api(), vm).await {
         Err(status) => widget::error(&status),
-        Ok(history) => {
-            let all: Vec<_> = history
-                .get_ref()
-                .backups
-                .iter()
-                .rev()
-                .filter_map(|own| Some((own, own.backup.as_ref()?)))
-                .collect();
-            let (shown, total) = listing.select(&all, |(_, backup)| backup.id.clone());
-            let rows = shown.iter().map(|(own, backup)| {
-                let notes =
-                    [own.pinned.then_some("pinned"), (!own.of_this_cluster).then_some("of another cluster")];
+        Ok(mut backups) => {
+            backups.reverse();
+            let (shown, total) = listing.select(&backups, |backup| backup.id.clone());
+            let rows = shown.iter().map(|backup| {
+                let notes = [
+                    backup.pinned.then_some("pinned"),
+                    (!backup.of_this_cluster).then_some("of another cluster"),
+                ];
                 let subject = format!("{vm}/{}", backup.id);
                 cells![
                     short_backup_id(&backup.id),
                     utc(backup.taken_at_ms),
                     size(backup.added_bytes),
-                    own.data.join(", "),
-                    optional(own.verified_at_ms.map(time)),
+                    backup.data.join(", "),
+                    optional(backup.verified_at_ms.map(time)),
                     notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
                     html! {
                         (action("Verify", "verify", &subject)) " "
