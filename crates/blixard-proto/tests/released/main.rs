@@ -2,4 +2,6 @@
 
 #![cfg(test)]
 
+mod client;
+mod messages;
 mod stubs;
