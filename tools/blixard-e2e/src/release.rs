@@ -2,6 +2,8 @@
 //!
 //! The source and the programs are cached in `target/release-<commit>`.
 
+pub(crate) mod version_11;
+
 use std::fs;
 use std::path::PathBuf;
 
@@ -16,18 +18,42 @@ pub const FIRST: &str = "538a8f1aae360bfc177952eb535af4e4701df484";
 /// The commit of the second release.
 pub const SECOND: &str = "316d61b7478668acacfcf887fe4940870d4ba61b";
 
+/// The commit of release 0.2.0.
+pub const THIRD: &str = "f7c70ac6976b3139ced022221b15b358d39d280d";
+
+/// The commit of release 0.3.0.
+pub const FOURTH: &str = "f21e1859f81f78acc61374155cbe8c5cba2f9f42";
+
 /// The commits of all releases, newest first.
-pub const COMMITS: [&str; 3] = ["f7c70ac6976b3139ced022221b15b358d39d280d", SECOND, FIRST];
+pub const COMMITS: [&str; 4] = [FOURTH, THIRD, SECOND, FIRST];
+
+/// The variable that limits the upgrade scenarios to some releases: prefixes of their commits, separated by commas.
+const SELECTION: &str = "BLIXARD_RELEASES";
 
 const PROGRAMS: [&str; 3] = ["blixardd", "blixard", "blixard-lease"];
 
-/// The release's units, relative to its source.
-const UNITS: [(&str, &str); 4] = [
+/// The release's units, relative to its source. Older releases lack some of them.
+const UNITS: [(&str, &str); 5] = [
+    ("crates/blixardd/systemd", "blixard-vm@.target"),
     ("crates/blixardd/systemd", "blixardd.service"),
     ("crates/blixardd/systemd", "blixard-drain.service"),
     ("crates/blixard-lease/systemd", "blixard-lease.service"),
     ("crates/blixard-lease/systemd", "blixard-fence.service"),
 ];
+
+/// The commits of the releases that the upgrade scenarios start from. The default is all of them.
+pub fn selected() -> anyhow::Result<Vec<&'static str>> {
+    let Ok(selection) = std::env::var(SELECTION) else { return Ok(COMMITS.to_vec()) };
+    selection.split(',').map(find_commit).collect()
+}
+
+fn find_commit(prefix: &str) -> anyhow::Result<&'static str> {
+    let matches: Vec<_> = COMMITS.into_iter().filter(|commit| commit.starts_with(prefix)).collect();
+    let [commit] = matches[..] else {
+        anyhow::bail!("{SELECTION}: `{prefix}` must be a prefix of exactly one of {}", COMMITS.join(", "))
+    };
+    Ok(commit)
+}
 
 /// A release that has been built.
 #[derive(Debug)]
@@ -68,7 +94,15 @@ impl Release {
         let (manifest, target) = (self.path("source/Cargo.toml"), self.path("target"));
         let packages = ["-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
         let build = ["cargo", "build", "--locked", "--manifest-path", &manifest, "--target-dir", &target];
-        process::run(&[&["env", "CARGO_INCREMENTAL=0"][..], &build, &packages].concat())?;
+        // The same settings as in `.ci/run`, which shorten a build that runs only once.
+        let environment = [
+            "env",
+            "CARGO_INCREMENTAL=0",
+            "CARGO_PROFILE_DEV_DEBUG=0",
+            "CARGO_PROFILE_DEV_CODEGEN_UNITS=2",
+            "CARGO_PROFILE_DEV_STRIP=symbols",
+        ];
+        process::run(&[&environment[..], &build, &packages].concat())?;
         // The directory marks a finished build, so it appears atomically.
         let staging = self.directory.join("bin.new");
         fs::create_dir_all(&staging)?;
@@ -77,6 +111,16 @@ impl Release {
         }
         fs::rename(&staging, &self.programs)?;
         fs::remove_dir_all(&target).with_context(|| format!("cannot remove {target}"))
+    }
+
+    /// The newest state machine version that the release supports.
+    pub(crate) fn machine_version(&self) -> u32 {
+        match self.commit {
+            FIRST => 1,
+            SECOND => 9,
+            THIRD => 10,
+            _ => 11,
+        }
     }
 
     /// The release's `blixard` command.
@@ -95,7 +139,9 @@ impl Release {
         }
         for (directory, unit) in UNITS {
             let file = self.directory.join("source").join(directory).join(unit);
-            host.copy_in(&file, &format!("/etc/systemd/system/{unit}"), 0o644)?;
+            if file.exists() {
+                host.copy_in(&file, &format!("/etc/systemd/system/{unit}"), 0o644)?;
+            }
         }
         host.write("/etc/blixard/blixardd.toml", config, 0o644)?;
         host.shell("systemctl daemon-reload; systemctl enable --now blixardd.service blixard-drain.service")

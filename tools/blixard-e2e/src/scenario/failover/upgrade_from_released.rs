@@ -13,7 +13,7 @@ use super::{GUESTS, LIMIT, Trio, await_healthy, await_ready, await_renewed, leas
 use crate::fixture::{self, Fixture};
 use crate::forge::Forge;
 use crate::host::{Binaries, Host};
-use crate::release::{self, Release};
+use crate::release::{self, Release, version_11};
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::Guest;
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
@@ -36,7 +36,7 @@ const VOLUME_GUEST: &str = "ledger";
 const DATABASE: &str = "database";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    for commit in release::COMMITS {
+    for commit in release::selected()? {
         let release = Release::build(&context.workspace, commit)?;
         upgrade(context, &release).with_context(|| format!("the upgrade from {commit:.8} failed"))?;
         context.end_clusters()?;
@@ -66,7 +66,15 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
         guests.extend(features::VMS);
     }
     let forge = has_data_features(release).then(|| Forge::start(&old_host)).transpose()?;
-    forge.map(|forge| data::set_up(first, forge)).transpose()?;
+    forge.map(|forge| data::set_up(first, forge, release)).transpose()?;
+    let has_version_11 = release.machine_version() >= 11;
+    if has_version_11 {
+        first.place_guest_agent(&binaries)?;
+        first.shell("blixard node cordon n2; blixard node cordon n3")?;
+        version_11::set_up(first)?;
+        first.shell("blixard node uncordon n2; blixard node uncordon n3")?;
+        guests.extend(version_11::VMS);
+    }
     let features = (!is_first).then(|| Features::record(first)).transpose()?;
     let records = stored_records(first, &guests)?;
     let leases = || hosts.iter().map(lease_of).collect::<anyhow::Result<Vec<_>>>();
@@ -91,6 +99,9 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
         }
         features.iter().try_for_each(|features| features.check(host))?;
         forge.map(|_| data::check(first)).transpose()?;
+        if has_version_11 {
+            version_11::redeploy(first)?;
+        }
         await_equal_states(&hosts)?;
         let now = stored_records(host, &guests)?;
         ensure!(now == records, "records changed when {} was upgraded:\n{records:#?}\n{now:#?}", host.name());
@@ -111,6 +122,9 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     upgrade_host_only_node(&hosts, &old_host, &binaries, is_first)?;
     features.iter().try_for_each(|_| Features::use_after_upgrade(first))?;
     forge.map(|forge| data::use_after_upgrade(first, forge)).transpose()?;
+    if has_version_11 {
+        version_11::use_after_upgrade(first)?;
+    }
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
     first.run_ok(&[OLD_CLI, "vm", "restart", VOLUME_GUEST])?;
@@ -129,7 +143,7 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
 }
 
 fn has_data_features(release: &Release) -> bool {
-    ![release::FIRST, release::SECOND].contains(&release.commit)
+    release.machine_version() >= 10
 }
 
 /// The second release's lease watchdog survives the upgrade and cannot shorten a deadline, so the leader must wait for all of it.
@@ -221,8 +235,15 @@ fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<
     let mut hosts = context.test_cluster(4)?.hosts().to_vec();
     let host_only = hosts.pop().context("no hosts")?;
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
-    let ingress = if has_data_features(release) { "[ingress]\nenable = true\n" } else { "" };
-    release.install(first, &(bootstrap_config(first, Kind::AllRoles) + ingress))?;
+    let mut settings = bootstrap_config(first, Kind::AllRoles);
+    if has_data_features(release) {
+        settings.push_str("[ingress]\nenable = true\n");
+    }
+    if release.machine_version() >= 11 {
+        version_11::prepare_host(first)?;
+        settings.push_str(version_11::SETTINGS);
+    }
+    release.install(first, &settings)?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;

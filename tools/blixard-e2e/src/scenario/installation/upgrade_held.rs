@@ -1,51 +1,106 @@
 //! A single node is upgraded with `cluster.hold_version`, used, rolled back, and upgraded again.
 
-use crate::release::{COMMITS, Release};
+use anyhow::{Context as _, ensure};
+
+use crate::host::Host;
+use crate::ingress;
+use crate::release::{self, Release, version_11};
 use crate::runners::{self, Runner};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::{Area, Context, Needs, Scenario, Skipped, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "upgrade_held",
-    shows: "the previous release opens the data of a held upgrade, and the guest never restarts",
+    shows: "each release since 0.2.0 opens the data of a held upgrade, and no guest restarts",
     tier: Tier::Long,
     area: Area::Install,
     needs: Needs::Blixard,
     run,
 };
 
+const VOLUME: &str = r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ];"#;
+const REPOSITORY: &str =
+    r#"backupRepositories.default.local = { url = "/srv/backups"; secret = "restic"; };"#;
+/// A command of state machine version 11. It fails in any case, because the VM's data is not in doubt.
+const VOLUME_CHOOSE: &str = "(blixard volume choose old --current 2>&1 || true)";
+
 fn run(context: &mut Context) -> anyhow::Result<()> {
+    let mut commits = release::selected()?;
+    commits.retain(|commit| ![release::FIRST, release::SECOND].contains(commit));
+    ensure!(!commits.is_empty(), Skipped("only releases before 0.2.0 are selected".to_owned()));
+    for commit in commits {
+        let release = Release::build(&context.workspace, commit)?;
+        hold_and_roll_back(context, &release)
+            .with_context(|| format!("the upgrade from {commit:.8} failed"))?;
+        context.end_clusters()?;
+    }
+    Ok(())
+}
+
+fn hold_and_roll_back(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let release = Release::build(&context.workspace, COMMITS[0])?;
     let host = context.test_cluster(1)?.host(0)?;
-    let spec = r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ];"#;
-    let deploy = |name| {
-        let flake = runners::write(host, &[Runner { name, build: "", script: "exec sleep infinity", spec }])?;
-        host.shell(&format!("blixard deploy {flake}"))
-    };
-    let upgrade = |config| {
+    let version = release.machine_version();
+    let has_version_11 = version >= 11;
+    let settings = if has_version_11 { version_11::SETTINGS } else { "" };
+    let policy = if has_version_11 { version_11::POLICY } else { "" };
+    let upgrade = |config: &str| {
         host.shell("systemctl stop blixardd")?;
         host.install_blixard_with(&binaries, config)
     };
-    let guest = || host.shell("systemctl show -P MainPID blixard-vm-default-old-run");
-    release.install(host, "")?;
-    deploy("old")?;
-    let before = guest()?;
+    let guest_pid = || host.shell("systemctl show -P MainPID blixard-vm-default-old-run");
 
-    upgrade("[cluster]\nhold_version = 10\n")?;
-    deploy("new")?;
+    version_11::prepare_host(host)?;
+    host.place_guest_agent(&binaries)?;
+    release.install(host, settings)?;
+    host.shell("echo password | blixard secret set restic")?;
+    ingress::apply(host, &format!("{REPOSITORY}{policy}"))?;
+    runners::deploy(host, &[Runner::sleeper("old").with_spec(VOLUME)])?;
+    if has_version_11 {
+        version_11::set_up(host)?;
+    }
+    let original_pid = guest_pid()?;
+
+    upgrade(&format!("{settings}[cluster]\nhold_version = {version}\n"))?;
+    host.await_success(&format!("journalctl --unit blixardd | grep 'the upgrade is held.*{version}'"))?;
+    runners::deploy(host, &[Runner::sleeper("new").with_spec(VOLUME)])?;
     host.shell("blixard vm stop new; blixard snapshot create new first")?;
     host.shell("blixard snapshot restore new first --confirm")?;
-    let newer_command = "(blixard volume choose old --current 2>&1 || true)";
-    host.shell(&format!("{newer_command} | grep hold_version"))?;
+    if has_version_11 {
+        version_11::redeploy(host)?;
+        host.run_ok(&["blixard", "deploy", flake_with_verification(host)?])?;
+    } else {
+        check_version_11_is_refused(host)?;
+    }
 
     host.shell("systemctl stop blixardd")?;
-    release.install(host, "")?;
+    release.install(host, settings)?;
     host.shell("blixard snapshot restore new first --confirm; blixard vm start new")?;
+    if has_version_11 {
+        version_11::redeploy(host)?;
+    }
 
-    upgrade("")?;
+    upgrade(settings)?;
     host.await_success(&format!(
-        "blixard vm list | grep -c healthy | grep 2 && ! {newer_command} | grep hold_version"
+        "blixard vm list | grep -Ec '/(old|new) +healthy' | grep 2 && ! {VOLUME_CHOOSE} | grep hold_version"
     ))?;
-    anyhow::ensure!(guest()? == before, "the guest was restarted");
+    host.run_ok(&["blixard", "deploy", flake_with_verification(host)?])?;
+    if has_version_11 {
+        version_11::use_after_upgrade(host)?;
+    }
+    ensure!(guest_pid()? == original_pid, "the guest was restarted");
     Ok(())
+}
+
+fn check_version_11_is_refused(host: &Host) -> anyhow::Result<()> {
+    host.shell(&format!("{VOLUME_CHOOSE} | grep hold_version"))?;
+    let refusal = host.run(&["blixard", "deploy", flake_with_verification(host)?])?.refused()?;
+    ensure!(refusal.contains("backup.verify"), "the error does not name the key: {refusal}");
+    Ok(())
+}
+
+/// Writes a flake that sets `backup.verify`, a key of state machine version 11, and returns its path.
+fn flake_with_verification(host: &Host) -> anyhow::Result<&'static str> {
+    let spec =
+        format!(r#"{VOLUME} backup = {{ to = "local"; schedule = null; verify.cron = "0 0 29 2 *"; }};"#);
+    runners::write(host, &[Runner::sleeper("verified").with_spec(&spec)])
 }

@@ -7,6 +7,7 @@ use super::OLD_CLI;
 use super::features::POLICY;
 use crate::forge::{Forge, set_secret};
 use crate::host::Host;
+use crate::release::{Release, version_11};
 use crate::runners::Runner;
 use crate::tap_guest::{SURGE, serving};
 use crate::{Workspace, checkouts, ingress, runners};
@@ -20,7 +21,7 @@ const IMAGE: &str = "/var/lib/blixard/vms/default/archive/data.img";
 const PAGE: &str = "curl -fsS --max-time 5 --cacert /root/shop.crt https://shop.localhost";
 
 /// Uses each feature with the release. `first` is the node `n1`.
-pub(super) fn set_up(first: &Host, forge: Forge<'_>) -> anyhow::Result<()> {
+pub(super) fn set_up(first: &Host, forge: Forge<'_>, release: &Release) -> anyhow::Result<()> {
     set_secret(first, "key", &(forge.key("deploy_key")? + "\n"))?;
     first.shell(
         "cd /root; echo password | blixard secret set restic
@@ -29,8 +30,9 @@ pub(super) fn set_up(first: &Host, forge: Forge<'_>) -> anyhow::Result<()> {
         cat shop.crt shop.key | blixard secret set admin/shop-pem",
     )?;
     push(forge, &serving("one", 0))?;
+    let newer_policy = if release.machine_version() >= 11 { version_11::POLICY } else { "" };
     let policy = format!(
-        r#"{POLICY}
+        r#"{POLICY}{newer_policy}
         tenants.default.allow.domains = [ "shop.localhost" ];
         backupRepositories.default.local = {{ url = "/srv/backups"; secret = "restic"; }};
         backupRepositories.default.stored = {{ url = "/srv/stored"; secret = "restic"; }};
@@ -57,7 +59,7 @@ pub(super) fn set_up(first: &Host, forge: Forge<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `shop` has no health check, and one of its ports is closed. The release does not check either port.
+/// `shop` has no health check, and one of its ports is closed. Release 0.2.0 does not check either port.
 fn push(forge: Forge<'_>, script: &str) -> anyhow::Result<()> {
     let spec = format!(
         r#"{SURGE} identity = {{ }}; network = {{ }}; health = {{ activeForMs = 0; deadlineMs = 8000; }};
