@@ -108,7 +108,7 @@ mod tests {
     fn membership_keeps_the_json_of_format_version_1() {
         let membership = decode_membership(JOINT.as_bytes()).unwrap();
         assert_eq!(membership.voter_ids().collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(membership.learner_ids().collect::<Vec<_>>(), [3]);
+        assert_eq!(membership.non_write_voter_ids().collect::<Vec<_>>(), [3]);
         assert_eq!(encode_membership(&membership).unwrap(), JOINT.as_bytes());
     }
 
