@@ -38,7 +38,7 @@ use blixard_server::{
     LocalUser, PeerChannels, Server, Services, StateStore, bootstrap, leader,
 };
 use blixard_types::unit::RunUnitName;
-use blixard_types::{NodeId, VmId};
+use blixard_types::{ClusterId, NodeId, VmId};
 use futures_util::StreamExt as _;
 use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
@@ -108,6 +108,12 @@ impl FakeNode {
             builder: Some(builder),
         };
         let (name, roles) = ("n1".parse().unwrap(), Roles::from(FIRST_ROLES));
+        // A hold applies only to an existing cluster.
+        if let Some(machine_version) = hold_version {
+            let proposer = server.proposer();
+            let init = Command::InitCluster { cluster: ClusterId([1; 16]), machine_version };
+            proposer.propose(proposer.fresh_request(), init).await.unwrap();
+        }
         bootstrap::found_cluster(&server, &name, &roles).await.unwrap();
         bootstrap::announce(server.clone(), name, roles, hold_version).await;
         // No lease may expire because the machine is busy.
