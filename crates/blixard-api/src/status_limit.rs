@@ -102,7 +102,7 @@ mod tests {
     use tonic::codegen::http::HeaderMap;
 
     use super::*;
-    use crate::SourcePosition;
+    use crate::position::SourcePosition;
 
     fn header_size(status: &Status) -> usize {
         let mut headers = HeaderMap::new();
