@@ -16,6 +16,7 @@ fn data() -> Volume {
         in_use: true,
         host_lost: false,
         life: 3,
+        data: None,
     }
 }
 

@@ -90,7 +90,7 @@ impl Fakes {
             ["flake", name, json @ ..] => flakes::write(name, &json.join(" ")),
             ["node"] => self.node = Some(FakeNode::start(None).await),
             ["node", "held", version] => {
-                self.node = Some(FakeNode::start(Some(StateMachineVersion(version.parse().unwrap()))).await)
+                self.node = Some(FakeNode::start(Some(StateMachineVersion(version.parse().unwrap()))).await);
             }
             words => return self.node.as_mut().expect("`% node` comes first").control(words).await,
         }
