@@ -116,7 +116,7 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     }
     // Build before any scenario starts: a concurrent compiler would make leases expire.
     if scenarios.iter().any(|scenario| scenario.needs == Needs::Release) {
-        for commit in release::COMMITS {
+        for commit in release::selected()? {
             step::step(&format!("building the release {commit:.8}"), || Release::build(workspace, commit))?;
         }
     }

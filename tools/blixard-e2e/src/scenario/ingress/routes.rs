@@ -7,7 +7,7 @@ use anyhow::ensure;
 use crate::browser::Browser;
 use crate::host::Host;
 use crate::ingress::{self, Client};
-use crate::release::{COMMITS, Release};
+use crate::release::{Release, THIRD};
 use crate::scenario::cluster::{Kind, bootstrap_config, config};
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::{Workspace, conda, process};
@@ -26,7 +26,7 @@ const ENABLED: &str = "\n[ingress]\nenable = true\n";
 fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, workspace) = (context.binaries()?, Workspace::here()?);
-    let release = Release::build(&workspace, COMMITS[0])?;
+    let release = Release::build(&workspace, THIRD)?;
     let [first, second, old] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")
     };
