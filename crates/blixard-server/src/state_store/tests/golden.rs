@@ -5,6 +5,7 @@
 //! `state.machine_version`, keep these digests, and add the same log for the new version (see
 //! docs/design/consensus.md).
 
+mod encodings;
 mod version_10;
 mod version_11;
 mod version_8;
