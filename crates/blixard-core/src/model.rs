@@ -73,7 +73,7 @@ pub use evaluation::{
     StaleEvaluation,
 };
 pub(crate) use event::Subject;
-pub use event::{Compacted, DataChange, EVENTS_KEPT, Event, EventKind, EventLog};
+pub use event::{Audience, Compacted, DataChange, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use failed_build::{FAILED_BUILDS_KEPT, FailedBuild};
 pub use failover::{LeaseExtension, Pause};
 pub use feature::Feature;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use blixard_types::{
     Epoch, GenerationNumber, GitopsName, Incarnation, NodeId, NodeName, OperationId, ReceiverName, Revision,
-    SecretId, SnapshotName, VmId, VolumeName,
+    SecretId, SnapshotName, TenantName, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -244,7 +244,32 @@ pub(crate) enum Subject<'a> {
     Nothing,
 }
 
+/// Who may see an event, beside admins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience<'a> {
+    Tenant(&'a TenantName),
+    /// The users who may see this GitOps repository.
+    Repository(&'a GitopsName),
+    /// The users who may read the failed build with this number.
+    Build(u64),
+    AllUsers,
+    AdminsOnly,
+}
+
 impl EventKind {
+    pub fn audience(&self) -> Audience<'_> {
+        match (self, self.subject()) {
+            (Self::SecretSet { secret, .. } | Self::SecretDeleted { secret }, _) => {
+                Audience::Tenant(secret.tenant())
+            }
+            (Self::Gitops { name, .. }, _) => Audience::Repository(name),
+            (Self::BuildFailed { number, .. }, _) => Audience::Build(*number),
+            (_, Subject::Vm(vm)) => Audience::Tenant(vm.tenant()),
+            (_, Subject::Node(_) | Subject::Everything) => Audience::AllUsers,
+            (_, Subject::Nothing) => Audience::AdminsOnly,
+        }
+    }
+
     pub(crate) fn subject(&self) -> Subject<'_> {
         match self {
             Self::NodeRegistered { node, .. }

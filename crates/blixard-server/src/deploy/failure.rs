@@ -131,7 +131,7 @@ impl Resolved {
 }
 
 /// The number of the failed build that a revision has recorded.
-pub(crate) fn failed_build_at(state: &ClusterState, revision: blixard_types::Revision) -> Option<u64> {
+fn failed_build_at(state: &ClusterState, revision: blixard_types::Revision) -> Option<u64> {
     state.history().rev().find_map(|event| match event.kind {
         EventKind::BuildFailed { number, .. } if event.revision == revision => Some(number),
         _ => None,

@@ -4,13 +4,13 @@
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
 use blixard_convert::event_view;
+use blixard_core::model::Audience;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{self, ClusterState, Compacted};
 use blixard_types::{Incarnation, Revision};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::deploy::failure::failed_build_at;
 use crate::service::{build, gitops};
 use crate::{Caller, Server};
 
@@ -152,37 +152,35 @@ fn batch<'a>(
     // Never split one revision's events across batches, because a watching client resumes after a whole revision.
     while let Some(event) = after.next_if(|event| events.len() < BATCH || event.revision == last) {
         last = event.revision;
-        events.extend(visible(state, caller, event_view(state, event)));
+        events.extend(visible(state, caller, event));
     }
     let all = after.peek().is_none();
     Read::Events { events, cursor: if all { end } else { Cursor { revision: last, ..end } }, all }
 }
 
 /// An event as the caller may see it. Other users than admins see the events of their tenants and of the nodes.
-pub(in crate::service) fn visible(state: &ClusterState, caller: &Caller, event: Event) -> Option<Event> {
+pub(in crate::service) fn visible(
+    state: &ClusterState,
+    caller: &Caller,
+    event: &model::Event,
+) -> Option<Event> {
+    let view = event_view(state, event);
     if caller.grants().admin {
-        return Some(event);
+        return Some(view);
     }
-    if event.kind == "build-failed" {
-        let build =
-            state.failed_builds.get(&failed_build_at(state, blixard_types::Revision(event.revision))?)?;
-        return build::may_read(state, caller, build, TenantRole::Viewer).then_some(event);
-    }
-    if event.kind.starts_with("gitops-") {
-        let tracker = state.gitops.get(&event.detail.split(':').next()?.parse().ok()?)?;
-        let detail = gitops::sees(state, caller, tracker).then(|| caller.redact(state, &event.detail))?;
-        return Some(Event { detail, ..event });
-    }
-    let object = if event.kind.starts_with("secret-") { &event.detail } else { &event.vm };
-    let detail = if let Some((tenant, _)) = object.split_once('/') {
-        let tenant = tenant.parse().ok().filter(|tenant| caller.sees(tenant))?;
-        caller.redact_reason(state, &tenant, &event.detail)
-    } else {
-        let is_visible = event.node.is_some()
-            || ["failover-", "incarnation-"].iter().any(|kind| event.kind.starts_with(kind));
-        is_visible.then(|| caller.redact(state, &event.detail))?
+    let detail = match event.kind.audience() {
+        Audience::Build(number) => {
+            let build = state.failed_builds.get(&number)?;
+            return build::may_read(state, caller, build, TenantRole::Viewer).then_some(view);
+        }
+        Audience::Tenant(tenant) if caller.sees(tenant) => caller.redact_reason(state, tenant, &view.detail),
+        Audience::Repository(name) if gitops::sees(state, caller, state.gitops.get(name)?) => {
+            caller.redact(state, &view.detail)
+        }
+        Audience::AllUsers => caller.redact(state, &view.detail),
+        Audience::Tenant(_) | Audience::Repository(_) | Audience::AdminsOnly => return None,
     };
-    Some(Event { detail, ..event })
+    Some(Event { detail, ..view })
 }
 
 async fn send(

@@ -1,7 +1,7 @@
 //! Searches the retained events.
 
 use blixard_api::v1::{Event, RecentEventsRequest, RecentEventsResponse};
-use blixard_convert::{event_view, vm_id};
+use blixard_convert::vm_id;
 use blixard_core::model::ClusterState;
 use tonic::Status;
 
@@ -26,10 +26,10 @@ pub(super) fn recent(
             .iter()
             .any(|text| search.occurs_in(text))
     };
-    let selected = state.history().rev().map(|event| event_view(state, event)).filter(is_selected);
+
     // Redaction comes first. Otherwise the number of matches would reveal other tenants' names.
-    let events: Vec<_> =
-        selected.filter_map(|event| visible_event(state, caller, event)).filter(matches).collect();
+    let visible = state.history().rev().filter_map(|event| visible_event(state, caller, event));
+    let events: Vec<_> = visible.filter(is_selected).filter(matches).collect();
     Ok(RecentEventsResponse {
         total: events.len() as u64,
         events: page(events, request.offset, request.limit).collect(),
