@@ -3,10 +3,14 @@
 //! This table is the only place that compares versions with numbers. Replaying a log depends on it, so the version of a
 //! released feature never changes. Versions 1 and 9 to 11 were released, and 2 to 8 occur only in logs of test clusters.
 
-use blixard_types::Spec;
-use blixard_types::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind, is_own_image};
+mod keys;
 
+use blixard_types::Spec;
+use blixard_types::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind};
+
+pub use self::keys::{Fallback, NewerKey};
 use crate::StateMachineVersion;
+use crate::codec::HasBacking;
 
 macro_rules! features {
     ($($version:literal => { $($name:ident: $label:literal,)* })*) => {
@@ -142,7 +146,9 @@ type UsedBy = fn(&Spec) -> bool;
 /// The keys of a spec that older programs cannot decode, newest first.
 const SPEC_KEYS: [(Feature, UsedBy); 16] = [
     (Feature::Switch, Spec::switches),
-    (Feature::Places, |spec| spec.volumes_of(VolumeKind::Local).any(|(_, own)| !is_own_image(&own.image))),
+    (Feature::Places, |spec| {
+        spec.volumes_of(VolumeKind::Local).any(|(_, volume)| !volume.backing().is_managed_image())
+    }),
     (Feature::Lans, |spec| {
         spec.has_ipv6()
             || spec.lans().next().is_some()

@@ -4,10 +4,14 @@
 
 pub mod certificate;
 pub mod codec;
+pub mod definition;
 mod feature;
+mod host_settings;
 pub mod rollout_wait;
 pub mod time;
 mod version;
 
-pub use feature::Feature;
+pub use definition::{Backing, Definition};
+pub use feature::{Fallback, Feature, NewerKey};
+pub use host_settings::HostSettings;
 pub use version::StateMachineVersion;

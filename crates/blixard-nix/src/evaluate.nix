@@ -125,7 +125,7 @@ let
         else
           vm.config or null;
       spec = specOf name machine.config;
-      # `LABEL_DECLARED_IN` in blixard-core/src/deploy/microvm_nix.rs.
+      # blixard-model/src/codec/labels.rs reads this label.
       labels = (spec.labels or { }) // {
         "blixard/declared-in" = host;
       };

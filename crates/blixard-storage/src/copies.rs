@@ -36,7 +36,7 @@ use blixard_core::ports::copies::{BackupQuery, Copies, CopyError, ImageReader, J
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::Mirrors;
-use blixard_types::spec::is_directory;
+use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 
 use crate::DiskVolumes;
@@ -128,7 +128,7 @@ impl DiskCopies {
         let work = self.fresh_work_dir(job).await?;
         self.link_shares(job, &from).await?;
         let mut order = job.order.clone();
-        order.volumes.retain(|_, own| !is_directory(&own.image));
+        order.volumes.retain(|_, volume| !volume.backing().is_directory());
         let open = move || {
             order
                 .volumes

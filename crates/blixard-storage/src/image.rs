@@ -12,9 +12,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
+use blixard_model::Backing;
 use blixard_types::VmId;
 use blixard_types::spec::OwnNumber;
-use blixard_types::spec::{is_in_place, is_own_image};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,
@@ -69,7 +69,7 @@ impl VmDir {
     }
 
     fn refused(&self, action: &'static str, image: &str) -> impl Fn(Errno) -> VolumeError {
-        let (path, is_absolute) = (self.path_of(image), is_in_place(image));
+        let (path, is_absolute) = (self.path_of(image), Backing::decode(image).is_in_place());
         move |cause| match cause {
             Errno::LOOP | Errno::NOTDIR | Errno::ISDIR => VolumeError::NotPlain { image: path.clone() },
             Errno::ROFS if is_absolute => crate::places::refused(
@@ -83,8 +83,10 @@ impl VmDir {
     /// The directory of an absolute image with its name there, or else this directory. Only the host's administrator can put a
     /// link on the way to the first.
     pub(crate) fn around<'a>(&self, image: &'a str) -> Result<(Self, &'a str), VolumeError> {
-        let (path, name) =
-            image.rsplit_once('/').filter(|_| is_in_place(image)).unwrap_or((&self.path, image));
+        let (path, name) = image
+            .rsplit_once('/')
+            .filter(|_| Backing::decode(image).is_in_place())
+            .unwrap_or((&self.path, image));
         let dir =
             openat(CWD, path, DIR - OFlags::NOFOLLOW, Mode::empty()).map_err(self.refused("open", image))?;
         Ok((Self { dir, path: path.to_owned() }, name))
@@ -92,7 +94,7 @@ impl VmDir {
 
     /// Opens the image's parent directory, if it exists, and returns it with the file name.
     fn place<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
-        if is_in_place(image) {
+        if Backing::decode(image).is_in_place() {
             return self.around(image).map(|(own, name)| (Some(own.dir), name));
         }
         let (dirs, name) = image.rsplit_once('/').unwrap_or(("", image));
@@ -241,7 +243,7 @@ impl VmDir {
 
     /// Removes a volume's image, unless it is outside this directory.
     pub(crate) fn discard(&self, image: &str) -> Result<(), VolumeError> {
-        if is_own_image(image) { self.remove(image) } else { Ok(()) }
+        if Backing::decode(image).is_managed_image() { self.remove(image) } else { Ok(()) }
     }
 
     /// Removes a disk image if it exists. If it is a symlink, only the link is removed.
@@ -252,7 +254,7 @@ impl VmDir {
 
     /// Removes the symlink at the disk image's path, if there is one. The symlink's target stays.
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
-        if !is_own_image(image) {
+        if !Backing::decode(image).is_managed_image() {
             return Ok(());
         }
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
@@ -264,7 +266,7 @@ impl VmDir {
     /// Renames the disk image of another instance of a volume to `aside`, a file name directly in the VM's directory,
     /// to make room for the requested instance.
     pub(crate) fn set_aside(&self, image: &str, aside: &str) -> Result<(), VolumeError> {
-        if !is_own_image(image) {
+        if !Backing::decode(image).is_managed_image() {
             return Ok(());
         }
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
@@ -282,7 +284,7 @@ impl VmDir {
 
     /// The absolute path of a file in the VM's state directory.
     pub(crate) fn path_of(&self, image: &str) -> String {
-        if is_in_place(image) { image.to_owned() } else { format!("{}/{image}", self.path) }
+        if Backing::decode(image).is_in_place() { image.to_owned() } else { format!("{}/{image}", self.path) }
     }
 
     /// Lists the file names directly in the VM's state directory.

@@ -15,7 +15,8 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_types::spec::{is_directory, is_in_place};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::{VolumeName, chain};
 
 use crate::image::VmDir;
@@ -52,7 +53,7 @@ fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(),
     let entry = register.get(&import.volume.name).filter(|entry| entry.kind == Kind::Local);
     let image = entry.map(|entry| entry.image.clone());
     for name in image.into_iter().chain([import_name(&import.volume.name)]) {
-        if is_directory(&name) || vm_dir.is_there(&name)? {
+        if Backing::decode(&name).is_directory() || vm_dir.is_there(&name)? {
             return Err(VolumeError::Exists { volume: import.volume.clone(), path: vm_dir.path_of(&name) });
         }
     }
@@ -155,7 +156,7 @@ impl Work {
         waiting.retain(|name| imported.iter().all(|image| image.name != *name));
         let starts_empty = |image: &&VolumeImage| {
             matches!(image.origin, ImageOrigin::Local { made, .. } if made != Creation::Created)
-                && !is_in_place(&image.image)
+                && !image.backing().is_in_place()
                 && self.register.get(&image.name).is_none()
         };
         if let (Some(name), Some(empty)) = (waiting.pop(), others.iter().find(starts_empty)) {
@@ -170,7 +171,7 @@ impl Work {
     pub(crate) fn adopt_imports(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
         for (done, image) in images.iter().enumerate() {
             let Err(error) = self.adopt_import(image) else { continue };
-            for image in images.iter().take(done).filter(|own| !is_directory(&own.image)) {
+            for image in images.iter().take(done).filter(|volume| !volume.backing().is_directory()) {
                 if let Err(error) = self.vm_dir.rename(&image.image, &import_name(&image.name), None) {
                     tracing::error!(image = image.image, error = chain(&error), "cannot undo an import");
                 }
@@ -179,14 +180,14 @@ impl Work {
         }
         images
             .iter()
-            .filter(|own| is_directory(&own.image))
+            .filter(|volume| volume.backing().is_directory())
             .try_for_each(|own| self.vm_dir.remove(&import_name(&own.name)))
     }
 
     /// Makes one imported disk the image of its volume. The rename is the last step, so that the next start repeats an
     /// adoption that a crash interrupted.
     fn adopt_import(&mut self, wanted: &VolumeImage) -> Result<(), VolumeError> {
-        if is_directory(&wanted.image) {
+        if wanted.backing().is_directory() {
             return self.prepare_share(wanted, true).map(drop);
         }
         let (waiting, mut magic) = (import_name(&wanted.name), [0; 5]);

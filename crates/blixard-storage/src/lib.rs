@@ -36,8 +36,10 @@ use blixard_core::model::Creation;
 use blixard_core::model::data::{FoundVolume, Identities, Image};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::storage::DIRECTORY_SIZE_MIB;
 use blixard_types::spec::{Account, OwnNumber};
-use blixard_types::spec::{is_directory, is_in_place, is_own_image};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
@@ -128,8 +130,10 @@ impl DiskVolumes {
             local.map(move |(name, Entry { image, instance, .. })| {
                 let file =
                     std::fs::symlink_metadata(self.state_dir.join("vms").join(vm.to_string()).join(&image));
-                let size_mib = if is_directory(&image) {
-                    u64::from(is_in_place(&image) || self.share_path(&vm, &name, &image, instance).exists())
+                let size_mib = if Backing::decode(&image).is_directory() {
+                    let exists = Backing::decode(&image).is_in_place()
+                        || self.share_path(&vm, &name, &image, instance).exists();
+                    if exists { DIRECTORY_SIZE_MIB } else { 0 }
                 } else {
                     file.map_or(0, |file| file.len().div_ceil(1 << 20))
                 };
@@ -181,12 +185,12 @@ impl Volumes for DiskVolumes {
         let formatter = self.formatter.clone();
         Box::pin(async move {
             let owner = account.map(|account| ids(&account)).transpose()?;
-            let _alone = if images.iter().any(|own| is_in_place(&own.image)) {
+            let _alone = if images.iter().any(|volume| volume.backing().is_in_place()) {
                 Some(self.claiming.lock().await)
             } else {
                 None
             };
-            for wanted in images.iter().filter(|own| !is_own_image(&own.image)) {
+            for wanted in images.iter().filter(|volume| !volume.backing().is_managed_image()) {
                 self.stage(&vm, owner, wanted).await?;
             }
             self.with_vm_lock(&vm.clone(), move |state_dir| {
@@ -357,7 +361,7 @@ impl Work {
             ImageOrigin::Local { made, .. } => *made,
             ImageOrigin::Ephemeral { .. } => Creation::Reserved,
         };
-        if is_directory(&wanted.image) {
+        if wanted.backing().is_directory() {
             return self.prepare_share(wanted, false);
         }
         let known = self.register.get(&wanted.name).is_some();
@@ -368,7 +372,7 @@ impl Work {
         }
         match (self.vm_dir.is_there(&wanted.image)?, known) {
             (true, true) => self.vm_dir.adopt(wanted, self.owner).map(|()| false),
-            (true, false) if is_in_place(&wanted.image) => {
+            (true, false) if wanted.backing().is_in_place() => {
                 self.vm_dir.adopt(wanted, self.owner)?;
                 Entry::of(wanted).map(|entry| self.register.add(&wanted.name, entry)).transpose()?;
                 Ok(made == Creation::Reserved)

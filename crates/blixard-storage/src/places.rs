@@ -17,7 +17,9 @@ use blixard_core::host::shares::{SHARES_DIR, share_name, shares_dir};
 use blixard_core::model::Creation;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
-use blixard_types::spec::{is_directory, is_in_place, paths_overlap};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
+use blixard_types::spec::paths_overlap;
 use blixard_types::{Epoch, Sha256Hash, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +47,7 @@ struct Place {
 }
 
 pub(crate) fn refused(path: &str, reason: impl Into<String>) -> VolumeError {
-    VolumeError::Place { path: path.trim_end_matches('/').to_owned(), reason: reason.into() }
+    VolumeError::Place { path: Backing::decode(path).path().to_owned(), reason: reason.into() }
 }
 
 fn of_volume(error: CopyError) -> VolumeError {
@@ -68,20 +70,18 @@ pub(crate) fn make_home(state_dir: &Path, vm: &VmId) -> Result<PathBuf, VolumeEr
     make_dir(&state_dir.join("shares"), &home).map(|()| home).map_err(of_volume)
 }
 
-pub(crate) fn is_relative_share(image: &str) -> bool {
-    is_directory(image) && !is_in_place(image)
-}
-
 impl ListedPaths {
     /// `real` has the path, the directories of images and the written paths, each without links.
     fn check(&self, image: &str, real: &[String]) -> Result<(), String> {
         let (own, rest) = real.split_first().ok_or("it cannot be resolved")?;
         let (images, written) = rest.split_at_checked(self.images.len()).unwrap_or_default();
-        let share = image.strip_suffix('/');
-        if !share.map_or_else(
-            || images.iter().any(|above| Path::new(own).starts_with(above)),
-            |path| self.written.contains(path),
-        ) {
+        let backing = Backing::decode(image);
+        let share = backing.is_directory().then_some(backing.path());
+        let is_listed = match share {
+            Some(path) => self.written.contains(path),
+            None => images.iter().any(|above| Path::new(own).starts_with(above)),
+        };
+        if !is_listed {
             return Err(format!("it leads to {own}, which the host's configuration does not list"));
         }
         let mut others =
@@ -119,7 +119,7 @@ impl DiskVolumes {
         let mut others = self
             .local_volumes()
             .into_iter()
-            .filter(|(id, own)| (&id.vm, &id.name) != (vm, name) && is_in_place(&own.image));
+            .filter(|(id, volume)| (&id.vm, &id.name) != (vm, name) && volume.backing().is_in_place());
         if let Some((id, _)) =
             others.find(|(_, own)| known(&own.image).is_some_and(|other| paths_overlap(&other.real, real)))
         {
@@ -142,7 +142,7 @@ impl DiskVolumes {
         let ImageOrigin::Local { instance, made } = wanted.origin else { return Ok(()) };
         let (vm_dir, file) = (VmDir::make(&self.state_dir, vm)?, import_name(&wanted.name));
         let import = vm_dir.open(&file)?;
-        if is_in_place(&wanted.image) {
+        if wanted.backing().is_in_place() {
             if import.is_some() {
                 return Err(refused(
                     &wanted.image,
@@ -171,8 +171,9 @@ impl DiskVolumes {
 
     /// The directory of a share that holds state.
     pub(crate) fn share_path(&self, vm: &VmId, name: &VolumeName, image: &str, instance: Epoch) -> PathBuf {
-        if is_in_place(image) {
-            image.trim_end_matches('/').into()
+        let backing = Backing::decode(image);
+        if backing.is_in_place() {
+            backing.path().into()
         } else {
             home(&self.state_dir, vm).join(share_name(name, instance))
         }
@@ -189,10 +190,10 @@ impl Work {
         let ImageOrigin::Local { instance, made } = wanted.origin else { return Ok(false) };
         let (name, is_new) = (share_name(&wanted.name, instance), self.register.get(&wanted.name).is_none());
         let dir = self.shares.join(&name);
-        if is_relative_share(&wanted.image) {
+        if wanted.backing().is_managed_directory() {
             if wanted.is_9p {
                 let path = format!("{SHARES_DIR}/{name}");
-                self.vm_dir.symlink(&wanted.name, wanted.image.trim_end_matches('/'), &path, self.owner)?;
+                self.vm_dir.symlink(&wanted.name, wanted.backing().path(), &path, self.owner)?;
             }
             if !is_import && !dir.exists() && made == Creation::Created {
                 return Err(VolumeError::Missing {

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::data::DataId;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::spec::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -25,6 +27,12 @@ pub(crate) struct Entry {
     /// The file system and label of an ephemeral volume. The volume is recreated if either changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<(FileSystem, Option<String>)>,
+}
+
+impl HasBacking for Entry {
+    fn backing(&self) -> Backing<'_> {
+        Backing::decode(&self.image)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,6 +13,8 @@ pub mod failed_units;
 mod health;
 mod http;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod lan;
 mod network;
 mod parse;
@@ -385,7 +387,7 @@ impl Spec {
     }
 }
 
-/// The JSON schema of a [`Spec`] with its [`Rollout`] settings, as committed in `docs/reference/spec-v1.schema.json`.
+/// The JSON schema of a [`Spec`] with its [`Rollout`] settings, with the keys of release 0.3.0.
 #[must_use]
 pub fn json_schema() -> serde_json::Value {
     let mut schema = schemars::schema_for!(Spec).to_value();

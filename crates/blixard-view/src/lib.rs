@@ -6,6 +6,7 @@ mod data;
 mod ingress;
 mod label;
 pub mod sanitize;
+mod settings;
 mod summary;
 mod text;
 mod units;
@@ -18,6 +19,7 @@ pub use data::{
 };
 pub use ingress::domain_clients;
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
+pub use settings::{host_settings, vm_settings};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit, user_roles};
 pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};
 pub use units::{age, duration, mebibytes, size, size_of_mib, time_taken, utc};

@@ -15,8 +15,9 @@ use blixard_core::model::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
+use blixard_model::HostSettings;
 use blixard_types::Sha256Hash;
-use blixard_types::spec::{Hypervisor, LABEL_LAN, LABEL_LANS};
+use blixard_types::spec::Hypervisor;
 
 use crate::config::{Config, uses};
 
@@ -88,20 +89,17 @@ fn offered_memory_mib(Config { host, .. }: &Config) -> u64 {
 }
 
 fn policy(config: &Config) -> HostPolicy {
-    let lan = config.network.lan.clone().map(|interface| (LABEL_LAN.to_owned(), interface));
-    let lans = config.network.lans.iter().map(|(name, link)| (format!("{LABEL_LANS}{name}"), link.clone()));
-    let is_configured =
+    let has_memory_settings =
         config.host.memory_reserve_mib.is_some() || config.host.memory_overcommit_percent != 100;
-    let memory =
-        is_configured.then(|| (NodeFacts::LABEL_MEMORY.to_owned(), installed_memory_mib().to_string()));
-    let bridge = config.host.bridge.clone().map(|name| (NodeFacts::LABEL_BRIDGE.to_owned(), name));
-    let accounts: Vec<_> =
-        config.host.accounts.iter().map(|own| format!("{}:{}", own.user, own.group)).collect();
-    let accounts = (accounts != [NodeFacts::DEFAULT_ACCOUNT])
-        .then(|| (NodeFacts::LABEL_ACCOUNTS.to_owned(), accounts.join(",")));
-    let settings = [lan, memory, bridge, accounts].into_iter().flatten();
+    let settings = HostSettings {
+        lan: config.network.lan.clone(),
+        lans: config.network.lans.clone(),
+        bridge: config.host.bridge.clone(),
+        installed_memory_mib: has_memory_settings.then(installed_memory_mib),
+        accounts: config.host.accounts.clone(),
+    };
     HostPolicy {
-        labels: config.node.labels.clone().into_iter().chain(lans).chain(settings).collect(),
+        labels: config.node.labels.clone().into_iter().chain(settings.encode()).collect(),
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),
         hypervisors: config.host.hypervisors.clone(),
@@ -223,9 +221,9 @@ mod tests {
     #[test]
     fn lan_interface_is_advertised_as_label() {
         let mut config = Config::default();
-        assert_eq!(policy(&config).labels.get(LABEL_LAN), None);
+        assert_eq!(policy(&config).labels.get("blixard/lan"), None);
         config.network.lan = Some("eno1".to_owned());
-        assert_eq!(policy(&config).labels[LABEL_LAN], "eno1");
+        assert_eq!(policy(&config).labels["blixard/lan"], "eno1");
     }
 
     #[test]

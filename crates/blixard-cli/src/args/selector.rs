@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use blixard_model::codec::labels::is_internal;
+
 use clap::Args;
 
 use crate::output::list;
@@ -101,9 +103,10 @@ fn of_label(key: &str, value: &str) -> String {
     )
 }
 
-/// Formats labels as a selector would match them: `app=db,zone=a`.
+/// Formats the user's labels as a selector would match them: `app=db,zone=a`.
 pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
-    let pairs: Vec<String> = labels.iter().map(|(key, value)| of_label(key, value)).collect();
+    let shown = labels.iter().filter(|(key, _)| !is_internal(key));
+    let pairs: Vec<String> = shown.map(|(key, value)| of_label(key, value)).collect();
     list(&pairs, ",")
 }
 

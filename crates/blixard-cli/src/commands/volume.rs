@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use blixard_api::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest, ForgetVolumesResponse};
-use blixard_types::spec::{is_directory, is_in_place};
+use blixard_model::Backing;
 use blixard_types::{NameError, TenantName, VmId, VolumeId, VolumeName};
 use blixard_view::{duration, mebibytes, one_line};
 use clap::{Args, Subcommand};
@@ -295,7 +295,7 @@ fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
         table.row([
             volume.volume.clone(),
             format!("{}{lost}", volume.node),
-            or_nothing((!is_directory(&volume.image)).then(|| mebibytes(volume.size_mib))),
+            or_nothing(volume.known_size_mib().map(mebibytes)),
             or_nothing(volume.space.map(|space| format!("{}%", space.percent_full))),
             state,
             volume.usage.to_owned(),
@@ -307,14 +307,18 @@ fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
 }
 
 fn write_deletion(out: &mut Out<'_>, deletion: &Deletion) -> io::Result<()> {
-    let Deletion { volume: Volume { volume, node, size_mib, image, .. }, gone, dry_run } = deletion;
+    let Deletion { volume: Volume { volume, node, image, .. }, gone, dry_run } = deletion;
     match (dry_run, gone) {
-        _ if is_in_place(image) => {
+        _ if Backing::decode(image).is_in_place() => {
             let verb = if *dry_run { "would be released" } else { "released" };
             writeln!(out, "{volume}: {verb}; {} stays on {node}", one_line(image))
         }
         (true, _) => {
-            writeln!(out, "{volume}: would be deleted from {node}, with all its data ({size_mib} MiB)")
+            writeln!(
+                out,
+                "{volume}: would be deleted from {node}, with all its data ({})",
+                deletion.volume.size_text()
+            )
         }
         (false, true) => writeln!(out, "{volume}: deleted"),
         (false, false) => writeln!(out, "{volume}: deleting"),

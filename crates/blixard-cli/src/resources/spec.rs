@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_model::{Backing, Definition, codec};
 use blixard_view::{duration, mebibytes, one_line};
 use serde_json::Value;
 
@@ -39,6 +40,11 @@ pub(crate) fn labels(spec: &Value) -> BTreeMap<String, String> {
     labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
 }
 
+/// The keys of the VM's definition that its spec stores.
+pub(crate) fn definition(spec: &Value) -> Option<Definition> {
+    Some(codec::decode_spec(&serde_json::from_value(spec.clone()).ok()?))
+}
+
 pub(crate) fn vcpus(spec: &Value) -> Option<u64> {
     resource(spec, "vcpus")
 }
@@ -66,6 +72,9 @@ pub(crate) fn interfaces(spec: &Value) -> Option<String> {
 
 pub(crate) fn volumes(spec: &Value) -> Option<String> {
     each(spec, "volumes", |volume| {
+        if Backing::decode(text(volume, "image")).is_directory() {
+            return format!("{} (share)", text(volume, "name"));
+        }
         let size = number(volume, "sizeMib").map(|mib| format!(", {mib} MiB")).unwrap_or_default();
         format!("{} ({}{size})", text(volume, "name"), text(volume, "kind"))
     })

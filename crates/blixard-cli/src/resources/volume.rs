@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use blixard_api::compat::complete_volumes;
 use blixard_api::v1::{self, ListVolumesRequest, UsageRequest, VolumeState};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::TenantName;
 use blixard_view::{Label as _, percent_full, volume_usage, volume_use};
 use serde::Serialize;
@@ -60,6 +62,23 @@ pub(crate) struct Volume {
     /// Only `volume list` has these keys, and only if the guest reports them.
     #[serde(flatten)]
     pub(crate) space: Option<Space>,
+}
+
+impl HasBacking for Volume {
+    fn backing(&self) -> Backing<'_> {
+        Backing::decode(&self.image)
+    }
+}
+
+impl Volume {
+    pub(crate) fn known_size_mib(&self) -> Option<u64> {
+        self.backing().size_mib(self.size_mib)
+    }
+
+    pub(crate) fn size_text(&self) -> String {
+        self.known_size_mib()
+            .map_or_else(|| "a directory of unknown size".to_owned(), |size| format!("{size} MiB"))
+    }
 }
 
 /// The space on a volume's file system, as its guest reports it.

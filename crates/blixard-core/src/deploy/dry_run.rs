@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::codec::SpecLabels;
 use blixard_types::{
     ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
 };
 
-use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
 use crate::deploy::obstacles::rollback_obstacles;
 use crate::deploy::spec_diff::{self, SpecChange};
 use crate::deploy::validate::ValidatedVm;
@@ -174,9 +174,10 @@ pub fn unlisted<'a>(
             && !listed.contains(id)
     };
     let absence = |id: &VmId, vm: &Vm| {
-        let host = state.target_spec(vm).and_then(|spec| spec.labels.get(LABEL_DECLARED_IN));
-        let defines =
-            |name: &String| VmName::of_configuration(name).as_ref() == Ok(id.name()) || Some(name) == host;
+        let host = state.target_spec(vm).and_then(|spec| spec.runner_facts().declared_in);
+        let defines = |name: &String| {
+            VmName::of_configuration(name).as_ref() == Ok(id.name()) || Some(name) == host.as_ref()
+        };
         match configurations {
             None => Absence::Unknown,
             Some(names) if names.iter().any(defines) => Absence::Configuration,

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_types::spec::{LABEL_LANS, is_pci_address, is_plain_directory};
-use serde_json::Value;
+use blixard_model::HostSettings;
+use blixard_types::spec::{is_pci_address, is_plain_directory};
+use serde_json::{Map, Value};
 
 use crate::model::{ClusterState, DirectoryUse, NodeFacts};
 
@@ -23,12 +24,9 @@ fn text<'a>(item: &'a Value, key: &str) -> &'a str {
 }
 
 /// The setting replaces the list, so it repeats the accounts that hosts have.
-fn accounts<'a>(hosts: impl Iterator<Item = &'a NodeFacts>, specs: &'a [Value]) -> Option<String> {
-    let lists = hosts.map(|host| {
-        host.policy.labels.get(NodeFacts::LABEL_ACCOUNTS).map_or(NodeFacts::DEFAULT_ACCOUNT, String::as_str)
-    });
-    let known: BTreeSet<_> =
-        lists.flat_map(|list| list.split(',')).filter_map(|own| own.split_once(':')).collect();
+fn accounts(hosts: &[HostSettings], specs: &[Value]) -> Option<String> {
+    let listed = hosts.iter().flat_map(|host| &host.accounts);
+    let known: BTreeSet<_> = listed.map(|account| (account.user.as_str(), account.group.as_str())).collect();
     let named = specs.iter().filter_map(|spec| spec.get("account").filter(|own| own.is_object()));
     let wanted: BTreeSet<_> = named.map(|own| (text(own, "user"), text(own, "group"))).collect();
     let all = wanted
@@ -38,18 +36,13 @@ fn accounts<'a>(hosts: impl Iterator<Item = &'a NodeFacts>, specs: &'a [Value]) 
 }
 
 /// Only the user knows the names of the host's interfaces.
-fn links(hosts: &[&NodeFacts], specs: &[Value]) -> BTreeSet<String> {
-    let lacks = |label: &str| !hosts.iter().any(|host| host.policy.labels.contains_key(label));
-    let keys =
-        |at| specs.iter().filter_map(move |spec| spec.pointer(at)?.as_object()).flat_map(|own| own.keys());
-    let stored = keys("/labels").filter_map(|key| key.strip_prefix(LABEL_LANS));
-    let lans = keys("/network/lans")
-        .map(String::as_str)
-        .chain(stored)
-        .filter(|name| lacks(&format!("{LABEL_LANS}{name}")));
+fn links(hosts: &[HostSettings], specs: &[Value]) -> BTreeSet<String> {
+    let wanted =
+        specs.iter().filter_map(|spec| spec.pointer("/network/lans")?.as_object()).flat_map(Map::keys);
+    let lans = wanted.filter(|name| !hosts.iter().any(|host| host.lans.contains_key(*name)));
     let mut interfaces = specs.iter().flat_map(|spec| items(spec, "interfaces"));
     let has_loose_tap = interfaces.any(|own| text(own, "kind") == "tap" && text(own, "bridge").is_empty());
-    let bridge = (has_loose_tap && lacks(NodeFacts::LABEL_BRIDGE)).then(|| {
+    let bridge = (has_loose_tap && hosts.iter().all(|host| host.bridge.is_none())).then(|| {
         "  # Unless the host attaches or routes the taps itself:\n  # services.blixard.settings.host.bridge = \"BRIDGE\";".to_owned()
     });
     lans.map(|name| format!("  services.blixard.settings.network.lans.{} = \"INTERFACE\";", quoted(name)))
@@ -61,7 +54,8 @@ fn links(hosts: &[&NodeFacts], specs: &[Value]) -> BTreeSet<String> {
 #[must_use]
 pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     let hosts = || state.nodes.values().filter_map(|node| Some(&node.session.as_ref()?.facts));
-    let mut lines = links(&hosts().collect::<Vec<_>>(), specs);
+    let settings: Vec<_> = hosts().map(NodeFacts::settings).collect();
+    let mut lines = links(&settings, specs);
     let (mut values, mut lists) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for share in specs.iter().flat_map(|spec| items(spec, "shares")) {
         let (source, writes) = (text(share, "source"), share.get("readOnly") != Some(&Value::Bool(true)));
@@ -90,9 +84,7 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
                 values.insert(format!("shared_volumes.{}.path", quoted(name)), quoted(&path));
             }
         } else if let Some((dir, _)) = image.rsplit_once('/').filter(|_| is_plain_directory(image))
-            && !hosts()
-                .flat_map(|host| host.policy.sharing.image_directories())
-                .any(|own| image.starts_with(own))
+            && !hosts().any(|host| host.policy.sharing.allows_image(image))
         {
             lists.entry("image_directories").or_default().insert(quoted(dir));
         }
@@ -102,7 +94,7 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
             lists.entry("devices").or_default().insert(quoted(device));
         }
     }
-    values.extend(accounts(hosts(), specs).map(|list| ("accounts".to_owned(), list)));
+    values.extend(accounts(&settings, specs).map(|list| ("accounts".to_owned(), list)));
     values.extend(
         lists
             .into_iter()

@@ -5,9 +5,6 @@
 
 use serde_json::Value;
 
-/// Label of a guest from `microvm.vms`. Its value is the name of the host in `nixosConfigurations`.
-pub const LABEL_DECLARED_IN: &str = "blixard/declared-in";
-
 /// The JSON key that marks a spec as converted from microvm.nix options. It is not part of the schema.
 const MARKER: &str = "microvmNix";
 
@@ -17,11 +14,6 @@ pub(crate) fn take_refusals(spec: &mut Value) -> Option<Vec<String>> {
     let marker = spec.as_object_mut()?.remove(MARKER)?;
     let refusals = marker.get("refusals").and_then(Value::as_array).into_iter().flatten();
     Some(refusals.filter_map(Value::as_str).map(str::to_owned).collect())
-}
-
-/// The `nixosConfigurations` entry in whose `microvm.vms` a microvm.nix guest is declared.
-pub(crate) fn declaring_host(spec: &Value) -> Option<String> {
-    Some(spec.get("labels")?.get(LABEL_DECLARED_IN)?.as_str()?.to_owned())
 }
 
 /// Describes a problem with a key of a spec that was converted from microvm.nix options: the option, the problem, and

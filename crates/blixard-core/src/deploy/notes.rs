@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::codec::HasBacking;
+use blixard_model::definition::UpdateStrategy;
 use blixard_types::spec::OnPartition;
-use blixard_types::spec::is_in_place;
 use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
@@ -45,7 +46,20 @@ fn spec_of<'a>(state: &'a ClusterState, id: &VmId) -> Option<&'a Spec> {
     state.target_spec(state.vms.get(id)?)
 }
 
+/// Only the volume's host knows of an import.
+fn starts_empty(volume: &VolumeId) -> Note {
+    let text = format!("volume {} starts empty, unless it was imported", volume.name);
+    Note { vm: volume.vm.clone(), text, is_warning: false }
+}
+
 impl Notes {
+    /// Removes the notes that the VM's volumes start empty, because it waits for a decision instead.
+    pub fn withdraw_empty_starts(&mut self, vm: &VmId) {
+        let withdrawn: Vec<_> =
+            self.empty.iter().filter(|volume| volume.vm == *vm).map(starts_empty).collect();
+        self.notes.retain(|note| !withdrawn.contains(note));
+    }
+
     fn say(&mut self, vm: &VmId, text: &str) {
         self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: false });
     }
@@ -75,9 +89,10 @@ impl Notes {
         }
     }
 
-    fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, data, .. }: &ValidatedVm) {
+    fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {
         let owner = state.data_owner(id);
         let before = spec_of(state, owner);
+        let storage = definition.storage();
         let mut used = BTreeSet::new();
         for (name, wanted) in managed(spec) {
             let Some((old, record)) = state.record_for(owner, spec, &name) else {
@@ -87,7 +102,7 @@ impl Notes {
                 {
                     self.warn(id, &format!("volume {name} was renamed to {other}, which keeps the data"));
                 }
-                if is_in_place(&wanted.image) {
+                if wanted.backing().is_in_place() {
                     self.say(
                         id,
                         &format!("volume {name} uses {} in place, with any data that is there", wanted.image),
@@ -120,9 +135,11 @@ impl Notes {
                 self.warn(id, &format!("the file system of volume {name} keeps its label, so the guest may not find it; set `label = {label:?}`"));
             }
             let mounted = state.data.settings.get(owner).and_then(|own| own.mount_points.get(old));
-            if let Some((from, to)) =
-                mounted.zip(data.mount_points.get(&name)).filter(|(from, to)| from != to)
-            {
+            let mount_point = storage
+                .iter()
+                .find(|volume| volume.name == wanted.name)
+                .and_then(|volume| volume.mount_point);
+            if let Some((from, to)) = mounted.zip(mount_point).filter(|(from, to)| from != to) {
                 self.warn(id, &format!("the mount point of volume {name} changes from {from} to {to}, and its files move with it"));
             }
         }
@@ -132,23 +149,21 @@ impl Notes {
         self.unused.extend(unused.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
     }
 
-    fn shares(
-        &mut self,
-        state: &ClusterState,
-        ValidatedVm { vm: id, spec, data, rollout, .. }: &ValidatedVm,
-    ) {
+    fn shares(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {
         // A group is described by its first replica.
-        if rollout.replicas.is_some() && !id.name().as_str().ends_with("-0") {
+        if definition.replicas.is_some() && !id.name().as_str().ends_with("-0") {
             return;
         }
         for source in spec
             .writable_shares()
             .filter(|share| spec.volume_of(share).is_none())
             .map(|share| &share.source)
-            .filter(|source| !data.disposable.contains(*source))
+            .filter(|source| {
+                !definition.shares.iter().any(|share| share.disposable && share.source == **source)
+            })
         {
             let uncovered = format!("snapshots and backups do not cover the writable share {source}");
-            if rollout.protection.is_default() {
+            if definition.backup.is_none() && !definition.update.rollback_data {
                 self.say(id, &uncovered);
             } else {
                 self.warn(id, &format!("{uncovered}; mark it as state"));
@@ -159,7 +174,7 @@ impl Notes {
                     .is_some_and(|open| open.facts.policy.sharing.directories.contains_key(source))
                     && state.data.portable.get(node).is_none_or(|own| !own.contains(source))
             });
-            if is_local && !rollout.strategy.is_default() {
+            if is_local && definition.update.strategy == UpdateStrategy::Surge {
                 self.warn(id, &format!("it restarts instead of surging, because two instances would write to the share {source}"));
             }
             if is_local && spec.placement.on_partition == OnPartition::Replace {
@@ -213,8 +228,7 @@ impl Notes {
         }
         for new in &empty {
             if !self.displaced.values().any(|named| named == new) {
-                // Only its host knows of an import.
-                self.say(&new.vm, &format!("volume {} starts empty, unless it was imported", new.name));
+                self.notes.push(starts_empty(new));
             }
         }
     }

@@ -27,8 +27,6 @@ pub fn keep_former_default(state: &ClusterState, vms: &mut [ValidatedVm]) -> boo
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::spec::DataSettings;
-    use blixard_types::spec::Rollout;
 
     use super::*;
     use crate::fixture::{Cluster, SYSTEM, spec, store_path, vm};
@@ -39,13 +37,12 @@ mod tests {
         spec.placement.on_partition = OnPartition::Auto;
         let (drv, out, system) = (store_path("a.drv"), store_path(runner), SYSTEM.to_owned());
         let mut vms = [ValidatedVm {
-            data: DataSettings::default(),
             vm: vm("db"),
             drv,
             out,
             system,
+            definition: blixard_model::codec::decode_spec(&spec).into(),
             spec,
-            rollout: Rollout::default(),
         }];
         let altered = keep_former_default(state, &mut vms);
         assert_eq!(altered, vms[0].spec.placement.on_partition == OnPartition::Stop);

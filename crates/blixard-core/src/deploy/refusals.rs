@@ -69,13 +69,13 @@ pub fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
 
 /// While a rename is refused, it is unknown what the deployment frees. This frees all that it might.
 fn without_outgoing(state: &ClusterState, vms: &[ValidatedVm], rollout: &DeployRollout) -> ClusterState {
-    let renamed: Vec<_> = vms.iter().filter_map(|own| own.data.renamed_from.as_ref()).collect();
-    let stays = |id: &VmId| !renamed.contains(&state.workload_of(id));
+    let renamed: Vec<_> = vms.iter().filter_map(|vm| vm.definition.former_id()).collect();
+    let stays = |id: &VmId| !renamed.contains(state.workload_of(id));
     let mut then = state.clone();
     then.vms.retain(|id, _| stays(id) && !rollout.data.pruned.contains(id));
     then.volumes.retain(|id, _| stays(id));
-    for own in vms.iter().filter(|own| !own.data.renamed_volumes.is_empty()) {
-        then.volumes.remove(&own.vm);
+    for vm in vms.iter().filter(|vm| vm.definition.renames_volumes()) {
+        then.volumes.remove(&vm.vm);
     }
     then
 }

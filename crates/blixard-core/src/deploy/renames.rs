@@ -21,9 +21,9 @@ pub fn plan(
 ) -> (BTreeMap<VmId, VmId>, Vec<Rejection>) {
     let workloads = workloads_of(vms.iter().map(|own| &own.vm), &rollout.settings);
     let (mut renames, mut taken, mut refused) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-    for ValidatedVm { vm: new, data, .. } in vms {
+    for ValidatedVm { vm: new, definition, .. } in vms {
         let workload = workloads.get(new).copied().unwrap_or(new);
-        let Some(from) = &data.renamed_from else {
+        let Some(from) = &definition.former_id() else {
             renames.extend(undone_rename(state, new, workload, absent).map(|old| (new.clone(), old.clone())));
             continue;
         };

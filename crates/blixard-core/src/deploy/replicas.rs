@@ -2,74 +2,99 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::codec;
 use blixard_types::VmId;
-use blixard_types::spec::{Protection, Rollout, Routes};
+use blixard_types::spec::{DataSettings, Protection, Rollout, Routes};
 
 use crate::deploy::validate::ValidatedVm;
+use crate::model::command::{DeployData, DeployRollout};
+use crate::model::{ClusterState, Feature};
 
 /// The rollout settings that differ from the default, by the name of the VM or group.
 #[must_use]
 pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
     // A VM that has settings here is updated step by step, which its backups and domains must not cause.
-    let own =
-        |all: &Rollout| Rollout { protection: Protection::default(), routes: Routes::new(), ..all.clone() };
-    let all = vms.iter().map(|vm| (&vm.vm, own(&vm.rollout)));
-    all.filter(|(_, rollout)| !rollout.is_default()).map(|(id, rollout)| (id.clone(), rollout)).collect()
+    let all = vms.iter().map(|vm| {
+        let rollout = codec::encode_rollout(&vm.definition);
+        (vm.vm.clone(), Rollout { protection: Protection::default(), routes: Routes::new(), ..rollout })
+    });
+    all.filter(|(_, rollout)| !rollout.is_default()).collect()
 }
 
 /// The settings for backups and the rollback of data that differ from the default, by the same names.
 #[must_use]
 pub fn protection(vms: &[ValidatedVm]) -> BTreeMap<VmId, Protection> {
-    let protected = vms.iter().filter(|vm| !vm.rollout.protection.is_default());
-    protected.map(|vm| (vm.vm.clone(), vm.rollout.protection.clone())).collect()
+    let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_protection(&vm.definition)));
+    all.filter(|(_, protection)| !protection.is_default()).collect()
 }
 
 /// The settings of the ports that have any, by the same names.
 #[must_use]
 pub fn routes(vms: &[ValidatedVm]) -> BTreeMap<VmId, Routes> {
-    let routed = vms.iter().filter(|vm| !vm.rollout.routes.is_empty());
-    routed.map(|vm| (vm.vm.clone(), vm.rollout.routes.clone())).collect()
+    let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_routes(&vm.definition)));
+    all.filter(|(_, routes)| !routes.is_empty()).collect()
+}
+
+/// The remaining settings that differ from the default, by the same names. An older cluster stores none, and
+/// [`super::features`] refuses or reports each of their keys.
+#[must_use]
+pub fn data_settings(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<VmId, DataSettings> {
+    if !state.has(Feature::Handovers) {
+        return BTreeMap::new();
+    }
+    let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_data_settings(&vm.definition)));
+    all.filter(|(_, settings)| !settings.is_default()).collect()
+}
+
+/// Everything that a deployment stores about these VMs and groups beside their specs.
+#[must_use]
+pub fn rollout(state: &ClusterState, vms: &[ValidatedVm]) -> DeployRollout {
+    DeployRollout {
+        settings: settings(vms),
+        protection: protection(vms),
+        routes: routes(vms),
+        data: Box::new(DeployData { settings: data_settings(state, vms), ..DeployData::default() }),
+        ..DeployRollout::default()
+    }
 }
 
 /// The number of VMs that [`expand`] returns.
 #[must_use]
 pub fn count(vms: &[ValidatedVm]) -> usize {
-    vms.iter().map(|vm| vm.rollout.replicas.unwrap_or(1) as usize).sum()
+    vms.iter().map(|vm| vm.definition.replicas.unwrap_or(1) as usize).sum()
 }
 
-/// Replaces each group with its replicas, in the order of their indexes. Validation has checked that their names fit.
+/// The VM's own ID, or those of a group's replicas in the order of their indexes. Validation has checked that they fit.
+#[must_use]
+pub fn member_ids(validated: &ValidatedVm) -> Vec<VmId> {
+    match validated.definition.replicas {
+        None => vec![validated.vm.clone()],
+        Some(replicas) => (0..replicas).filter_map(|index| validated.vm.replica(index).ok()).collect(),
+    }
+}
+
+/// Replaces each group with its replicas.
 #[must_use]
 pub fn expand(vms: Vec<ValidatedVm>) -> Vec<ValidatedVm> {
-    let mut expanded = Vec::with_capacity(count(&vms));
-    for mut validated in vms {
-        // They can be long, and belong to the group.
-        validated.rollout.routes.clear();
-        match validated.rollout.replicas {
-            None => expanded.push(validated),
-            Some(replicas) => {
-                let ids = (0..replicas).filter_map(|index| validated.vm.replica(index).ok());
-                expanded.extend(ids.map(|vm| ValidatedVm { vm, ..validated.clone() }));
-            }
-        }
-    }
-    expanded
+    let members = |validated: ValidatedVm| {
+        member_ids(&validated).into_iter().map(move |vm| ValidatedVm { vm, ..validated.clone() })
+    };
+    vms.into_iter().flat_map(members).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixture::{SYSTEM, spec, store_path, vm};
-    use blixard_types::spec::DataSettings;
 
     fn flake() -> Vec<ValidatedVm> {
         let one = |(name, replicas)| ValidatedVm {
-            data: DataSettings::default(),
             vm: vm(name),
             drv: store_path("runner.drv"),
             out: store_path(name),
             system: SYSTEM.to_owned(),
             spec: spec(100),
-            rollout: Rollout { replicas, ..Rollout::default() },
+            definition: blixard_model::Definition { replicas, ..codec::decode_spec(&spec(100)) }.into(),
         };
         [("db", None), ("web", Some(2))].map(one).to_vec()
     }

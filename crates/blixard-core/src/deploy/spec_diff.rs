@@ -1,9 +1,8 @@
-//! Compares two VM specs key by key.
+//! Compares two stored specs in the terms of a flake, and finds the changes that restart the guest.
 
-use std::collections::BTreeSet;
-
+use blixard_model::codec;
+use blixard_model::definition::Difference;
 use blixard_types::Spec;
-use blixard_types::spec::LABEL_BOOT;
 use serde_json::Value;
 
 use crate::rules::switch::boot_view;
@@ -24,44 +23,16 @@ pub struct SpecChange {
 pub fn compare(before: &Spec, after: &Spec) -> Vec<SpecChange> {
     let seen = differences(&boot_view(before), &boot_view(after));
     let is_seen = |key: &str| seen.iter().any(|seen| seen.key.starts_with(key) || key.starts_with(&seen.key));
-    // The reason for a restart names these.
-    let all = differences(before, after).into_iter().filter(|change| !change.key.contains(LABEL_BOOT));
-    all.map(|change| SpecChange { restarts: is_seen(&change.key), ..change }).collect()
+    let change =
+        |Difference { key, before, after }| SpecChange { restarts: is_seen(&key), key, before, after };
+    differences(before, after).into_iter().map(change).collect()
 }
 
-fn differences(before: &Spec, after: &Spec) -> Vec<SpecChange> {
-    let mut changes = Vec::new();
-    if before != after {
-        // A spec has only string keys, so it always serializes.
-        let json = |spec: &Spec| serde_json::to_value(spec).unwrap_or_default();
-        collect("", &json(before), &json(after), &mut changes);
+fn differences(before: &Spec, after: &Spec) -> Vec<Difference> {
+    if before == after {
+        return Vec::new();
     }
-    changes
-}
-
-fn collect(key: &str, before: &Value, after: &Value, changes: &mut Vec<SpecChange>) {
-    let or_null = |value: Option<&Value>| value.cloned().unwrap_or_default();
-    match (before, after) {
-        _ if before == after => {}
-        (Value::Object(old), Value::Object(new)) => {
-            for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-                let key = if key.is_empty() { name.clone() } else { format!("{key}.{name}") };
-                collect(&key, &or_null(old.get(name)), &or_null(new.get(name)), changes);
-            }
-        }
-        // A list of plain values is easier to read as a whole.
-        (Value::Array(old), Value::Array(new)) if old.iter().chain(new).any(Value::is_object) => {
-            for at in 0..old.len().max(new.len()) {
-                collect(&format!("{key}[{at}]"), &or_null(old.get(at)), &or_null(new.get(at)), changes);
-            }
-        }
-        _ => changes.push(SpecChange {
-            key: key.to_owned(),
-            before: before.clone(),
-            after: after.clone(),
-            restarts: true,
-        }),
-    }
+    codec::decode_spec(before).differences(&codec::decode_spec(after))
 }
 
 #[cfg(test)]

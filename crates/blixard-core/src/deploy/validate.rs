@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
-use blixard_types::spec::{
-    Claim, DataSettings, Hypervisor, Interface, InterfaceKind, Rollout, Share, ShareProtocol,
-};
+use blixard_model::codec::{self, labels};
+use blixard_model::definition::{Definition, Share, UpdateStrategy};
+use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, ShareProtocol};
 use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
@@ -33,10 +34,10 @@ pub struct ValidatedVm {
     pub out: StorePath,
     /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
+    /// The replicas of a group share it.
+    pub definition: Arc<Definition>,
+    /// The spec to store: that of the definition, which later stages adapt to the cluster.
     pub spec: Spec,
-    /// The rollout settings of the VM, or of its group.
-    pub rollout: Rollout,
-    pub data: DataSettings,
 }
 
 /// Why a VM cannot be deployed.
@@ -49,6 +50,8 @@ pub struct ValidationError {
     pub attribute: String,
     /// The `nixosConfigurations` entry that declares the VM in its `microvm.vms`, if any.
     pub host: Option<String>,
+    /// The resource that another VM of the flake has, if that is the problem.
+    pub claim: Option<Claim>,
     pub problem: ValidationProblem,
 }
 
@@ -161,6 +164,10 @@ pub enum ValidationProblem {
 }
 
 impl ValidationProblem {
+    fn claim(&self) -> Option<Claim> {
+        if let Self::Claimed { claim, .. } = self { Some(claim.clone()) } else { None }
+    }
+
     /// Rewords this validation problem in the terms of microvm.nix, for a spec that was converted from its options.
     fn into_microvm_option(self) -> Self {
         let (key, problem) = match &self {
@@ -196,9 +203,10 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
         let (output, attribute) = (vm.output, vm.attribute.clone());
         let (host, refusals) = match output {
             FlakeOutput::Microvms => (None, None),
-            FlakeOutput::Configurations => {
-                (microvm_nix::declaring_host(&vm.spec), microvm_nix::take_refusals(&mut vm.spec))
-            }
+            FlakeOutput::Configurations => (
+                labels::declaring_host(&vm.spec).map(str::to_owned),
+                microvm_nix::take_refusals(&mut vm.spec),
+            ),
         };
         let converted = refusals.is_some();
         let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
@@ -214,6 +222,7 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
                 output,
                 attribute: attribute.clone(),
                 host: host.clone(),
+                claim: problem.claim(),
                 problem: if converted { problem.into_microvm_option() } else { problem },
             })),
         }
@@ -237,7 +246,7 @@ impl Seen {
         if let Some(other) = self.group_with(&vm.vm) {
             return Some(ValidationProblem::SameAsReplica { other: other.clone(), vm: vm.vm.clone() });
         }
-        let mut replicas = (0..vm.rollout.replicas?).filter_map(|index| vm.vm.replica(index).ok());
+        let mut replicas = (0..vm.definition.replicas?).filter_map(|index| vm.vm.replica(index).ok());
         let (vm, other) = replicas.find_map(|replica| self.vms.get_key_value(&replica))?;
         Some(ValidationProblem::ReplicaTaken { other: other.clone(), vm: vm.clone() })
     }
@@ -268,7 +277,7 @@ impl Seen {
         }
         self.claims.extend(claims.into_iter().map(|claim| (claim, name.clone())));
         self.vms.insert(vm.vm.clone(), name);
-        self.groups.extend(vm.rollout.replicas.map(|replicas| (vm.vm.clone(), replicas)));
+        self.groups.extend(vm.definition.replicas.map(|replicas| (vm.vm.clone(), replicas)));
         Ok(vm)
     }
 }
@@ -299,15 +308,22 @@ fn obstacles(mut spec: Value, refusals: Vec<String>) -> Vec<ValidationProblem> {
 pub fn salvage(mut vm: EvaluatedVm) -> Option<ValidatedVm> {
     microvm_nix::take_refusals(&mut vm.spec);
     let mut removed = Vec::new();
-    let (spec, rollout) = loop {
-        match Rollout::parse_with_spec(&vm.spec) {
+    let definition = loop {
+        match Definition::parse(&vm.spec) {
             Ok(parsed) => break parsed,
             Err(mut error) => microvm_nix::remove_part(&mut vm.spec, &mut error.key, &mut removed)?,
         };
     };
-    let id = VmId::new(spec.tenant.clone(), name_of(vm.output, &vm.attribute).ok()?).ok()?;
-    let data = DataSettings::parse(&vm.spec, &spec).unwrap_or_default();
-    Some(ValidatedVm { vm: id, drv: vm.drv, out: vm.out, system: vm.system, spec, rollout, data })
+    let id = VmId::new(definition.tenant.clone(), name_of(vm.output, &vm.attribute).ok()?).ok()?;
+    let spec = codec::encode_spec(&definition);
+    Some(ValidatedVm {
+        vm: id,
+        drv: vm.drv,
+        out: vm.out,
+        system: vm.system,
+        definition: definition.into(),
+        spec,
+    })
 }
 
 fn name_of(output: FlakeOutput, attribute: &str) -> Result<VmName, NameError> {
@@ -322,31 +338,38 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
     let name = name_of(output, &attribute).map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
     match (name, spec) {
-        (Ok(name), Ok((spec, rollout, data))) => {
-            let vm = VmId::new(spec.tenant.clone(), name).map_err(|error| vec![error.into()])?;
-            if let Some(replicas) = rollout.replicas {
+        (Ok(name), Ok(mut definition)) => {
+            if output == FlakeOutput::Microvms {
+                labels::ignore_declaring_host(&mut definition);
+            }
+            let spec = codec::encode_spec(&definition);
+            let vm = VmId::new(definition.tenant.clone(), name).map_err(|error| vec![error.into()])?;
+            if let Some(replicas) = definition.replicas {
                 let last = vm.replica(replicas.saturating_sub(1));
                 last.map_err(|error| vec![ValidationProblem::ReplicaName(error)])?;
             }
-            let longest = rollout.replicas.and_then(|count| vm.replica(count.saturating_sub(1)).ok());
-            if !rollout.strategy.is_default() && second_name(longest.as_ref().unwrap_or(&vm)).is_none() {
+            let longest = definition.replicas.and_then(|count| vm.replica(count.saturating_sub(1)).ok());
+            if definition.update.strategy == UpdateStrategy::Surge
+                && second_name(longest.as_ref().unwrap_or(&vm)).is_none()
+            {
                 return Err(vec![ValidationProblem::SurgeName]);
             }
-            Ok(ValidatedVm { vm, drv, out, system, spec, rollout, data })
+            Ok(ValidatedVm { vm, drv, out, system, definition: definition.into(), spec })
         }
         (name, spec) => Err(name.err().into_iter().chain(spec.err().into_iter().flatten()).collect()),
     }
 }
 
-fn admit_spec(json: &Value) -> Result<(Spec, Rollout, DataSettings), Vec<ValidationProblem>> {
+fn admit_spec(json: &Value) -> Result<Definition, Vec<ValidationProblem>> {
     if json.is_null() {
         return Err(vec![ValidationProblem::NoSpec]);
     }
-    let (spec, rollout) = Rollout::parse_with_spec(json).map_err(|error| vec![error.into()])?;
-    let data = DataSettings::parse(json, &spec).map_err(|error| vec![error.into()])?;
-    let mut problems = unsupported(&spec);
-    problems.extend(too_large(json));
-    if problems.is_empty() { Ok((spec, rollout, data)) } else { Err(problems) }
+    if let Some(problem) = too_large(json) {
+        return Err(vec![problem]);
+    }
+    let definition = Definition::parse(json).map_err(|error| vec![error.into()])?;
+    let problems = unsupported(&definition);
+    if problems.is_empty() { Ok(definition) } else { Err(problems) }
 }
 
 /// Reports a spec that exceeds the size limit. This check is not part of spec parsing, because existing Raft logs may
@@ -360,7 +383,7 @@ fn too_large(json: &Value) -> Option<ValidationProblem> {
 }
 
 /// The settings of a spec that this version does not implement.
-fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
+fn unsupported(definition: &Definition) -> Vec<ValidationProblem> {
     let has_no_link =
         |interface: &Interface| interface.kind == InterfaceKind::Macvtap && interface.macvtap.is_none();
     // Such a macvtap would bypass the isolation of the cluster network.
@@ -369,15 +392,19 @@ fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
         link.starts_with(LINK_PREFIX) || link == TUNNEL_LINK
     };
     let asked = [
-        (spec.interfaces.iter().any(has_no_link), "interfaces", "macvtap interfaces without `macvtap.link`"),
         (
-            spec.interfaces.iter().any(is_on_own_link),
+            definition.interfaces.iter().any(has_no_link),
+            "interfaces",
+            "macvtap interfaces without `macvtap.link`",
+        ),
+        (
+            definition.interfaces.iter().any(is_on_own_link),
             "interfaces",
             "macvtap interfaces on `bx*` or `blixard-wg`",
         ),
-        (!is_supported(spec.hypervisor), "hypervisor", "guests under crosvm"),
+        (!is_supported(definition.hypervisor), "hypervisor", "guests under crosvm"),
         (
-            spec.shares.iter().any(is_hidden),
+            definition.shares.iter().any(is_hidden),
             "shares",
             "9p shares under /home, /root, /run/user, /tmp or /var/tmp (virtiofs can share these)",
         ),

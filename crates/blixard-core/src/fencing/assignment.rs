@@ -13,8 +13,8 @@ pub mod trace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use blixard_model::codec::SpecLabels;
 use blixard_types::network::AddressRange;
-use blixard_types::spec::LABEL_LANS;
 use blixard_types::spec::{Account, MovePolicy, NetworkMode};
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
@@ -273,11 +273,12 @@ impl Index {
             (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
         }
         for (name, _) in state.target_spec(vm)?.lans().filter(|(_, mac)| mac.is_none()) {
-            let mac = lan_mac(state, owner, &format!(" {name}"));
-            spec.labels.extend(mac.map(|mac| (format!("{LABEL_LANS}{name}"), mac_text(mac))));
+            if let Some(mac) = lan_mac(state, owner, &format!(" {name}")) {
+                spec.set_lan_mac(name, mac_text(mac));
+            }
         }
         name_contested_hosts(state, owner, host, &mut spec);
-        state.label_switch(id, vm, &mut spec.labels);
+        spec.set_switch_order(state.switch_order(id, vm));
         let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
         Some(Box::new(RunIntent {
             generation: vm.target,

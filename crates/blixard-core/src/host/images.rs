@@ -1,6 +1,7 @@
 //! Maps a VM's spec to the disk images that the VM opens on this host.
 
-use blixard_types::spec::{ShareProtocol, is_directory};
+use blixard_model::codec::storage::host_images;
+use blixard_types::spec::ShareProtocol;
 use blixard_types::spec::{Volume, VolumeKind};
 use blixard_types::{Epoch, VmId, VolumeName};
 
@@ -73,7 +74,7 @@ fn image(
 #[must_use]
 pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     let shared = run.spec.volumes_of(VolumeKind::Shared);
-    let images = run.spec.places().filter(|path| !is_directory(path)).map(str::to_owned);
+    let images = host_images(&run.spec).map(str::to_owned);
     shared.filter_map(|(name, _)| layout.shared.get(&name).cloned()).chain(images).collect()
 }
 

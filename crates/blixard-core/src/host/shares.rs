@@ -3,8 +3,8 @@
 //! Code from a flake never runs as root: the host's own virtiofsd is started, with arguments built here. The hypervisor
 //! serves 9p shares itself, with the permissions of its account.
 
+use blixard_model::codec::HasBacking;
 use blixard_types::VmId;
-use blixard_types::spec::is_in_place;
 use blixard_types::spec::{Share, ShareProtocol};
 use blixard_types::unit::FilesUnitName;
 use blixard_types::{Epoch, VolumeName};
@@ -43,7 +43,7 @@ pub fn with_shares(
     layout.sharing.grants(&ShareRequirement::of(&run.spec))?;
     let home = shares_dir(&layout.state_dir, vm);
     let mut shares = run.spec.shares.clone();
-    for share in shares.iter_mut().filter(|own| !is_in_place(&own.source)) {
+    for share in shares.iter_mut().filter(|share| !share.backing().is_in_place()) {
         let volume = run.spec.volume_of(share).and_then(|own| run.volumes.get_key_value(&own.volume_name()?));
         let (name, own) = volume.ok_or_else(|| NoShare::NotNamed { directory: share.source.clone() })?;
         share.source = format!("{home}/{}", share_name(name, own.epoch));

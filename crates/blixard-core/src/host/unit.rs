@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::SpecLabels;
 use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
-use blixard_types::spec::is_directory;
 use blixard_types::spec::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
     VmKind, Volume, encode_arguments,
@@ -211,7 +212,7 @@ fn environment(
         let pair =
             |volume: &Volume| format!("{}={}", volume.name, volume.label.as_deref().unwrap_or_default());
         let pairs: Vec<String> =
-            run.spec.volumes.iter().filter(|own| !is_directory(&own.image)).map(pair).collect();
+            run.spec.volumes.iter().filter(|volume| !volume.backing().is_directory()).map(pair).collect();
         variables.extend((!pairs.is_empty()).then(|| (ENV_VOLUMES, pairs.join(" "))));
     }
     if let Some(identity) = &run.spec.identity {
@@ -220,9 +221,9 @@ fn environment(
     if run.volumes.values().any(|volume| volume.rbd.is_some()) {
         variables.push((ENV_RBD, layout.rbd_dir(vm)));
     }
-    if let Some(key) = run.spec.labels.get(crate::rules::switch::LABEL_BOOT_KEY) {
+    if let Some(order) = run.spec.switch_order() {
         variables.extend([
-            (ENV_BOOT_KEY, key.clone()),
+            (ENV_BOOT_KEY, order.boot_key),
             (ENV_SWITCH_RECORD, layout.switch_record(vm)),
             (ENV_SWITCH_DRIVE, layout.switch_drive(vm)),
         ]);

@@ -143,7 +143,3 @@ impl ClusterState {
         operations.find(|operation| operation.holds(vm) || waits && operation.vm == *vm)
     }
 }
-
-/// The reasons of a failed move that choose the method of the next one. They are stored in Raft logs, and must not change.
-pub const NOT_MIRRORED: &str = "the guest cannot be copied while it runs";
-pub const CPU_DIFFERS: &str = "the target's CPU has another vendor, or lacks a feature of the guest's model";

@@ -5,49 +5,18 @@
 //! A guest that was killed because it did not shut down on request is reported as `Failed` with generation 0, which no
 //! VM has. Every released server applies that as the end of the epoch, stores the reason, and counts no failure.
 
-use std::fmt;
-
-pub use blixard_model::codec::exit::{CONSOLE_TAIL, split_console};
+pub use blixard_model::codec::exit::{CONSOLE_TAIL, ProcessExit, kill_report, split_console};
+use blixard_model::codec::exit::{decode_status, first_line, is_kill_report};
 use blixard_types::GenerationNumber;
 
 use crate::model::{EventKind, Run, Unplaced, Vm};
-
-/// The prefix of the failure reason of a VM whose process exited. It is stored in Raft logs and parsed, so it must not
-/// change.
-const EXITED: &str = "exited with status ";
 
 /// Maximum length of the failure reason in the record of a run or a deployment, in characters.
 const RECORDED_REASON_MAX: usize = 200;
 
 /// The first line of a failure reason, for records that viewers may read. They may not read a console.
 pub(crate) fn without_console(reason: &str) -> String {
-    let cause = reason.split(CONSOLE_TAIL).next().and_then(|cause| cause.lines().next());
-    cause.unwrap_or_default().chars().take(RECORDED_REASON_MAX).collect()
-}
-
-/// How a process ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProcessExit {
-    Status(i32),
-    Signal(i32),
-    OutOfMemory,
-}
-
-impl fmt::Display for ProcessExit {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Status(status) => write!(out, "{EXITED}{status}"),
-            Self::OutOfMemory => out.write_str(
-                "killed for lack of memory: its host had none left, or its hypervisor needs more \
-                 `resources.overheadMib`",
-            ),
-            Self::Signal(6) => out.write_str("killed by signal 6 (SIGABRT)"),
-            Self::Signal(9) => out.write_str("killed by signal 9 (SIGKILL)"),
-            Self::Signal(11) => out.write_str("killed by signal 11 (SIGSEGV)"),
-            Self::Signal(15) => out.write_str("killed by signal 15 (SIGTERM)"),
-            Self::Signal(signal) => write!(out, "killed by signal {signal}"),
-        }
-    }
+    first_line(reason).chars().take(RECORDED_REASON_MAX).collect()
 }
 
 impl Vm {
@@ -56,9 +25,7 @@ impl Vm {
     pub fn exit_status(&self) -> Option<i32> {
         match &self.run {
             Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
-            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => {
-                reason.strip_prefix(EXITED)?.split(';').next()?.parse().ok()
-            }
+            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => decode_status(reason),
             _ => None,
         }
     }
@@ -66,15 +33,6 @@ impl Vm {
 
 /// The placeholder generation number in a host's report about a VM that it was asked to stop.
 pub(crate) const STOPPED_ON_REQUEST: GenerationNumber = GenerationNumber(0);
-
-/// The prefix of the stop reason that a host reports for a killed guest. Events have no generation, so only this prefix
-/// distinguishes a kill from a failure. It is stored in Raft logs and must not change.
-const KILLED: &str = "killed without a clean shutdown: ";
-
-/// The stop reason that a host reports for a guest that it killed for this cause.
-pub(crate) fn kill_report(cause: &str) -> String {
-    format!("{KILLED}{cause}")
-}
 
 impl Vm {
     /// Why the guest was killed, if the VM has no host and its last stop was a kill.
@@ -94,7 +52,7 @@ impl EventKind {
     #[must_use]
     pub fn kill_reason(&self) -> Option<&str> {
         match self {
-            Self::Failed { reason, .. } if reason.starts_with(KILLED) => Some(reason),
+            Self::Failed { reason, .. } if is_kill_report(reason) => Some(reason),
             _ => None,
         }
     }

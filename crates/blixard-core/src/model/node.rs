@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use blixard_model::HostSettings;
 use blixard_types::spec::{Hypervisor, LABEL_NODE};
 use blixard_types::{CertificateSerial, DaemonId, NodeAddress, NodeName, Revision, TenantName, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -225,26 +226,18 @@ impl Node {
 }
 
 impl NodeFacts {
-    /// The installed memory of a host that has a reserve, or that overcommits.
-    pub const LABEL_MEMORY: &str = "blixard/memory-mib";
-    /// Has `host.bridge`.
-    pub const LABEL_BRIDGE: &str = "blixard/bridge";
-    /// Has `host.accounts` as `USER:GROUP,…`, unless that is [`Self::DEFAULT_ACCOUNT`].
-    pub const LABEL_ACCOUNTS: &str = "blixard/accounts";
-    pub const DEFAULT_ACCOUNT: &str = "microvm:kvm";
+    pub fn settings(&self) -> HostSettings {
+        HostSettings::decode(&self.policy.labels)
+    }
 
     pub fn installed_memory_mib(&self) -> u64 {
-        self.policy
-            .labels
-            .get(Self::LABEL_MEMORY)
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(self.memory_mib)
+        self.settings().installed_memory_mib.unwrap_or(self.memory_mib)
     }
 
     /// The memory that VMs leave to a host without settings for it, if that is too little for its kernel and services.
     pub fn scarce_memory_mib(&self, used_mib: u64) -> Option<u64> {
         let (left, needed) = (self.memory_mib.saturating_sub(used_mib), (self.memory_mib / 32).max(512));
-        (left < needed && !self.policy.labels.contains_key(Self::LABEL_MEMORY)).then_some(left)
+        (left < needed && self.settings().installed_memory_mib.is_none()).then_some(left)
     }
 
     pub fn capacity(&self) -> Capacity {

@@ -159,6 +159,9 @@ pub enum RefusalReason {
     /// The host has no interface for guests on the LAN. `apply` never returns this.
     #[error("the host has no interface for `network.mode = \"lan\"`: set `network.lan` in its blixardd.toml")]
     NoLan,
+    /// `apply` never returns this.
+    #[error("the host is not on the LAN {lan}: set `network.lans.{lan}` in its blixardd.toml")]
+    NoNamedLan { lan: String },
     #[error("the VM has data in shared directories of {host}")]
     SharesElsewhere { host: String },
 }

@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::host::is_image_directory_of;
+use blixard_model::codec::storage::host_images;
 use blixard_types::spec::{OnPartition, Share, ShareProtocol};
-use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{NodeId, STORE_DIR, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +30,8 @@ pub enum DirectoryUse {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sharing {
     pub virtiofs: bool,
-    /// The host directories that may be shared with guests, by absolute path. One with a trailing slash holds images
-    /// instead.
+    /// The host directories that may be shared with guests, by absolute path. The directories of images are encoded
+    /// among them; see [`Self::allows_image`].
     pub directories: BTreeMap<String, DirectoryUse>,
 }
 
@@ -63,7 +65,7 @@ impl ShareRequirement {
     /// What a host must allow in order to share the directories that a VM's spec lists.
     #[must_use]
     pub fn of(spec: &Spec) -> BTreeSet<Self> {
-        let images = spec.places().filter(|path| !is_directory(path));
+        let images = host_images(spec);
         let images = images
             .map(|path| Self { protocol: None, directory: Some((path.to_owned(), DirectoryUse::Write)) });
         spec.shares.iter().map(Self::of_share).chain(images).collect()
@@ -72,7 +74,7 @@ impl ShareRequirement {
     fn of_share(share: &Share) -> Self {
         let access = if share.read_only { DirectoryUse::Read } else { DirectoryUse::Write };
         let directory =
-            (!share.is_store() && is_in_place(&share.source)).then(|| (share.source.clone(), access));
+            (!share.is_store() && share.backing().is_in_place()).then(|| (share.source.clone(), access));
         Self { protocol: Some(share.protocol), directory }
     }
 }
@@ -89,7 +91,7 @@ impl ClusterState {
         };
         let sources = spec
             .writable_shares()
-            .filter(move |share| is_in_place(&share.source) && !is_recorded(share))
+            .filter(move |share| share.backing().is_in_place() && !is_recorded(share))
             .map(|share| share.source.as_str());
         sources.filter(move |source| settings.is_none_or(|own| !own.disposable.contains(*source)))
     }
@@ -140,16 +142,16 @@ impl Sharing {
         requirements.into_iter().try_for_each(|requirement| self.grant(requirement))
     }
 
-    /// Each has a trailing slash.
-    pub fn image_directories(&self) -> impl Iterator<Item = &String> {
-        self.directories.keys().filter(|path| is_directory(path))
+    /// Whether one of the host's `image_directories` contains this absolute image.
+    pub fn allows_image(&self, image: &str) -> bool {
+        self.directories.keys().any(|entry| is_image_directory_of(entry, image))
     }
 
     fn grant(&self, requirement: &ShareRequirement) -> Result<(), NoShare> {
         if let Some((directory, wanted)) = &requirement.directory {
             match self.directories.get(directory) {
                 _ if requirement.protocol.is_none() => {
-                    if !self.image_directories().any(|above| directory.starts_with(above)) {
+                    if !self.allows_image(directory) {
                         return Err(NoShare::NoImageDirectory { image: directory.clone() });
                     }
                 }

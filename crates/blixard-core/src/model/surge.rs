@@ -5,13 +5,12 @@
 
 use std::fmt;
 
+pub use blixard_model::codec::surge::{first_name, second_name};
 use blixard_types::spec::UpdateStrategy;
 use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Step, StepPhase, Vm};
-
-const SUFFIX: &str = "--surge";
 
 /// The name by which a host knows one instance of a VM. After a surge it differs from the VM's ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,18 +59,6 @@ pub enum Surge {
     Move { from: NodeId },
     /// It is being deleted: it has been replaced, has failed, or is no longer needed.
     Ending,
-}
-
-/// The name of a VM's second instance, unless that would be too long.
-#[must_use]
-pub fn second_name(id: &VmId) -> Option<VmId> {
-    VmId::new(id.tenant().clone(), format!("{}{SUFFIX}", id.name()).parse().ok()?).ok()
-}
-
-/// The inverse of [`second_name`].
-#[must_use]
-pub fn first_name(id: &VmId) -> Option<VmId> {
-    VmId::new(id.tenant().clone(), id.name().as_str().strip_suffix(SUFFIX)?.parse().ok()?).ok()
 }
 
 impl ClusterState {

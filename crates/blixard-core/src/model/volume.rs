@@ -17,8 +17,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::spec::VolumeKind;
-use blixard_types::spec::is_in_place;
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +58,12 @@ pub struct Volume {
     pub before_import: Option<DataId>,
 }
 
+impl HasBacking for Volume {
+    fn backing(&self) -> Backing<'_> {
+        Backing::decode(&self.image)
+    }
+}
+
 impl Volume {
     /// The host whose disk has the image.
     #[must_use]
@@ -66,7 +73,7 @@ impl Volume {
 
     /// The space that the image takes in the state directory of `node`.
     pub(crate) fn disk_mib(&self) -> u64 {
-        if self.rbd.is_some() || is_in_place(&self.image) { 0 } else { self.size_mib }
+        if self.rbd.is_some() || self.backing().is_in_place() { 0 } else { self.size_mib }
     }
 }
 
@@ -247,7 +254,7 @@ impl ClusterState {
     pub fn needs(&self, id: &VmId, spec: &Spec) -> Usage {
         let new = self
             .local_volumes(id, spec)
-            .filter(|(_, own, record)| record.is_none() && !is_in_place(&own.image));
+            .filter(|(_, volume, record)| record.is_none() && !volume.backing().is_in_place());
         let new_mib = new.map(|(_, wanted, _)| wanted.size_mib).sum();
         Usage::of(spec).and(Usage { disk_mib: new_mib, ..Usage::default() })
     }

@@ -1,5 +1,7 @@
 //! Volume images on a host's disk.
 
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::spec::{Account, FileSystem, NoAccount};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
@@ -45,6 +47,12 @@ pub struct VolumeImage {
     pub label: Option<String>,
     /// Whether it is a share that the hypervisor itself serves, under its account.
     pub is_9p: bool,
+}
+
+impl HasBacking for VolumeImage {
+    fn backing(&self) -> Backing<'_> {
+        Backing::decode(&self.image)
+    }
 }
 
 /// The lifetime and origin of a volume's disk image.

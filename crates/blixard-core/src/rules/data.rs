@@ -11,8 +11,8 @@ mod restore;
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::is_directory;
-use blixard_types::spec::is_in_place;
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
 
 use crate::model::access::QuotaResource;
@@ -130,7 +130,8 @@ impl ClusterState {
         // A path that the VM no longer declares is the user's again, or an ordinary share.
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         let is_left = |image: &str| {
-            is_in_place(image) && spec.is_some_and(|spec| spec.places().all(|own| own != image))
+            Backing::decode(image).is_in_place()
+                && spec.is_some_and(|spec| spec.places().all(|volume| volume != image))
         };
         let created =
             self.volumes_of(id).filter(|(_, volume)| !is_left(&volume.image)).filter(|(name, volume)| {
@@ -330,7 +331,7 @@ impl ClusterState {
 
 /// Only an image can leave its host.
 fn check_only_images(export: &Operation) -> Result<(), Rejection> {
-    let share = export.volumes.iter().find(|(_, own)| is_directory(&own.image));
+    let share = export.volumes.iter().find(|(_, volume)| volume.backing().is_directory());
     share.map_or(Ok(()), |(name, _)| {
         Err(VolumeRejection::IsShare { id: VolumeId { vm: export.vm.clone(), name: name.clone() } }.into())
     })

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::codec::host::lan_constraint;
 use blixard_types::spec::{Constraint, Hypervisor, KvmUse, VolumeKind};
-use blixard_types::spec::{ConstraintOperator, LABEL_LANS};
 use blixard_types::{NodeId, Spec, TenantName, VolumeName};
 
 use crate::model::pending::RefusalReason;
@@ -56,11 +56,7 @@ pub(crate) struct HostRequirement {
 
 impl HostRequirement {
     pub(crate) fn of(system: &str, spec: &Spec) -> Self {
-        let lans = spec.lans().map(|(name, _)| Constraint {
-            label: format!("{LABEL_LANS}{name}"),
-            operator: ConstraintOperator::Exists,
-            values: Vec::new(),
-        });
+        let lans = spec.lans().map(|(name, _)| lan_constraint(name));
         Self {
             system: system.to_owned(),
             tenant: spec.tenant.clone(),

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Backing;
 use blixard_types::VmId;
-use blixard_types::spec::{Spec, VolumeKind, is_in_place, paths_overlap};
+use blixard_types::spec::{Spec, VolumeKind, paths_overlap};
 
 use super::host::{self, HostRequirement};
 use crate::model::rejection::{Rejection, VolumeRejection};
@@ -16,7 +17,7 @@ fn written(spec: &Spec) -> impl Iterator<Item = (&str, bool)> {
     let shares =
         spec.writable_shares().filter(|own| spec.volume_of(own).is_none()).map(|own| own.source.as_str());
     let shared = spec.volumes_of(VolumeKind::Shared).map(|(_, own)| own.image.as_str());
-    let others = shares.chain(shared).filter(|path| is_in_place(path));
+    let others = shares.chain(shared).filter(|path| Backing::decode(path).is_in_place());
     spec.places().map(|path| (path, true)).chain(others.map(|path| (path, false)))
 }
 
@@ -34,7 +35,7 @@ impl ClusterState {
             .iter()
             .flat_map(|(id, all)| all.values().map(move |own| (id, (own.image.as_str(), true))));
         let mut all: Vec<_> = specs.flat_map(|(id, spec)| written(spec).map(move |own| (id, own))).collect();
-        all.extend(records.filter(|(_, (path, _))| is_in_place(path)));
+        all.extend(records.filter(|(_, (path, _))| Backing::decode(path).is_in_place()));
         for (&vm, spec) in defined {
             for (path, is_volume) in written(spec) {
                 let conflict = all.iter().find(|&&(other, (theirs, is_theirs_volume))| {
@@ -45,7 +46,7 @@ impl ClusterState {
                     };
                     (is_volume || is_theirs_volume)
                         && paths_overlap(path, theirs)
-                        && !(path.trim_end_matches('/') == theirs.trim_end_matches('/') && is_own())
+                        && !(Backing::decode(path).path() == Backing::decode(theirs).path() && is_own())
                 });
                 if let Some(&(other, _)) = conflict {
                     found.push(VolumeRejection::Overlaps {

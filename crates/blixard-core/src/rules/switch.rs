@@ -1,19 +1,12 @@
 //! Which generations a running guest can activate without a reboot. See docs/design/switching.md.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use blixard_types::spec::LABEL_BOOT;
+use blixard_model::codec::{SpecLabels, SwitchOrder};
 use blixard_types::{GenerationNumber, Sha256Hash, Spec, VmId};
 
 use super::in_place::guest_view;
 use crate::model::{ClusterState, Feature, HealthHistory, HealthStatus, Phase, Run, Vm};
-
-/// Counts the uses of `deploy --restart`. Each deployment copies it from the VM's current spec.
-pub const LABEL_RESTARTS: &str = "blixard/boot.restarts";
-/// Only in a host's copy of a spec. A guest can switch between generations that have the same value.
-pub const LABEL_BOOT_KEY: &str = "blixard/boot-key";
-/// Only in a host's copy of a spec, if the guest may switch to it: whether that generation has been healthy.
-pub const LABEL_PROVEN: &str = "blixard/switch-proven";
 
 /// The keys of a spec that only a restart can change.
 pub(crate) fn boot_view(spec: &Spec) -> Spec {
@@ -73,16 +66,16 @@ impl ClusterState {
         let Some(old) = self.switching_spec(vm, vm.run.generation()?).map(boot_view) else {
             return Some("the guest has booted without the strategy `switch`".to_owned());
         };
-        let differs = |key: &str| old.labels.get(key) != new.labels.get(key);
-        let parts =
-            new.labels.keys().filter(|key| differs(key)).filter_map(|key| key.strip_prefix(LABEL_BOOT));
-        let parts: Vec<_> = parts.map(|name| name.replace('-', " ")).collect();
+        let old_parts = old.runner_facts().boot_parts;
+        let mut new_parts = new.runner_facts().boot_parts;
+        new_parts.retain(|name, hash| old_parts.get(name) != Some(hash));
+        let parts: Vec<_> = new_parts.keys().map(|name| name.replace('-', " ")).collect();
         let changed = match parts.split_last() {
             Some((last, others @ [_, ..])) => format!("the {} and the {last} change", others.join(", the ")),
             _ => format!("the {} changes", parts.concat()),
         };
         let reasons = [
-            (differs(LABEL_RESTARTS), "`--restart` was given"),
+            (old.forced_restarts() != new.forced_restarts(), "`--restart` was given"),
             (!parts.is_empty(), &changed),
             (old != new, "a setting of the VM changes"),
             (!self.may_switch(vm, goal), "a secret changes"),
@@ -94,27 +87,21 @@ impl ClusterState {
     }
 
     /// Tells the VM's host whether it may switch to the target generation.
-    pub(crate) fn label_switch(&self, id: &VmId, vm: &Vm, labels: &mut BTreeMap<String, String>) {
-        labels.retain(|key, _| key != LABEL_BOOT_KEY && key != LABEL_PROVEN);
-        let Some((key, target)) = self.boot_key(vm, vm.target).zip(vm.target_generation()) else { return };
-        labels.insert(LABEL_BOOT_KEY.to_owned(), key.to_string());
+    pub(crate) fn switch_order(&self, id: &VmId, vm: &Vm) -> Option<SwitchOrder> {
+        let boot_key = self.boot_key(vm, vm.target)?.to_string();
         // A guest that still boots cannot switch.
         let is_booted = matches!(&vm.run, Run::Placed { phase: Phase::Running { health, .. }, .. } if *health != HealthStatus::Pending);
-        if is_booted && !self.rolls_data_back(id) {
-            labels.insert(
-                LABEL_PROVEN.to_owned(),
-                (target.health_history == HealthHistory::EverHealthy).to_string(),
-            );
-        }
+        Some(SwitchOrder {
+            boot_key,
+            may_switch: is_booted && !self.rolls_data_back(id),
+            is_proven: vm.target_generation()?.health_history == HealthHistory::EverHealthy,
+        })
     }
 
-    /// The value of [`LABEL_RESTARTS`] for the next generation of a VM or group.
+    /// The number of uses of `deploy --restart`, for the next generation of a VM or group.
     #[must_use]
     pub fn forced_restarts(&self, workload: &VmId, forces_another: bool) -> u64 {
         let specs = self.members_of(workload).into_iter().filter_map(|(_, vm)| self.target_spec(vm));
-        let counts = specs.map(|spec| {
-            spec.labels.get(LABEL_RESTARTS).and_then(|count| count.parse().ok()).unwrap_or(0_u64)
-        });
-        counts.max().map_or(0, |count| count.saturating_add(forces_another.into()))
+        specs.map(Spec::forced_restarts).max().map_or(0, |count| count.saturating_add(forces_another.into()))
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use blixard_model::Backing;
 use blixard_types::spec::VolumeKind;
-use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use crate::model::command::VmDefinition;
@@ -61,7 +61,9 @@ impl ClusterState {
                 }
                 let Some((_, record)) = found else { continue };
                 let (old, new) = (&record.image, &volume.image);
-                let is_fixed = is_in_place(old) || is_in_place(new) || is_directory(old) != is_directory(new);
+                let is_fixed = Backing::decode(old).is_in_place()
+                    || Backing::decode(new).is_in_place()
+                    || Backing::decode(old).is_directory() != Backing::decode(new).is_directory();
                 match (&record.rbd, volume.kind) {
                     (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {
                         if old != new && (is_fixed || (owner, own) == (vm, &name)) {

@@ -13,6 +13,7 @@ use blixard_core::model::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
 use blixard_core::model::{CachedVm, ClusterState, EvaluationKey, FlakeName};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
 use blixard_core::store::gc_roots::build_root;
+use blixard_model::codec;
 use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
 
@@ -70,13 +71,16 @@ async fn rooted_runners(server: &Server, builder: &Builder) -> BTreeSet<StorePat
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
-        let stored = state.specs.get(&vm.spec)?;
-        let mut spec = vm.rollout.to_json_with_spec(stored).ok()?;
-        vm.data.write(&mut spec, stored);
+        let definition = codec::decode(state.specs.get(&vm.spec)?, &vm.rollout, &vm.data);
         let CachedVm { attribute, drv, out, system, .. } = vm.clone();
-        // The cache does not store `output`, so use a fixed value. It appears only in validation errors, and a cache
-        // entry with errors is treated as a miss.
-        Some(EvaluatedVm { output: FlakeOutput::Microvms, attribute, drv, out, system, spec })
+        // The cache does not store `output`. It matters only for a guest of `microvm.vms` and in validation errors, and a
+        // cache entry with errors is treated as a miss.
+        let output = if definition.runner.declared_in.is_some() {
+            FlakeOutput::Configurations
+        } else {
+            FlakeOutput::Microvms
+        };
+        Some(EvaluatedVm { output, attribute, drv, out, system, spec: codec::encode_written(&definition) })
     };
     let evaluation = state.evaluations.get(key)?;
     let vms = evaluation.vms.iter().map(vm).collect::<Option<Vec<_>>>()?;
@@ -96,8 +100,8 @@ pub(super) fn entry(key: EvaluationKey, found: &Validated) -> Option<CacheEvalua
             out,
             system,
             spec: vm.spec.digest().ok()?,
-            rollout: vm.rollout.clone(),
-            data: vm.data.clone(),
+            rollout: codec::encode_rollout(&vm.definition),
+            data: codec::encode_data_settings(&vm.definition),
         })
     };
     let vms = found.vms.iter().map(vm).collect::<Option<_>>()?;

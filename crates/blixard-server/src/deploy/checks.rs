@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, features, older_commit, refusals, replicas};
+use blixard_core::deploy::{dry_run, older_commit, refusals, replicas};
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
@@ -39,8 +39,9 @@ impl Resolved {
         // The order of the other VMs would reveal which VMs their tenants have.
         flake.rollout.settings = replicas::settings(&vms);
         flake.rollout.protection = replicas::protection(&vms);
+        flake.rollout.data.settings = replicas::data_settings(&state, &vms);
         let expanded = replicas::expand(vms.clone());
-        let (_, renames) = self.plan_outgoing(&mut flake, &expanded);
+        let renames = self.plan_outgoing(&mut flake, &expanded);
         let mut refused = refusals::unavailable(
             &state,
             flake.identity(),
@@ -88,7 +89,7 @@ impl Resolved {
 
     pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
         let store = &self.server.state;
-        store.read(|state| features::check(state, vms, flake.named.as_ref(), &flake.rollout))?;
+
         refuse_first(self.bad_schedules(flake, vms))?;
         self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
         let specs = specs(vms);
@@ -116,7 +117,8 @@ impl Resolved {
             .protection
             .iter()
             .filter_map(|(vm, own)| Some((vm, own.backup.as_ref()?.schedule.as_ref()?)));
-        let of_verifications = vms.iter().filter_map(|own| Some((&own.vm, own.data.verify.as_ref()?)));
+        let of_verifications =
+            vms.iter().filter_map(|vm| Some((&vm.vm, vm.definition.backup.as_ref()?.verify.as_ref()?)));
         let now = self.server.clock.wall();
         let all = of_tasks.chain(of_backups).chain(of_verifications);
         all.filter_map(|(vm, own)| Some(DeployError::Schedule(vm.clone(), DueTimes::check(own, now).err()?)))
@@ -252,9 +254,9 @@ fn is_part_of(error: &DeployError, other: &Rejection, vms: &[ValidatedVm]) -> bo
         // Validation reports a conflict within the flake, unless one of its VMs is invalid.
         (DeployError::Invalid(errors), Rejection::Claimed { claim, owner, .. }) => {
             let mut claims = vms.iter().filter(|own| own.vm == *owner).flat_map(|own| own.spec.claims());
-            claims.find(|own| own.stored_text() == *claim).is_some_and(|claim| {
-                errors.iter().any(|own| own.problem.to_string().contains(&format!("{claim} is already used")))
-            })
+            claims
+                .find(|own| own.stored_text() == *claim)
+                .is_some_and(|claim| errors.iter().any(|error| error.claim.as_ref() == Some(&claim)))
         }
         _ => other.to_string() == error.to_string(),
     }

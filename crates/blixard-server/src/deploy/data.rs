@@ -15,7 +15,6 @@ use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::nix::Selection;
-use blixard_core::rules::groups::workloads_of;
 use blixard_types::{NodeId, RepositoryName, TenantName, VmId};
 use futures_util::StreamExt;
 use tonic::Status;
@@ -43,22 +42,19 @@ impl Resolved {
         })
     }
 
-    /// Returns whether some server is too old for the VMs' settings, which are then left out, and the refused renames.
-    pub(super) fn plan_outgoing(&self, flake: &mut Flake, vms: &[ValidatedVm]) -> (bool, Vec<Rejection>) {
-        let workloads = workloads_of(&flake.vms, &flake.rollout.settings);
-        let own = vms.iter().filter(|own| !own.data.is_default());
-        let settings: BTreeMap<_, _> =
-            own.filter_map(|own| Some(((*workloads.get(&own.vm)?).clone(), own.data.clone()))).collect();
+    /// Adds the renames and the pruned VMs to the deployment, and returns the refused renames.
+    pub(super) fn plan_outgoing(&self, flake: &mut Flake, vms: &[ValidatedVm]) -> Vec<Rejection> {
         self.server.state.read(|state| {
-            // A sign-in is never left out. The check of features refuses it.
-            if !state.has(Feature::Handovers) && settings.values().all(|own| own.http.is_empty()) {
-                return (!settings.is_empty(), Vec::new());
+            if !state.has(Feature::Handovers) {
+                return Vec::new();
             }
             let gone = self.gone(state, flake);
             let (renames, refused) = renames::plan(state, vms, &flake.rollout, gone.as_ref());
-            let pruned = gone.filter(|_| self.order.prune).unwrap_or_default();
-            *flake.rollout.data = DeployData { settings, pruned, renames, ..DeployData::default() };
-            (false, refused)
+            flake.rollout.data.renames = renames;
+            if self.order.prune {
+                flake.rollout.data.pruned = gone.unwrap_or_default();
+            }
+            refused
         })
     }
 
@@ -82,14 +78,15 @@ impl Resolved {
         }
         let data = &mut flake.rollout.data;
         let mut repositories: BTreeMap<_, Vec<&VmId>> = BTreeMap::new();
-        for own in vms.iter().filter(|own| {
-            !own.data.starts_empty
-                && (found.adopting.contains(&own.vm) || found.empty.iter().any(|empty| empty.vm == own.vm))
-        }) {
-            let owner = data.renames.get(&own.vm).unwrap_or(&own.vm);
-            let is_new = self.server.state.read(|state| !state.volumes.contains_key(owner));
-            if let Some(backup) = own.rollout.protection.backup.as_ref().filter(|_| is_new) {
-                repositories.entry((own.vm.tenant(), &backup.to)).or_default().push(&own.vm);
+        for ValidatedVm { vm, definition, .. } in vms {
+            let Some(backup) = definition.backup.as_ref().filter(|backup| !backup.start_empty) else {
+                continue;
+            };
+            let may_start_empty =
+                found.adopting.contains(vm) || found.empty.iter().any(|empty| empty.vm == *vm);
+            let owner = data.renames.get(vm).unwrap_or(vm);
+            if may_start_empty && self.server.state.read(|state| !state.volumes.contains_key(owner)) {
+                repositories.entry((vm.tenant(), &backup.to)).or_default().push(vm);
             }
         }
         for (repository, vms) in repositories {
@@ -142,7 +139,7 @@ impl Resolved {
                 );
             } else {
                 data.foreign_backups.insert(id.clone(), newest.taken);
-                found.notes.retain(|note| note.vm != *id || !note.text.contains("starts empty, unless"));
+                found.withdraw_empty_starts(id);
                 found.warn(id, &format!("it waits, because only another cluster has backups of it; {restore}, or `blixard volume choose {id} --empty`"));
             }
         }

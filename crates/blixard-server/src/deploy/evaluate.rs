@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::deploy::cache_key::cache_key;
-use blixard_core::deploy::features::omit_live_migration;
+use blixard_core::deploy::features::{self, omit_live_migration};
 use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
 use blixard_core::model::command::{CacheEvaluation, DeployRollout};
-use blixard_core::model::{FlakeName, NamedFlake};
+use blixard_core::model::{ClusterState, FlakeName, NamedFlake};
 use blixard_core::ports::nix::{
     self, EvaluateError, EvaluationOptions, NixProgress, PartialResult, ProgressSink,
 };
-use blixard_core::rules::switch::LABEL_RESTARTS;
+use blixard_model::codec::{self, SpecLabels};
+use blixard_model::definition::UpdateStrategy;
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
 
@@ -70,7 +71,10 @@ impl Resolved {
         let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
         let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
             self.observer.progress(DeployProgress::Cached).await;
-            self.suggest_settings(|| found.vms.iter().map(|vm| serde_json::json!(vm.spec)).collect()).await;
+            self.suggest_settings(|| {
+                found.vms.iter().map(|vm| codec::encode_written(&vm.definition)).collect()
+            })
+            .await;
             (found, None)
         } else {
             let has_warned = Arc::default();
@@ -83,16 +87,22 @@ impl Resolved {
         };
         let Validated { mut vms, missing, configurations, name, on_failure } = found;
         let counts_restarts = self.count_restarts(&mut vms);
-        let (mut flake, mut vms) = self.flake_of(vms, configurations, name)?;
-        flake.rollout.on_failure = on_failure;
+        // The version may rise at any time. So one state decides which keys are stored, refused and omitted.
+        let (mut flake, supported, omissions) = self.server.state.read(|state| {
+            let mut flake = self.flake_of(state, &vms, configurations, name)?;
+            flake.rollout.on_failure = on_failure;
+            let supported = features::check(state, &vms, flake.named.as_ref(), &flake.rollout);
+            Ok::<_, DeployError>((flake, supported, features::omissions(state, &vms)))
+        })?;
+        let mut vms = replicas::expand(vms);
         *previewed = self.order.is_preview.then(|| flake.clone());
         if is_first_attempt {
             self.announce_affected(&flake);
         }
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         super::checks::check_roles(&self.order.grants, &vms)?;
-        let (drops_settings, refused) = self.plan_outgoing(&mut flake, &vms);
-        blixard_core::rules::refuse_first(refused)?;
+        supported?;
+        blixard_core::rules::refuse_first(self.plan_outgoing(&mut flake, &vms))?;
         self.check_limits(&flake, &vms).await?;
         // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
         let is_adjusted = self
@@ -100,55 +110,51 @@ impl Resolved {
             .state
             .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
-        for note in self.describe_data(&mut flake, &vms).await?.iter().filter(|_| is_first_attempt) {
-            self.observer.progress(DeployProgress::Message(note.to_string())).await;
+        let notes = self.describe_data(&mut flake, &vms).await?;
+        let is_cacheable = !is_adjusted && !counts_restarts && omissions.is_empty();
+        if is_first_attempt {
+            for message in omissions.into_iter().chain(notes.iter().map(ToString::to_string)) {
+                self.observer.progress(DeployProgress::Message(message)).await;
+            }
         }
-        Ok(Evaluated {
-            flake,
-            vms,
-            missing,
-            cache_entry: cache_entry.filter(|_| !is_adjusted && !counts_restarts && !drops_settings),
-        })
+        Ok(Evaluated { flake, vms, missing, cache_entry: if is_cacheable { cache_entry } else { None } })
     }
 
-    /// Also returns the VMs with each replica.
+    /// In `vms`, a group is still one VM.
     fn flake_of(
         &self,
-        vms: Vec<ValidatedVm>,
+        state: &ClusterState,
+        vms: &[ValidatedVm],
         configurations: Option<Vec<String>>,
         name: Option<FlakeName>,
-    ) -> Result<(Flake, Vec<ValidatedVm>), DeployError> {
+    ) -> Result<Flake, DeployError> {
         let source = &self.order.source;
         let rollout = DeployRollout {
-            settings: replicas::settings(&vms),
             commit: source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone()),
-            protection: replicas::protection(&vms),
-            routes: replicas::routes(&vms),
+
             gitops: self.order.gitops.clone(),
-            ..DeployRollout::default()
+            ..replicas::rollout(state, vms)
         };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
-        size::check_count(replicas::count(&vms))?;
-        let previewed = if self.order.is_preview { vms.clone() } else { Vec::new() };
-        let vms = replicas::expand(vms);
-        let flake = Flake {
+        size::check_count(replicas::count(vms))?;
+        let previewed = if self.order.is_preview { vms.to_vec() } else { Vec::new() };
+        Ok(Flake {
             location: self.order.location.clone(),
             named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
             rollout,
-            vms: vms.iter().map(|validated| validated.vm.clone()).collect(),
+            vms: vms.iter().flat_map(replicas::member_ids).collect(),
             configurations,
             previewed,
-        };
-        Ok((flake, vms))
+        })
     }
 
     /// Returns whether it has altered a spec.
     fn count_restarts(&self, vms: &mut [ValidatedVm]) -> bool {
         let mut is_altered = false;
-        for own in vms.iter_mut().filter(|own| own.spec.switches()) {
-            let count = self.server.state.read(|state| state.forced_restarts(&own.vm, self.order.restarts));
+        for vm in vms.iter_mut().filter(|vm| vm.definition.update.strategy == UpdateStrategy::Switch) {
+            let count = self.server.state.read(|state| state.forced_restarts(&vm.vm, self.order.restarts));
             if count > 0 {
-                own.spec.labels.insert(LABEL_RESTARTS.to_owned(), count.to_string());
+                vm.spec.set_forced_restarts(count);
                 is_altered = true;
             }
         }
@@ -207,9 +213,12 @@ impl Resolved {
         }
         self.suggest_settings(|| vms.iter().map(|vm| vm.spec.clone()).collect()).await;
         if self.order.is_preview {
-            let valid = vms.iter().cloned().filter_map(salvage).collect();
-            *previewed =
-                self.flake_of(valid, configurations.clone(), name.clone()).ok().map(|(flake, _)| flake);
+            let valid: Vec<_> = vms.iter().cloned().filter_map(salvage).collect();
+            *previewed = self
+                .server
+                .state
+                .read(|state| self.flake_of(state, &valid, configurations.clone(), name.clone()))
+                .ok();
         }
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;

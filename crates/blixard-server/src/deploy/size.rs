@@ -81,8 +81,6 @@ mod tests {
     use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
-    use blixard_types::spec::DataSettings;
-    use blixard_types::spec::Rollout;
     use blixard_types::{ClusterId, LogPosition, RequestId, Spec, StorePath};
 
     use super::*;
@@ -120,13 +118,12 @@ mod tests {
     fn admitted(count: usize) -> Vec<ValidatedVm> {
         let name = "n".repeat(40);
         let vm = |number: usize| ValidatedVm {
-            data: DataSettings::default(),
             vm: format!("{name}/{name}-{number}").parse().unwrap(),
             drv: store_path(&format!("microvm-{name}-{number}.drv")),
             out: store_path(&format!("microvm-{name}-{number}")),
             system: "x86_64-linux".to_owned(),
+            definition: blixard_model::codec::decode_spec(&Spec::minimal(1, 512)).into(),
             spec: Spec::minimal(1, 512),
-            rollout: Rollout::default(),
         };
         (0..count).map(vm).collect()
     }
@@ -177,13 +174,12 @@ mod tests {
             "resources": { "memoryMib": 512 << (number % 3), "overheadMib": 1280, "vcpus": 1 + number % 2 },
         });
         ValidatedVm {
-            data: DataSettings::default(),
             vm: name.parse().unwrap(),
             drv: path(format!("{name}.drv")),
             out: path(name.clone()),
             system: "x86_64-linux".to_owned(),
+            definition: blixard_model::codec::decode_spec(&Spec::from_json(&spec).unwrap()).into(),
             spec: Spec::from_json(&spec).unwrap(),
-            rollout: Rollout::default(),
         }
     }
 

@@ -11,7 +11,6 @@ use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;
 use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
-use blixard_types::spec::{DataSettings, Rollout};
 use blixard_types::{ClusterId, Spec};
 use ed25519_dalek::{Signer as _, SigningKey};
 use futures_util::FutureExt as _;
@@ -148,13 +147,12 @@ fn deployer_of_shop() -> Grants {
 fn validated(name: &str, vm: &EvaluatedVm, spec: Spec) -> ValidatedVm {
     let EvaluatedVm { drv, out, system, .. } = vm.clone();
     ValidatedVm {
-        data: DataSettings::default(),
         vm: name.parse().unwrap(),
         drv,
         out,
         system,
+        definition: blixard_model::codec::decode_spec(&spec).into(),
         spec,
-        rollout: Rollout::default(),
     }
 }
 

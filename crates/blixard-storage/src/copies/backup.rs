@@ -29,8 +29,8 @@ use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_core::time::UnixMillis;
+use blixard_model::codec::HasBacking;
 use blixard_types::VolumeName;
-use blixard_types::spec::is_directory;
 use serde::{Deserialize, Serialize};
 
 use super::shares::files_in;
@@ -113,7 +113,7 @@ impl DiskCopies {
         let (mut chains, shares) =
             last.map(|last| (last.manifest.volumes, last.manifest.shares)).unwrap_or_default();
         let mut images = job.clone();
-        images.order.volumes.retain(|_, own| !is_directory(&own.image));
+        images.order.volumes.retain(|_, volume| !volume.backing().is_directory());
         let has_shares = images.order != job.order;
         if has_shares {
             chains.clear();

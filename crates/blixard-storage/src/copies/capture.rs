@@ -14,7 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget};
-use blixard_types::spec::is_directory;
+use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
@@ -78,7 +78,7 @@ impl DiskCopies {
         let in_ceph = self.capture_rbd(job, &work, attached).await?;
         let (vm, mut volumes, dir, attached) =
             (job.vm.clone(), job.order.volumes.clone(), work.clone(), attached.clone());
-        volumes.retain(|name, own| !job.order.rbd.contains_key(name) && !is_directory(&own.image));
+        volumes.retain(|name, volume| !job.order.rbd.contains_key(name) && !volume.backing().is_directory());
         let may_clone = may_clone && in_ceph.is_empty();
         let state_dir = self.volumes.state_dir.clone();
         let (live, idle, clones) = blocking(move || {

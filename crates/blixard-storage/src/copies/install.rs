@@ -12,7 +12,7 @@ use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Images;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
-use blixard_types::spec::{is_directory, is_in_place};
+use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 
 use super::file::{self, Pair};
@@ -86,13 +86,13 @@ impl Installation {
         let images: Vec<_> = images.collect();
         self.work.clear_conflicts(&images)?;
         for wanted in &images {
-            if is_directory(&wanted.image) || image_in(&self.copies, &wanted.name).exists() {
+            if wanted.backing().is_directory() || image_in(&self.copies, &wanted.name).exists() {
                 // An imported disk would replace the restored image at the next start.
                 let import = crate::import::import_name(&wanted.name);
                 if self.work.register.entries().all(|(_, entry)| entry.image != import) {
                     keep_replaced(&self.work.vm_dir, &wanted.name, &import)?;
                 }
-                if is_directory(&wanted.image) {
+                if wanted.backing().is_directory() {
                     self.work.prepare_share(wanted, false)?;
                 } else {
                     self.make_room(wanted)?;
@@ -171,9 +171,9 @@ impl DiskCopies {
         for (name, own) in &volumes {
             let dir =
                 kept.as_ref().filter(|(_, kept)| kept.volumes.contains(name)).map(|(dir, _)| dir.as_path());
-            if is_directory(&own.image) {
+            if own.backing().is_directory() {
                 self.install_share(job, vm, (name, own), dir).await?;
-            } else if is_in_place(&own.image) {
+            } else if own.backing().is_in_place() {
                 self.volumes.claim(vm, name, &own.image, dir.is_some()).await?;
             }
         }

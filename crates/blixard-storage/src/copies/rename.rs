@@ -6,7 +6,7 @@ use std::path::Path;
 use blixard_core::host::shares::share_name;
 use blixard_core::model::data::{Image, Rename};
 use blixard_core::ports::copies::{CopyError, Job};
-use blixard_types::spec::is_own_image;
+use blixard_model::codec::HasBacking;
 use blixard_types::{Epoch, VolumeId};
 
 use super::DiskCopies;
@@ -64,7 +64,7 @@ fn move_volume(
             .map_err(failed("rename", &share))?;
         sync(&home)?;
     }
-    let image = is_own_image(&old.image).then_some((old.image, new.image));
+    let image = old.backing().is_managed_image().then_some((old.image, new.image));
     for (before, after) in image.into_iter().chain([(import_name(&from.name), import_name(&to.name))]) {
         let Some(file) = source.open(&before)?.filter(|_| (&from.vm, &before) != (&to.vm, &after)) else {
             continue;

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use blixard_core::model::data::Image;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::mirror::InPause;
-use blixard_types::spec::{is_directory, is_in_place};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -65,7 +66,7 @@ pub(super) fn is_share_copy(path: &Path) -> bool {
 }
 
 pub(super) fn shares_of(job: &Job) -> impl Iterator<Item = (&VolumeName, &Image)> {
-    job.order.volumes.iter().filter(|(_, own)| is_directory(&own.image))
+    job.order.volumes.iter().filter(|(_, volume)| volume.backing().is_directory())
 }
 
 impl DiskCopies {
@@ -84,7 +85,7 @@ impl DiskCopies {
             {
                 return Err(CopyError::Missing { volume: name.clone(), path: live.display().to_string() });
             }
-            if is_in_place(image) {
+            if Backing::decode(image).is_in_place() {
                 self.volumes.claim(&job.vm, name, image, true).await?;
             }
             pending
@@ -238,7 +239,7 @@ impl DiskCopies {
         }
         let live = self.volumes.share_path(vm, name, &own.image, own.instance);
         let home = make_home(&self.volumes.state_dir, vm)?;
-        let has_data = if is_in_place(&own.image) {
+        let has_data = if own.backing().is_in_place() {
             if *vm != job.vm {
                 return Err(refused(&own.image, "it belongs to another VM").into());
             }

@@ -2,6 +2,7 @@
 
 use super::{Owner, VmDir, unlink};
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
+use blixard_model::codec::HasBacking;
 use blixard_types::spec::OwnNumber;
 use rustix::fs::{CWD, Mode, OFlags, Uid, fchown, openat, readlinkat, symlinkat};
 use rustix::io::Errno;
@@ -21,7 +22,7 @@ impl VmDir {
         owner: Option<Owner>,
     ) -> Result<(), VolumeError> {
         let not_there = || VolumeError::NotThere { volume: wanted.name.clone(), path: path.to_owned() };
-        if !Path::new(path).exists() || wanted.image.starts_with('/') && wanted.image != path {
+        if !Path::new(path).exists() || wanted.backing().is_in_place() && wanted.image != path {
             return Err(not_there());
         }
         lend(path, owner, may_run).map_err(|cause| VolumeError::Disk {
@@ -29,7 +30,7 @@ impl VmDir {
             path: path.to_owned(),
             cause,
         })?;
-        if wanted.image.starts_with('/') {
+        if wanted.backing().is_in_place() {
             return Ok(());
         }
         self.symlink(&wanted.name, &wanted.image, path, owner)

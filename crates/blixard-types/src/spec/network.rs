@@ -142,11 +142,13 @@ impl Visitor<'_> for PortVisitor {
     }
 }
 
-fn port_number<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
+/// Reads a port number.
+pub fn port_number<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
     from.deserialize_u16(PortVisitor)
 }
 
-fn optional_port_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u16>, D::Error> {
+/// Reads a port number or null.
+pub fn optional_port_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u16>, D::Error> {
     Ok(Option::<PortNumber>::deserialize(from)?.map(|port| port.0))
 }
 

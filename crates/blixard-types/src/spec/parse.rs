@@ -271,7 +271,7 @@ impl Spec {
 }
 
 /// Deserializes a written spec, or some of its keys.
-pub(super) fn read<T: serde::de::DeserializeOwned>(json: &Value) -> Result<T, SpecError> {
+pub fn read<T: serde::de::DeserializeOwned>(json: &Value) -> Result<T, SpecError> {
     serde_path_to_error::deserialize(json).map_err(|error| {
         let key = error.path().to_string();
         let key = if key == "." { "spec".to_owned() } else { key };
@@ -320,7 +320,8 @@ pub fn paths_overlap(one: &str, other: &str) -> bool {
     Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }
 
-pub(super) fn check_schema(json: &Value) -> Result<(), SpecError> {
+/// Fails unless the JSON is an object of a supported schema version.
+pub fn check_schema(json: &Value) -> Result<(), SpecError> {
     let Some(object) = json.as_object() else {
         let problem = SpecProblem::Shape(format!("expected an attribute set, got {}", kind_of(json)));
         return Err(SpecError { key: "spec".to_owned(), problem });

@@ -36,8 +36,8 @@ pub struct Backup {
     pub keep: Keep,
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it is the default of an optional field")]
-fn nightly() -> Option<Schedule> {
+/// The default of `backup.schedule`.
+pub fn nightly() -> Option<Schedule> {
     Some(Schedule::nightly())
 }
 

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::parse::extend_schema;
+pub use self::parse::parse_after;
 use super::{Claim, Protection, Routes, Spec, VmKind, VolumeKind};
 use crate::VmId;
 

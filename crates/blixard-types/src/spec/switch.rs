@@ -18,6 +18,10 @@ impl Spec {
 
     pub(super) fn enable_switch(&mut self) -> Result<(), SpecError> {
         self.labels.insert(LABEL_SWITCH.to_owned(), true.to_string());
+        self.check_switch()
+    }
+
+    pub(super) fn check_switch(&self) -> Result<(), SpecError> {
         let rule = match self.kind {
             VmKind::Task => "a task is not updated while it runs",
             VmKind::Service if self.agent.is_none() => "this needs the guest agent",

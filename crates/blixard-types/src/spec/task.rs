@@ -20,13 +20,14 @@ const TIMEOUT_MAX_MS: u64 = 30 * 86_400_000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline, description = "")]
-pub(super) struct Timeout(
+pub struct Timeout(
     #[serde(deserialize_with = "units::milliseconds")]
     #[schemars(range(min = 1000, max = TIMEOUT_MAX_MS), transform = units::or_duration)]
     u64,
 );
 
-pub(super) fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+/// Reads `timeoutMs`.
+pub fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     Ok(Option::<Timeout>::deserialize(from)?.map(|timeout| timeout.0))
 }
 

@@ -304,14 +304,3 @@ fn non_object_or_empty_spec_is_rejected() {
     insta::assert_snapshot!(refused(&json!([])), @"spec: expected an attribute set, got a list");
     insta::assert_snapshot!(refused(&json!({})), @"spec: missing field `schema`");
 }
-
-#[test]
-fn committed_json_schema_matches_types() {
-    let schema = serde_json::to_string_pretty(&json_schema()).unwrap() + "\n";
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/spec-v1.schema.json");
-    if std::env::var_os("BLIXARD_UPDATE_SCHEMA").is_some() {
-        std::fs::write(path, &schema).unwrap();
-    }
-    let committed = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(committed == schema, "run BLIXARD_UPDATE_SCHEMA=1 cargo test -p blixard-types and review {path}");
-}

@@ -99,7 +99,8 @@ impl Quantity {
     }
 }
 
-pub(super) fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+/// Reads a duration, with or without a unit.
+pub fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     from.deserialize_any(DURATION)
 }
 
@@ -107,26 +108,30 @@ pub(super) fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D:
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline, description = "")]
-pub(super) struct RestartAfter(
+pub struct RestartAfter(
     #[serde(deserialize_with = "milliseconds")]
     #[schemars(range(max = 86_400_000), transform = or_duration)]
     u64,
 );
 
-pub(super) fn optional_milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+/// Reads a duration or null.
+pub fn optional_milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let duration: Option<RestartAfter> = serde::Deserialize::deserialize(from)?;
     Ok(duration.map(|duration| duration.0))
 }
 
-pub(super) fn mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+/// Reads a size, with or without a unit.
+pub fn mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     from.deserialize_any(SIZE)
 }
 
-pub(super) fn or_duration(schema: &mut Schema) {
+/// Lets an integer's schema accept a duration with a unit.
+pub fn or_duration(schema: &mut Schema) {
     DURATION.allow_string(schema);
 }
 
-pub(super) fn or_size(schema: &mut Schema) {
+/// Lets an integer's schema accept a size with a unit.
+pub fn or_size(schema: &mut Schema) {
     SIZE.allow_string(schema);
 }
 

@@ -2,6 +2,7 @@
 
 use axum::extract::Path;
 use blixard_api::v1::{Node, NodeOverview, NodeState, OverviewRequest, OverviewResponse, Role, UsageRequest};
+use blixard_model::HostSettings;
 use blixard_view::{Label as _, size, size_of_mib};
 use maud::{Markup, html};
 use tonic::Status;
@@ -107,6 +108,8 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
     let vms =
         vm::table(&visit, &name, &widget::empty("No VMs", "No VM of your tenants is on this node.")).await?;
     let events = activity::recent(&visit, "", &name).await?;
+    let labels = facts.terms.as_ref().map(|terms| terms.labels.clone()).unwrap_or_default();
+    let settings = blixard_view::host_settings(&HostSettings::decode(&labels));
     let content = html! {
         header.heading { a.parent href="nodes" { "Nodes" } h1 { (name) } (status::node(&overview)) (actions(&node)) }
         .card.meters {
@@ -114,7 +117,7 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
             (meter("vCPUs allocated", overview.vcpus, |count| count.to_string()))
             (meter("Disk allocated", overview.disk_mib, size_of_mib))
         }
-        (widget::facts(&[
+        (widget::facts_and_settings(&[
             ("Roles", &roles(&node)),
             ("Address", &node.address),
             ("CPU in use", &optional(usage.cpu_cores.map(|cores| format!("{cores:.2} of {} cores", facts.cpus)))),
@@ -123,8 +126,8 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
             ("Kernel", &facts.kernel),
             ("Blixard", &facts.version),
             ("Nix", &facts.nix_version),
-            ("Labels", &widget::labels(facts.terms.iter().flat_map(|terms| &terms.labels))),
-        ]))
+            ("Labels", &widget::labels(&labels)),
+        ], &settings))
         .toolbar #vms { h2 { "VMs" } (visit.listing.search_box("Search VMs")) }
         (vms)
         (events)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use blixard_api::v1::{
     Allocation, ListVolumesRequest, UsageRequest, UsageResponse, Volume, VolumeState, VolumeUsage,
 };
+use blixard_model::Backing;
 use blixard_view::{Label as _, mebibytes, size, volume_usage, volume_use};
 use maud::{Markup, html};
 
@@ -47,7 +48,10 @@ pub(super) async fn table(visit: &Visit, shown: &[&Volume]) -> Markup {
             "" => (node_link(&volume.node), volume.image.as_str()),
             image => (maud::html! { "Ceph" }, image),
         };
-        cells![name, status(volume), place, mebibytes(volume.size_mib), used, image]
+        let size = Backing::decode(&volume.image)
+            .size_mib(volume.size_mib)
+            .map_or_else(|| "unknown".to_owned(), mebibytes);
+        cells![name, status(volume), place, size, used, image]
     });
     widget::table(["Volume", "Status", "Node", "Size", "Used", "Image"], rows)
 }

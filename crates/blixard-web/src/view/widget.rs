@@ -2,6 +2,7 @@
 
 use blixard_api::hint::hint_of;
 use blixard_api::v1::{Allocation, VmPort};
+use blixard_model::codec::labels::is_internal;
 use maud::{Markup, Render, html};
 use tonic::Status;
 
@@ -91,7 +92,8 @@ pub(crate) fn ports(ports: &[VmPort]) -> Markup {
 }
 
 pub(crate) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {
-    html! { @for (key, value) in labels { span.tag { (key) "=" (value) } " " } }
+    let shown = labels.into_iter().filter(|(key, _)| !is_internal(key));
+    html! { @for (key, value) in shown { span.tag { (key) "=" (value) } " " } }
 }
 
 /// A bar that shows which share of a capacity is allocated.
@@ -115,7 +117,13 @@ pub(crate) fn meter(name: &str, allocation: Option<Allocation>, unit: fn(u64) ->
 
 /// Named values. Empty ones are left out.
 pub(crate) fn facts(facts: &[(&str, &dyn Render)]) -> Markup {
-    let rendered = facts.iter().map(|(name, value)| (name, value.render()));
+    facts_and_settings(facts, &[])
+}
+
+/// [`facts`], followed by the optional settings that the CLI shows too.
+pub(crate) fn facts_and_settings(facts: &[(&str, &dyn Render)], settings: &[(&str, String)]) -> Markup {
+    let settings = settings.iter().map(|(name, value)| (*name, value.render()));
+    let rendered = facts.iter().map(|(name, value)| (*name, value.render())).chain(settings);
     html! {
         dl.card.facts {
             @for (name, value) in rendered.filter(|(_, value)| !value.0.is_empty()) {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use blixard_core::deploy::validate::HIDDEN;
 use blixard_core::model::DirectoryUse;
+use blixard_model::codec::host::encode_image_directory;
 use blixard_types::spec::is_plain_directory;
 use serde::Deserialize;
 
@@ -62,7 +63,8 @@ pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: 
 pub(crate) fn uses(host: &Host) -> BTreeMap<String, DirectoryUse> {
     let allowed =
         |shared: &SharedDirectory| if shared.writable { DirectoryUse::Write } else { DirectoryUse::Read };
-    let images = host.image_directories.iter().map(|path| (format!("{path}/"), DirectoryUse::Write));
+    let images =
+        host.image_directories.iter().map(|path| (encode_image_directory(path), DirectoryUse::Write));
     host.shared_directories
         .iter()
         .map(|(path, shared)| (path.clone(), allowed(shared)))

@@ -54,6 +54,7 @@ transcripts![
     backups,
     changes,
     cluster,
+    definitions,
     deployments,
     gitops,
     guests,

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use blixard_model::HostSettings;
 use blixard_view::{node_status, one_line};
 use serde::Serialize;
 
@@ -141,6 +142,9 @@ fn write_details(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     out.field("Raft role", or_nothing(node.raft_role))?;
     out.field("Address", or_nothing(node.address.as_deref().map(one_line)))?;
     out.field("Labels", label_list(&node.labels()))?;
+    for (name, value) in blixard_view::host_settings(&HostSettings::decode(&node.labels())) {
+        out.field(name, value)?;
+    }
     for (name, used) in ["vCPUs", "Memory", "Disk"].into_iter().zip(usage(node)) {
         out.field(name, used)?;
     }

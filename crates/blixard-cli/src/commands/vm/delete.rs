@@ -4,8 +4,9 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{DeleteVmRequest, DeleteVmResponse};
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::VmId;
-use blixard_types::spec::{is_directory, is_in_place};
 use blixard_view::one_line;
 use clap::Args;
 use serde::Serialize;
@@ -110,13 +111,10 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
         volume: volume.volume.clone(),
         node: volume.node.clone(),
         image: if volume.rbd_image.is_empty() { volume.image.clone() } else { volume.rbd_image.clone() },
-        path: if is_in_place(&volume.image) {
-            Some(volume.image.clone())
-        } else {
-            state_dirs
-                .get(&volume.node)
-                .filter(|_| !is_directory(&volume.image))
-                .map(|dir| format!("{dir}/{}", volume.image))
+        path: match volume.backing() {
+            Backing::HostImage(_) | Backing::HostDirectory(_) => Some(volume.image.clone()),
+            Backing::Image(image) => state_dirs.get(&volume.node).map(|dir| format!("{dir}/{image}")),
+            Backing::Directory(_) => None,
         },
     };
     Deleted {
@@ -139,7 +137,7 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
         session.reporter.line(format_args!("kept on {node}: any files in {}", one_line(&dir)));
     }
     for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
-        if is_in_place(image) {
+        if Backing::decode(image).is_in_place() {
             let release = format!("release it with `blixard volume delete {volume} --confirm`");
             session
                 .reporter
@@ -149,7 +147,7 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
         let unknown = || {
             if node == CEPH {
                 format!("the image {image}")
-            } else if is_directory(image) {
+            } else if Backing::decode(image).is_directory() {
                 format!("in shares/{vm} of the state directory")
             } else {
                 format!("vms/{vm}/{image} of the state directory")
@@ -268,7 +266,6 @@ fn write_preview(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) 
     writeln!(out, "{name}: would be deleted (generations: {numbers})")?;
     let action = if volumes { "be deleted, with all other files of the VM" } else { "be kept" };
     writeln!(out, "{name}: its volumes would {action}")?;
-    let line =
-        |Volume { volume, node, size_mib, .. }: &Volume| format!("  {volume}: {size_mib} MiB on {node}");
+    let line = |volume: &Volume| format!("  {}: {} on {}", volume.volume, volume.size_text(), volume.node);
     removed.iter().try_for_each(|volume| writeln!(out, "{}", line(volume)))
 }

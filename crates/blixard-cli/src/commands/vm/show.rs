@@ -63,6 +63,9 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     let resources = resources.map(|(vcpus, memory)| format!("{}, {memory} of memory", count(vcpus, "vCPU")));
     out.field("Resources", or_nothing(resources))?;
     out.field("Interfaces", or_nothing(spec::interfaces(&vm.spec)))?;
+    for (name, value) in spec::definition(&vm.spec).iter().flat_map(blixard_view::vm_settings) {
+        out.field(name, value)?;
+    }
     out.field("Volumes", or_nothing(spec::volumes(&vm.spec)))?;
     out.field("Health check", or_nothing(spec::health(&vm.spec)))?;
     out.field("Labels", label_list(&spec::labels(&vm.spec)))?;

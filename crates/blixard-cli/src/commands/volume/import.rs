@@ -8,7 +8,8 @@ use std::path::PathBuf;
 
 use blixard_api::v1::import_volume_request::{End, Header, Part};
 use blixard_api::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
-use blixard_types::spec::{Spec, VolumeKind, is_directory, is_in_place};
+use blixard_model::Backing;
+use blixard_types::spec::{Spec, VolumeKind};
 use blixard_types::{NameError, VolumeId};
 use blixard_view::one_line;
 use clap::Args;
@@ -90,10 +91,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
 }
 
 fn check_form(ImportVolumeArgs { volume, file, .. }: &ImportVolumeArgs, image: &str) -> Result {
-    let (problem, hint) = match (is_directory(image), file.is_dir()) {
-        _ if is_in_place(image) => (format!("uses {image} in place"), "stop the VM, and put the data there"),
-        (true, false) => ("is a share".to_owned(), "name a directory"),
-        (false, true) => ("is a disk".to_owned(), "name the disk image itself"),
+    let (problem, hint) = match (Backing::decode(image), file.is_dir()) {
+        (Backing::HostImage(_) | Backing::HostDirectory(_), _) => {
+            (format!("uses {image} in place"), "stop the VM, and put the data there")
+        }
+        (Backing::Directory(_), false) => ("is a share".to_owned(), "name a directory"),
+        (Backing::Image(_), true) => ("is a disk".to_owned(), "name the disk image itself"),
         _ => return Ok(()),
     };
     Err(Failure::refused(format!("volume {volume} {problem}")).hint(hint))

@@ -1,7 +1,8 @@
 //! The temporary VM of a rehearsal or a verification. It is an ordinary VM, so it is placed, checked and counted against
 //! the quota like any other.
 
-use blixard_types::spec::{VolumeKind, is_in_place};
+use blixard_model::codec::HasBacking;
+use blixard_types::spec::VolumeKind;
 use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
 
 use super::ApplyContext;
@@ -90,12 +91,12 @@ impl ClusterState {
         };
         let spec = self.vms.get(&clone).and_then(|vm| self.target_spec(vm));
         for (name, own) in spec.into_iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local)) {
-            if let Some(copy) = operation.volumes.get_mut(&name).filter(|copy| is_in_place(&copy.image)) {
+            if let Some(copy) = operation.volumes.get_mut(&name).filter(|copy| copy.backing().is_in_place()) {
                 copy.image.clone_from(&own.image);
             }
         }
         // The temporary VM must never get the real VM's paths.
-        operation.volumes.retain(|_, copy| !is_in_place(&copy.image));
+        operation.volumes.retain(|_, copy| !copy.backing().is_in_place());
         self.record_volumes(&clone, node, &mut operation);
         self.data.operations.insert(id.clone(), operation);
         self.enter_phase(id, OperationPhase::Installing, context);

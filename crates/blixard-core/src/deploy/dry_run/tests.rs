@@ -1,4 +1,3 @@
-use blixard_types::spec::DataSettings;
 use blixard_types::{Revision, Spec};
 
 use super::*;
@@ -11,13 +10,12 @@ use crate::model::{Files, HealthStatus, SourceId};
 fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
     let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
     ValidatedVm {
-        data: DataSettings::default(),
         vm: vm(name),
         drv,
         out,
         system: SYSTEM.to_owned(),
+        definition: blixard_model::codec::decode_spec(&spec).into(),
         spec,
-        rollout: blixard_types::spec::Rollout::default(),
     }
 }
 
@@ -237,7 +235,7 @@ fn prune_spares_vm_taken_over_by_another_flake() {
 #[test]
 fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
     let mut cluster = with_web();
-    let labels = [(LABEL_DECLARED_IN.to_owned(), "server".to_owned())].into();
+    let labels = [("blixard/declared-in".to_owned(), "server".to_owned())].into();
     cluster.deploy("wiki", "a", blixard_types::Spec { labels, ..spec(100) });
     let left = |configuration: &str| {
         let (source, listed) = (SOURCE.parse::<SourceId>().unwrap(), [vm("web")].into());

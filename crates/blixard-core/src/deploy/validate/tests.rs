@@ -306,7 +306,7 @@ fn replica_name_must_not_match_another_attribute() {
 #[test]
 fn name_that_only_resembles_a_replica_is_accepted() {
     let admitted = admit(vec![group("web", 2), group("web-01", 1), group("web-2", 1)]).unwrap();
-    let replicas: Vec<_> = admitted.iter().map(|one| one.rollout.replicas).collect();
+    let replicas: Vec<_> = admitted.iter().map(|one| one.definition.replicas).collect();
     assert_eq!(replicas, [Some(2), Some(1), Some(1)]);
 }
 
@@ -356,12 +356,12 @@ fn shares_and_lans_survive_the_evaluation_cache() {
         "network": { "ipv6": true, "lans": { "iot": {} } },
         "shares": [{ "tag": "My_db", "source": "/srv", "protocol": "9p", "state": true, "mountPoint": "/db" }],
     });
-    let own = admit(vec![evaluated("web", spec(&keys))]).unwrap().remove(0);
-    assert!(own.spec.has_ipv6() && own.spec.is_on_lan() && own.data.starts_stopped);
-    assert_eq!(json!(own.data.mount_points), json!({ "my-db": "/db" }));
-    let mut cached = own.rollout.to_json_with_spec(&own.spec).unwrap();
-    own.data.write(&mut cached, &own.spec);
-    assert_eq!(admit(vec![evaluated("web", cached)]).unwrap(), [own]);
+    let vm = admit(vec![evaluated("web", spec(&keys))]).unwrap().remove(0);
+    let settings = codec::encode_data_settings(&vm.definition);
+    assert!(vm.spec.has_ipv6() && vm.spec.is_on_lan() && settings.starts_stopped);
+    assert_eq!(json!(settings.mount_points), json!({ "my-db": "/db" }));
+    let cached = codec::decode(&vm.spec, &codec::encode_rollout(&vm.definition), &settings);
+    assert_eq!(admit(vec![evaluated("web", codec::encode_written(&cached))]).unwrap(), [vm]);
 }
 
 #[test]
@@ -370,8 +370,8 @@ fn lan_must_not_bypass_a_sign_in_or_reach_a_command_line() {
         json!({ "port": 80, "domains": ["a.example"], "auth": { "vm": "sso", "port": "http", "path": "/" } });
     for (key, value, words) in [
         ("ports", json!({ "http": guarded }), "bypass the sign-in"),
-        ("labels", json!({ "blixard/lan.a b": "auto" }), "a LAN's name"),
-        ("labels", json!({ "blixard/lan.a": "a; b" }), "unicast"),
+        ("network", json!({ "lans": { "a b": {} } }), "a LAN's name"),
+        ("network", json!({ "lans": { "a": { "mac": "a; b" } } }), "unicast"),
     ] {
         let found =
             refused("web", &json!({ "identity": {}, "network": { "lans": { "iot": {} } }, key: value }));

@@ -2,25 +2,25 @@
 //!
 //! A pause is reported as ill health with a reason of a fixed form, which the servers of every release accept.
 
+use blixard_model::codec::reason::{decode_pause, encode_pause};
+
 use super::{Checks, Started, VmMemory, Work};
 use crate::model::HealthStatus;
 use crate::ports::hypervisor::Pause;
 use crate::time::BootMillis;
 
-const PREFIX: &str = "paused: ";
-
 impl HealthStatus {
     /// The health of a paused guest.
     #[must_use]
     pub fn paused(cause: Pause) -> Self {
-        Self::Unhealthy { reason: format!("{PREFIX}{cause}") }
+        Self::Unhealthy { reason: encode_pause(cause) }
     }
 
     /// Why the guest is paused, if it is.
     #[must_use]
     pub fn pause_cause(&self) -> Option<&str> {
         match self {
-            Self::Unhealthy { reason } => reason.strip_prefix(PREFIX),
+            Self::Unhealthy { reason } => decode_pause(reason),
             Self::Pending | Self::Healthy => None,
         }
     }

@@ -1,5 +1,6 @@
 //! Plans the activation of another generation in a running guest. See docs/design/switching.md.
 
+use blixard_model::codec::{SpecLabels, SwitchOrder};
 use blixard_types::{Epoch, GenerationNumber};
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,6 @@ use crate::fencing::assignment::RunIntent;
 use crate::host::unit::ENV_BOOT_KEY;
 use crate::model::{HealthStatus, VmReport};
 use crate::ports::units::{ObservedUnit, UnitState};
-use crate::rules::switch::{LABEL_BOOT_KEY, LABEL_PROVEN};
 use crate::time::BootMillis;
 
 /// Each switch of a unit keeps a closure on the host, and mounts in the guest.
@@ -76,12 +76,9 @@ pub(super) fn or_restart(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, mem
     let (number, drive_bytes) = memory.switch.as_ref().map_or((0, 0), |last| (last.number, last.drive_bytes));
     let is_stuck =
         |last: &SwitchRecord| matches!(last.phase, SwitchPhase::TimedOut | SwitchPhase::NeedsRestart);
-    let can_switch = run.spec.labels.contains_key(LABEL_PROVEN)
-        && run
-            .spec
-            .labels
-            .get(LABEL_BOOT_KEY)
-            .is_some_and(|key| unit.environment.get(ENV_BOOT_KEY) == Some(key))
+    let is_allowed =
+        |order: SwitchOrder| order.may_switch && unit.environment.get(ENV_BOOT_KEY) == Some(&order.boot_key);
+    let can_switch = run.spec.switch_order().is_some_and(is_allowed)
         && unit.state == UnitState::Active
         && number < SWITCHES_MAX
         && !memory.switch_of(unit).is_some_and(is_stuck);
@@ -109,7 +106,7 @@ pub(super) fn step(
     let record = memory.switch.as_ref()?;
     let is_same_guest = memory.switch_of(unit).is_some();
     // No rollback follows if a generation that has been healthy fails. A boot is the way back to it.
-    let is_proven = run.spec.labels.get(LABEL_PROVEN).is_some_and(|value| value == "true");
+    let is_proven = run.spec.switch_order().is_some_and(|order| order.is_proven);
     let failed = |reason: &str| {
         let health = HealthStatus::Unhealthy { reason: format!("the switch failed: {reason}") };
         if is_proven {

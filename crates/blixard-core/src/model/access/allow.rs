@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::storage::host_images;
 use blixard_types::spec::{
     Egress, InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
 };
-use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{Domain, Spec, Subnet, TenantName, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -79,10 +80,8 @@ impl HostResource {
     pub fn of(vm: &VmId, spec: &Spec) -> BTreeSet<Self> {
         let mut used: BTreeSet<Self> =
             spec.ports.values().filter_map(|port| port.publish).map(Self::Port).collect();
-        used.extend(
-            spec.places().filter(|path| !is_directory(path)).map(|path| Self::Image(path.to_owned())),
-        );
-        for share in spec.shares.iter().filter(|share| is_in_place(&share.source)) {
+        used.extend(host_images(spec).map(|path| Self::Image(path.to_owned())));
+        for share in spec.shares.iter().filter(|share| share.backing().is_in_place()) {
             used.insert(Self::Directory(share.source.clone()));
             let is_writable = !share.read_only && !share.is_store();
             used.extend(is_writable.then(|| Self::WritableDirectory(share.source.clone())));

@@ -14,6 +14,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
 use blixard_types::{
     Epoch, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
 };
@@ -36,6 +38,12 @@ pub struct Image {
     pub size_mib: u64,
     /// The instance of the volume that is read or replaced. It means nothing in a snapshot or a backup.
     pub instance: Epoch,
+}
+
+impl HasBacking for Image {
+    fn backing(&self) -> Backing<'_> {
+        Backing::decode(&self.image)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

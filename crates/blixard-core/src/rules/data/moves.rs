@@ -1,13 +1,14 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
-use blixard_types::spec::is_own_image;
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::SpecLabels;
+use blixard_model::codec::reason::MoveFailure;
 use blixard_types::spec::{Hypervisor, MovePolicy, VolumeKind};
 use blixard_types::{NodeId, Spec, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{
-    CPU_DIFFERS, CopySource, Images, Move, MoveMethod, NOT_MIRRORED, Operation, OperationKind,
-    OperationPhase, OperationResult,
+    CopySource, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
 };
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{DataRejection as Refused, Rejection, Unmovable};
@@ -16,11 +17,6 @@ use crate::model::{
     Usage, Vm, VolumeDisposition,
 };
 use crate::rules::host::{self, Gate};
-
-/// The guest module gives this label to a guest whose CPU model does not depend on its host.
-const LABEL_CPU: &str = "blixard/cpu";
-/// It and the conversion of a plain microvm.nix guest give this one to a QEMU guest without `microvm.socket`.
-const LABEL_NO_QMP: &str = "blixard/no-qmp";
 
 impl ClusterState {
     /// The host that a VM would move from, and the images that it would take along. Fails if it can move nowhere.
@@ -61,7 +57,7 @@ impl ClusterState {
         let obstacles = [
             (spec.is_some_and(|spec| spec.placement.move_policy == MovePolicy::Never), Unmovable::Never),
             (spec.is_some_and(|spec| spec.isolated) || self.owner_of(id) != id, Unmovable::Temporary),
-            (self.volumes_of(id).any(|(_, own)| !is_own_image(&own.image)), Unmovable::Place),
+            (self.volumes_of(id).any(|(_, volume)| !volume.backing().is_managed_image()), Unmovable::Place),
             (is_placed && vm.is_some_and(|vm| self.is_task(vm)), Unmovable::Task),
             (self.data.trials.contains_key(id) || self.rollouts.surges.contains_key(id), Unmovable::Updating),
             (
@@ -161,17 +157,17 @@ impl ClusterState {
     /// Whether a QEMU guest is known not to allow a copy while it runs.
     fn lacks_mirrors(&self, id: &VmId, spec: &Spec) -> bool {
         self.has(Feature::MoveMethods)
-            && (spec.labels.contains_key(LABEL_NO_QMP)
-                || self.failed_moves(id, NOT_MIRRORED).next().is_some())
+            && (spec.runner_facts().lacks_qmp
+                || self.failed_moves(id, MoveFailure::NoLiveCopy).next().is_some())
     }
 
-    /// The retained moves of the VM's generation that have failed for this reason.
-    fn failed_moves(&self, id: &VmId, reason: &str) -> impl Iterator<Item = &Move> {
+    /// The retained moves of the VM's generation that have failed with this cause.
+    fn failed_moves(&self, id: &VmId, cause: MoveFailure) -> impl Iterator<Item = &Move> {
         let generation = self.vms.get(id).map(|vm| vm.target);
-        let own =
+        let operations =
             self.data.ended.iter().filter(move |ended| ended.vm == *id && ended.generation == generation);
-        own.filter_map(move |ended| {
-            ended.end.as_ref()?.result.reason()?.contains(reason).then_some(ended.as_move()?)
+        operations.filter_map(move |ended| {
+            cause.is_cause_of(ended.end.as_ref()?.result.reason()?).then_some(ended.as_move()?)
         })
     }
 
@@ -190,10 +186,10 @@ impl ClusterState {
         let facts = |node| self.nodes.get(&node)?.session.as_ref().map(|session| &session.facts);
         let differs = |(source, target): (&NodeFacts, &NodeFacts)| {
             // These hosts compare the guest's CPUs before they copy anything.
-            let is_portable = spec.labels.contains_key(LABEL_CPU)
+            let is_portable = spec.runner_facts().portable_cpu.is_some()
                 && self.has(Feature::MoveMethods)
                 && [source, target].iter().all(|host| host.machine_version.has(Feature::MoveMethods))
-                && self.failed_moves(id, CPU_DIFFERS).all(|failed| failed.to != to);
+                && self.failed_moves(id, MoveFailure::CpuDiffers).all(|failed| failed.to != to);
             let (from, to) = (self.name_of(from), self.name_of(to));
             if source.cpu.is_empty() || target.cpu.is_empty() {
                 Some(format!("the CPU model of {from} or {to} is unknown"))
@@ -204,7 +200,7 @@ impl ClusterState {
             }
         };
         bound_to_host(spec)
-            .or_else(|| self.lacks_mirrors(id, spec).then(|| NOT_MIRRORED.to_owned()))
+            .or_else(|| self.lacks_mirrors(id, spec).then(|| MoveFailure::NoLiveCopy.encode().to_owned()))
             .or_else(|| facts(from).zip(facts(to)).and_then(differs))
     }
 

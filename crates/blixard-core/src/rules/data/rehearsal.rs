@@ -1,7 +1,10 @@
 //! Plans a rehearsal: a temporary VM that runs a generation on a copy of real data, and reaches nothing.
 
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::SpecLabels;
+use blixard_model::codec::storage::host_images;
+use blixard_types::spec::ShareProtocol;
 use blixard_types::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
-use blixard_types::spec::{ShareProtocol, is_directory, is_in_place};
 use blixard_types::{NodeId, Spec, VmId};
 
 use crate::model::command::{Download, VmDefinition};
@@ -140,12 +143,12 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
         ),
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "a shared volume"),
         (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "an RBD volume"),
-        (spec.places().any(|path| !is_directory(path)), "an image at an absolute path"),
+        (host_images(spec).next().is_some(), "an image at an absolute path"),
         (
-            spec.shares.iter().any(|own| {
-                own.protocol == ShareProtocol::NineP
-                    && is_in_place(&own.source)
-                    && spec.volume_of(own).is_some()
+            spec.shares.iter().any(|share| {
+                share.protocol == ShareProtocol::NineP
+                    && share.backing().is_in_place()
+                    && spec.volume_of(share).is_some()
             }),
             "state on a 9p share",
         ),
@@ -158,9 +161,8 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
     let mut spec = spec.clone();
     spec.isolated = true;
     spec.schedule = None;
-    spec.clear_labels();
-    // The real VM has claimed these addresses.
-    spec.labels.values_mut().filter(|mac| mac.contains(':')).for_each(|mac| "auto".clone_into(mac));
+    // The real VM has claimed its MAC addresses.
+    spec.clear_labels_and_lan_macs();
     spec.placement = Placement { constraints: spec.placement.constraints, ..Placement::default() };
     // Such a check would reach the real VM.
     spec.health.checks.retain(|check| match check {
@@ -170,11 +172,11 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
     for port in spec.ports.values_mut() {
         port.publish = None;
     }
-    for share in spec.shares.iter_mut().filter(|own| is_in_place(&own.source)) {
+    for share in spec.shares.iter_mut().filter(|share| share.backing().is_in_place()) {
         // The copy of a share that holds state becomes a relative share.
-        if let Some(volume) = spec.volumes.iter_mut().find(|own| own.image == format!("{}/", share.source)) {
+        if let Some(volume) = spec.volumes.iter_mut().find(|volume| volume.backing() == share.backing()) {
             share.source = format!("copy-of-{}", volume.name);
-            volume.image = format!("{}/", share.source);
+            volume.image = share.backing().encode();
         } else {
             share.read_only = true;
         }

@@ -1,7 +1,7 @@
 //! Plans the restore of a snapshot or a backup.
 
+use blixard_model::codec::HasBacking;
 use blixard_types::spec::{Volume as SpecVolume, VolumeKind};
-use blixard_types::spec::{is_directory, is_in_place};
 use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId, VolumeName};
 
 use crate::model::command::Download;
@@ -186,7 +186,7 @@ impl ClusterState {
         }
         let mut images = stored.clone();
         // A copy must not choose a path of the host, nor bring back one that the VM has released.
-        for (name, _) in stored.iter().filter(|(_, own)| is_in_place(&own.image)) {
+        for (name, _) in stored.iter().filter(|(_, volume)| volume.backing().is_in_place()) {
             match spec {
                 Some(spec) if !declares(spec, name) => drop(images.remove(name)),
                 None if self.volumes_of(id).all(|(known, own)| known != name || own.node != node) => {
@@ -217,7 +217,10 @@ impl ClusterState {
                 let size_mib = restored.size_mib.max(record.size_mib);
                 *restored = Image { image: record.image.clone(), size_mib, instance: record.instance };
             }
-            if stored.get(name).is_some_and(|own| is_directory(&own.image) != is_directory(&restored.image)) {
+            if stored
+                .get(name)
+                .is_some_and(|volume| volume.backing().is_directory() != restored.backing().is_directory())
+            {
                 return Err(VolumeRejection::OtherForm { id: named(name) }.into());
             }
             let recorded = self.volumes_of(id).map(|(other, record)| (other.clone(), &record.image));

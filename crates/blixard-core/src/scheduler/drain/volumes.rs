@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::codec::reason::MoveFailure;
 use blixard_types::spec::MovePolicy;
 use blixard_types::{NodeId, VmId};
 
 use super::{DrainBlocker, DrainPlan};
 use crate::model::ClusterState;
 use crate::model::command::{MoveRequest, OperationRequest};
-use crate::model::data::{CPU_DIFFERS, MoveMethod, Operation, OperationPhase, OperationResult};
+use crate::model::data::{MoveMethod, Operation, OperationPhase, OperationResult};
 use crate::model::rejection::{DataRejection, Rejection, Unmovable};
 use crate::scheduler::Planner;
 use crate::scheduler::moves::{self, NoTarget};
@@ -44,7 +45,7 @@ pub fn request(
             return false;
         };
         matches!(failed.phase, OperationPhase::Starting | OperationPhase::Migrating)
-            || reason.contains(CPU_DIFFERS)
+            || MoveFailure::CpuDiffers.is_cause_of(reason)
     });
     let live = (cannot_migrate && policy == MovePolicy::Auto).then_some(false);
     let chosen =

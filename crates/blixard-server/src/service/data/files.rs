@@ -13,6 +13,7 @@ use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::data::Images;
 use blixard_core::ports::files::{FilesQuery, FilesSource};
+use blixard_model::codec::HasBacking;
 use blixard_types::{NodeId, SnapshotName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
@@ -114,7 +115,7 @@ impl VolumeFileService for DataApi {
             Ok(found) => found,
             Err(mounts) => return above(&request, &mounts, end).map(Response::new),
         };
-        let is_share = volumes.get(&volume).is_some_and(|own| blixard_types::spec::is_directory(&own.image));
+        let is_share = volumes.get(&volume).is_some_and(|volume| volume.backing().is_directory());
         let query =
             encode_json("query", &FilesQuery { source, volume, is_share, path, extracts: request.extract })?;
         let failed = move |error: Status| {

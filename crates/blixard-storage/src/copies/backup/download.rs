@@ -10,8 +10,8 @@ use std::path::Path;
 
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::Privilege;
+use blixard_model::codec::HasBacking;
 use blixard_types::VolumeName;
-use blixard_types::spec::is_directory;
 use rustix::fs::{Mode, OFlags};
 
 use super::hashes::{Scan, checksum};
@@ -97,7 +97,7 @@ impl DiskCopies {
             .await?;
         }
         for (name, image) in job.order.volumes.clone() {
-            if is_directory(&image.image) {
+            if image.backing().is_directory() {
                 self.take_share(job, &manifest, &name).await?;
                 continue;
             }

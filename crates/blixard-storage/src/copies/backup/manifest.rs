@@ -10,6 +10,7 @@ use std::io;
 
 use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::copies::CopyError;
+use blixard_model::codec::storage::DIRECTORY_SIZE_MIB;
 use blixard_types::{Epoch, Sha256Hash, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -110,7 +111,10 @@ impl Manifest {
             instance: Epoch(0),
         };
         let shares = self.shares.iter().map(|(name, own)| {
-            (name.clone(), Image { image: own.image.clone(), size_mib: 1, instance: Epoch(0) })
+            (
+                name.clone(),
+                Image { image: own.image.clone(), size_mib: DIRECTORY_SIZE_MIB, instance: Epoch(0) },
+            )
         });
         self.volumes.iter().map(|(name, chain)| (name.clone(), image(chain))).chain(shares).collect()
     }

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use blixard_core::host::convergence::{FIRST_PAUSE_MS, allowed_pause_ms};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{CPU_DIFFERS, MoveMethod, NOT_MIRRORED, OperationPhase};
+use blixard_core::model::data::{MoveMethod, OperationPhase};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::mirror::{MirrorScope, MirrorTarget, NO_DISK};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
+use blixard_model::codec::reason::MoveFailure;
 use blixard_types::VolumeName;
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt as _, stream};
@@ -89,7 +90,7 @@ fn unmirrored(error: HypervisorError) -> CopyError {
         HypervisorError::Failed { reason } if reason.starts_with(NO_DISK) => reason,
         HypervisorError::Failed { .. } => return error.into(),
     };
-    failure(format!("{NOT_MIRRORED}: {cause}; another move stops it for the copy"))
+    failure(format!("{}: {cause}; another move stops it for the copy", MoveFailure::NoLiveCopy.encode()))
 }
 
 impl SendingHost {
@@ -117,7 +118,8 @@ impl SendingHost {
         // QEMU only warns about a missing feature, and the guest would crash when it uses that.
         if theirs.iter().any(|limit| !own.contains(limit)) {
             return Err(failure(format!(
-                "{CPU_DIFFERS}; choose an older `microvm.cpu`, or move it with `--restart`"
+                "{}; choose an older `microvm.cpu`, or move it with `--restart`",
+                MoveFailure::CpuDiffers.encode()
             )));
         }
         let (mut done, total) = (0, sizes.values().sum());

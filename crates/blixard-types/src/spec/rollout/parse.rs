@@ -261,7 +261,8 @@ fn check_replicable(replicas: u32, spec: &Spec) -> Result<(), SpecError> {
     rule_broken("replicas".to_owned(), &replicas, rule)
 }
 
-fn parse_after(tenant: &TenantName, names: &[String]) -> Result<Vec<VmId>, SpecError> {
+/// Resolves and checks the names in `update.after`.
+pub fn parse_after(tenant: &TenantName, names: &[String]) -> Result<Vec<VmId>, SpecError> {
     let mut after = BTreeSet::new();
     for (at, name) in names.iter().enumerate() {
         let key = format!("update.after[{at}]");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_api::v1::{Allocation, UsageHistoryRequest};
+use blixard_model::codec::decode_spec;
 use blixard_view::{mebibytes, short_commit, size};
 use maud::{Markup, html};
 
@@ -73,32 +74,38 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
     let labels: BTreeMap<String, String> =
         serde_json::from_value(page.spec("/labels").clone()).unwrap_or_default();
     let running = vm.running_generation.filter(|&running| running != vm.generation);
-    widget::facts(&[
-        ("Node", &node_link(&vm.node)),
-        ("Started", &optional((vm.started_at_ms > 0).then(|| format::time(vm.started_at_ms)))),
-        (
-            "Generation",
-            &html! { (vm.generation) @if let Some(running) = running { " (running " (running) ")" } },
-        ),
-        ("Size", &format!("{} vCPU · {}", page.spec("/resources/vcpus"), mebibytes(memory_mib))),
-        ("Health checks", &health_checks(page)),
-        ("Failures", &optional((vm.failures > 0).then_some(vm.failures))),
-        ("Exit status", &optional(vm.exit_status)),
-        ("Address", &vm.address),
-        ("DNS name", &vm.dns_name),
-        ("Ports", &widget::ports(&vm.ports)),
-        (
-            "URL",
-            &html! { @for url in vm.ports.iter().flat_map(|port| &port.urls) { div { (widget::url_link(url)) } } },
-        ),
-        (
-            "Replica of",
-            &html! { @if !vm.group.is_empty() { a href={ "groups/" (vm.group) } { (vm.group) } } },
-        ),
-        ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
-        ("Commit", &short_commit(&vm.flake_commit)),
-        ("Labels", &widget::labels(&labels)),
-    ])
+    let settings = serde_json::from_str(&vm.spec)
+        .map(|spec| blixard_view::vm_settings(&decode_spec(&spec)))
+        .unwrap_or_default();
+    widget::facts_and_settings(
+        &[
+            ("Node", &node_link(&vm.node)),
+            ("Started", &optional((vm.started_at_ms > 0).then(|| format::time(vm.started_at_ms)))),
+            (
+                "Generation",
+                &html! { (vm.generation) @if let Some(running) = running { " (running " (running) ")" } },
+            ),
+            ("Size", &format!("{} vCPU · {}", page.spec("/resources/vcpus"), mebibytes(memory_mib))),
+            ("Health checks", &health_checks(page)),
+            ("Failures", &optional((vm.failures > 0).then_some(vm.failures))),
+            ("Exit status", &optional(vm.exit_status)),
+            ("Address", &vm.address),
+            ("DNS name", &vm.dns_name),
+            ("Ports", &widget::ports(&vm.ports)),
+            (
+                "URL",
+                &html! { @for url in vm.ports.iter().flat_map(|port| &port.urls) { div { (widget::url_link(url)) } } },
+            ),
+            (
+                "Replica of",
+                &html! { @if !vm.group.is_empty() { a href={ "groups/" (vm.group) } { (vm.group) } } },
+            ),
+            ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
+            ("Commit", &short_commit(&vm.flake_commit)),
+            ("Labels", &widget::labels(&labels)),
+        ],
+        &settings,
+    )
 }
 
 fn health_checks(page: &VmPage) -> Markup {

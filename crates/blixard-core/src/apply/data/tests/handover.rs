@@ -58,7 +58,10 @@ impl Cluster {
             let (renames, refused) = renames::plan(state, &vms, rollout, Some(&absent));
             crate::rules::refuse_first(refused)?;
             rollout.data.renames = renames;
-            rollout.data.settings = units.into_iter().map(|own| (own.vm, own.data)).collect();
+            rollout.data.settings = units
+                .into_iter()
+                .map(|own| (own.vm, blixard_model::codec::encode_data_settings(&own.definition)))
+                .collect();
             rollout.data.pruned.extend(absent.iter().filter(|_| prunes).cloned());
         }
         let then = state.before_checks(&specs, rollout, (&command.source).into())?;

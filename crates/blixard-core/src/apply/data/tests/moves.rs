@@ -1,5 +1,6 @@
 //! Moves of `db` from the first host to the second, and what each failure leaves behind.
 
+use blixard_model::codec::reason::MoveFailure;
 use blixard_types::Epoch;
 use blixard_types::spec::{MovePolicy, ShareProtocol};
 
@@ -7,10 +8,10 @@ use super::*;
 use crate::fencing::assignment::Intent;
 use crate::fixture::{back, copied, failed, share, volume_gone};
 use crate::model::command::{FenceCommand, MoveRequest};
+use crate::model::data::MoveMethod;
 use crate::model::data::OperationPhase::{
     Booting, Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
 };
-use crate::model::data::{CPU_DIFFERS, MoveMethod, NOT_MIRRORED};
 use crate::model::version::StateMachineVersion;
 use crate::model::{NodeFacts, Run, VolumeDisposition};
 use crate::scheduler::drain::{self, DrainBlocker};
@@ -328,9 +329,10 @@ fn guest_without_mirrors_moves_while_stopped() {
     let mut plain = running_with(Spec { labels, ..database() });
     assert_eq!(attempt(&mut plain, "any"), MoveMethod::Offline);
     let mut cluster = running_with(movable());
-    let methods = ["the link is down", NOT_MIRRORED, "any"].map(|reason| attempt(&mut cluster, reason));
+    let methods = ["the link is down", MoveFailure::NoLiveCopy.encode(), "any"]
+        .map(|reason| attempt(&mut cluster, reason));
     assert_eq!(methods, [MoveMethod::Live, MoveMethod::Live, MoveMethod::Offline]);
-    cluster.refuses(move_to(2, Some(true)), NOT_MIRRORED);
+    cluster.refuses(move_to(2, Some(true)), MoveFailure::NoLiveCopy.encode());
 }
 
 #[test]
@@ -340,7 +342,7 @@ fn portable_cpu_moves_live_until_the_target_is_unfit() {
         let mut cluster = running_with(spec);
         cluster.ok(session(2, 2, NodeFacts { cpu: "another".to_owned(), ..facts(1024) }));
         assert_eq!(
-            [CPU_DIFFERS, "any"].map(|reason| attempt(&mut cluster, reason)),
+            [MoveFailure::CpuDiffers.encode(), "any"].map(|reason| attempt(&mut cluster, reason)),
             [first, MoveMethod::Restart]
         );
     }

@@ -7,7 +7,7 @@ mod guest_options {
     use std::collections::BTreeMap;
     use std::path::PathBuf;
 
-    use blixard_types::Spec;
+    use blixard_model::{Definition, codec};
     use blixard_types::spec::{Rollout, Unit};
     use serde_json::{Map, Value, json};
 
@@ -213,7 +213,7 @@ mod guest_options {
     /// The differences between these options and the keys of a spec.
     fn differences(described_options: &Value) -> Vec<String> {
         let (mut schema, mut options) = (Shapes::new(), Shapes::new());
-        let root = blixard_types::spec::json_schema();
+        let root = Definition::json_schema();
         flatten_into("", &described(&root, &root), &mut schema);
         flatten_into("", described_options, &mut options);
         assert!(schema.len() > 60, "{schema:#?}");
@@ -295,7 +295,14 @@ mod guest_options {
         for entry in std::fs::read_dir(snapshots()).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             if name.ends_with(".spec.json") {
-                Rollout::parse_with_spec(&read(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+                let definition =
+                    Definition::parse(&read(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+                assert_eq!(definition.ignored, [], "{name}");
+                assert_eq!(
+                    codec::encode_spec(&definition),
+                    Rollout::parse_with_spec(&read(&name)).unwrap().0,
+                    "{name}"
+                );
                 specs += 1;
             }
         }
@@ -313,15 +320,15 @@ mod guest_options {
 
     #[test]
     fn guest_options_accept_units() {
-        let Spec { resources, stop_timeout_ms, volumes, .. } =
-            Spec::from_json(&read("units.spec.json")).unwrap();
+        let Definition { resources, stop_timeout_ms, volumes, .. } =
+            Definition::parse(&read("units.spec.json")).unwrap();
         assert_eq!((resources.memory_mib, resources.overhead_mib), (1536, 1024));
         assert_eq!((stop_timeout_ms, volumes[0].size_mib), (90_000, 10_240));
     }
 
     #[test]
     fn guest_options_reach_the_spec() {
-        let spec = Spec::from_json(&read("whole.spec.json")).unwrap();
+        let spec = Definition::parse(&read("whole.spec.json")).unwrap();
         assert_eq!(
             (spec.tenant.as_str(), spec.resources.vcpus, spec.resources.memory_mib),
             ("shop", 2, 1024)
@@ -329,7 +336,7 @@ mod guest_options {
         assert_eq!(spec.volumes[0].image, "data.img");
         assert!(spec.interfaces[0].multi_queue, "several vCPUs need multiple queues");
         assert_eq!(spec.account, None, "it gets a dedicated account");
-        let worker = Spec::from_json(&read("worker.spec.json")).unwrap();
+        let worker = Definition::parse(&read("worker.spec.json")).unwrap();
         assert_eq!(worker.kind, blixard_types::spec::VmKind::Task);
     }
 }

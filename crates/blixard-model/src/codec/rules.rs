@@ -1,0 +1,48 @@
+//! Checks a definition by the rules of the released types. Every node applies them to the specs that it decodes.
+
+use blixard_types::SpecError;
+use blixard_types::spec::{DataSettings, SpecProblem, internal};
+use serde_json::Value;
+
+use super::{encode_rollout, encode_spec};
+use crate::definition::{Backing, Definition};
+
+/// `json` is the text from which the definition was read.
+pub(crate) fn check_released_rules(definition: &Definition, json: &Value) -> Result<(), SpecError> {
+    check(definition, json).map_err(|error| as_share_error(definition, &error).unwrap_or(error))
+}
+
+fn check(definition: &Definition, json: &Value) -> Result<(), SpecError> {
+    let spec = encode_spec(definition);
+    spec.validate()?;
+    internal::check_written(&spec)?;
+    internal::parse_after(&definition.tenant, &definition.update.after)?;
+    encode_rollout(definition).validate(&spec)?;
+    DataSettings::parse(json, &spec).map(drop)
+}
+
+/// Rewords an error about the volume of a share, because the flake has no such entry in `volumes`.
+fn as_share_error(definition: &Definition, error: &SpecError) -> Option<SpecError> {
+    let (position, field) = error.key.strip_prefix("volumes[")?.split_once("].")?;
+    let position = position.parse().ok().filter(|position| *position >= definition.volumes.len())?;
+    let backing = definition.storage().into_iter().nth(position)?.backing;
+    let mut shares = definition.shares.iter().enumerate();
+    let (index, share) =
+        shares.find(|(_, share)| share.holds_state() && Backing::directory(&share.source) == backing)?;
+    let broken = |value: &str, rule| SpecProblem::Rule { value: value.to_owned(), rule };
+    let (field, problem) = match (field, &error.problem) {
+        ("name", SpecProblem::Duplicate { .. }) => ("tag", broken(&share.tag, NAME_TAKEN)),
+        ("name", _) => ("tag", broken(&share.tag, NAME_INVALID)),
+        ("image", SpecProblem::Duplicate { .. }) => ("source", broken(&share.source, OVERLAPS)),
+        ("image", SpecProblem::Rule { rule, .. }) => ("source", broken(&share.source, rule)),
+        (field, problem) => (field, problem.clone()),
+    };
+    Some(SpecError { key: format!("shares[{index}].{field}"), problem })
+}
+
+const NAME_TAKEN: &str = "a share that holds state is a volume named after its tag, and the VM has another volume \
+     of that name; choose another tag";
+const NAME_INVALID: &str = "a share that holds state is a volume named after its tag; use lower-case letters, \
+     digits and `-`";
+const OVERLAPS: &str =
+    "it overlaps the path of another volume or state share of the VM; choose another directory";

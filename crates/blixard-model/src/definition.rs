@@ -1,0 +1,204 @@
+//! Everything that a flake says about a VM, apart from its closure.
+//!
+//! The serde form of [`Definition`] is the one that a flake writes. The parser, the JSON schema and the differences in a
+//! plan all come from it, and the comments on its fields become the schema's descriptions. The [codec](crate::codec)
+//! maps it to the stored forms.
+
+mod backup;
+mod diff;
+mod network;
+mod parse;
+mod runner;
+mod storage;
+mod update;
+
+use std::collections::BTreeMap;
+
+use blixard_types::spec::{
+    Account, Agent, Health, Hypervisor, Identity, Interface, KvmUse, Placement, Resources, Restart, Schedule,
+    VmKind, internal,
+};
+use blixard_types::{TenantName, VmId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use backup::Backup;
+pub use diff::Difference;
+pub use network::{Lan, Network, Port};
+pub use parse::IgnoredKey;
+pub use runner::RunnerFacts;
+pub use storage::{Backing, Share, Storage, Volume};
+pub use update::{Update, UpdateStrategy};
+
+/// The specification of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Spec")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent key")]
+pub struct Definition {
+    /// The version of the spec's schema. Must be 1.
+    #[schemars(range(min = 1, max = 1))]
+    pub schema: u32,
+    /// The namespace that the VM belongs to.
+    #[serde(default)]
+    pub tenant: TenantName,
+    /// Whether the VM is a long-running service or a task that runs to completion.
+    #[serde(default)]
+    pub kind: VmKind,
+    /// The CPUs and memory that the VM needs.
+    pub resources: Resources,
+    /// The hypervisor that runs the VM. `crosvm` is not supported yet.
+    #[serde(default)]
+    pub hypervisor: Hypervisor,
+    /// Whether the VM needs hardware virtualisation (KVM).
+    #[serde(default)]
+    pub kvm: KvmUse,
+    /// Whether the VM's runner (its start script) sends READY=1 to systemd when the guest is up.
+    #[serde(default)]
+    pub notify: bool,
+    /// Whether the VM's runner package has `bin/microvm-shutdown`, which shuts the guest down gracefully.
+    #[serde(default)]
+    pub can_shutdown: bool,
+    /// Whether the VM's runner appends the words of `$BLIXARD_QEMU_ARGS` to QEMU's arguments, and gives QEMU a QMP
+    /// socket. Only then can the VM move to another host without a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("default" = false))]
+    pub live_migration: bool,
+    /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
+    #[serde(default = "default_stop_timeout", deserialize_with = "internal::milliseconds")]
+    #[schemars(range(max = 3_600_000), transform = internal::or_duration)]
+    pub stop_timeout_ms: u64,
+    /// When the VM counts as healthy.
+    #[serde(default)]
+    pub health: Health,
+    /// How the VM is restarted after it exits.
+    #[serde(default)]
+    pub restart: Restart,
+    /// Which hosts the VM may run on.
+    #[serde(default)]
+    pub placement: Placement,
+    /// How a newly deployed generation of the VM replaces the old one.
+    #[serde(default)]
+    pub update: Update,
+    /// The Unix account that runs the hypervisor. By default the VM gets a dedicated account.
+    #[serde(default)]
+    pub account: Option<Account>,
+    /// The VM's network interfaces.
+    #[serde(default)]
+    pub interfaces: Vec<Interface>,
+    /// The VM's disks.
+    #[serde(default)]
+    pub volumes: Vec<Volume>,
+    /// Host directories to share with the guest.
+    #[serde(default)]
+    pub shares: Vec<Share>,
+    /// The VM's vsock context ID, if it uses vsock. IDs 0 to 2 are reserved.
+    #[serde(default)]
+    #[schemars(range(min = 3))]
+    pub vsock_cid: Option<u32>,
+    /// Host PCI devices to pass through, by address (`0000:01:00.0`). The host must list them in its `devices` setting.
+    #[serde(default)]
+    pub devices: Vec<String>,
+    /// Secrets to pass to the VM as systemd credentials, by name. Each value is a path relative to the tenant's
+    /// credentials directory on the host, such as `web/key`. The content is never stored in the spec or the cluster
+    /// state.
+    #[serde(default)]
+    pub credentials: BTreeMap<String, String>,
+    /// Labels of the VM. The affinity and anti-affinity rules of VMs match on them.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// The channel to the agent in the guest, if the guest runs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<Agent>,
+    /// If set, the host writes an identity disk to `/run/blixard-vm/identity.tar` before each start. The disk is a tar
+    /// archive with the VM's host name, machine ID and credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+    /// The network that Blixard gives the VM. Without it, the VM has only its `interfaces`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Network>,
+    /// The ports on which the guest listens, by name. They need the network mode `cluster`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, Port>,
+    /// Secrets of the VM's tenant, as stored with `blixard secret set`. The VM receives each as a systemd credential
+    /// of the same name, and is restarted when one changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
+    /// Whether the VM receives the SSH host key that `blixard vm host-key` shows, as the credential
+    /// `blixard.ssh_host_key`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("default" = false))]
+    pub host_key: bool,
+    /// When a task runs. Deploying a task with a schedule does not run it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Schedule>,
+    /// How long a run of a task may take, in milliseconds, including its retries and the time that it waits for a host.
+    /// After that, the task is stopped and the run has failed. By default there is no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "internal::timeout")]
+    #[schemars(with = "Option<internal::Timeout>")]
+    pub timeout_ms: Option<u64>,
+    /// The default arguments of a task, which may be an empty list. `blixard task run` can replace them only if this is
+    /// set. The guest receives them as the credential `blixard.arguments`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<Vec<String>>,
+    /// Whether the guest can only answer its host's health checks. The cluster sets this for a rehearsal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(skip)]
+    pub isolated: bool,
+    /// Runs this many copies of the VM, named `NAME-0`, `NAME-1` and so on, behind one DNS name and the same published
+    /// ports. Changing the number restarts nothing.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(min = 1, max = 1000), extend("default" = null))]
+    pub replicas: Option<u32>,
+    /// Backs up the VM's local volumes with restic. Changing it restarts nothing.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = null))]
+    pub backup: Option<Backup>,
+    /// The VM's former name, in the same tenant. The VM takes over its volumes, snapshots, backups and SSH host key. The
+    /// key can be removed once the deployment has succeeded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = null))]
+    pub renamed_from: Option<String>,
+    /// With `false`, the VM's first deployment leaves it stopped until `blixard vm start`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = null))]
+    pub autostart: Option<bool>,
+    #[serde(skip)]
+    pub runner: RunnerFacts,
+    /// The written keys that have no effect. A deployment warns about each.
+    #[serde(skip)]
+    pub ignored: Vec<IgnoredKey>,
+}
+
+const fn default_stop_timeout() -> u64 {
+    30_000
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Definition {
+    /// The JSON schema, as committed in `docs/reference/spec-v1.schema.json`.
+    pub fn json_schema() -> serde_json::Value {
+        schemars::schema_for!(Self).to_value()
+    }
+
+    /// The VM or group in `renamedFrom`.
+    pub fn former_id(&self) -> Option<VmId> {
+        self.resolve(self.renamed_from.as_ref()?)
+    }
+
+    /// Whether a new VM waits for `blixard vm start`.
+    pub fn starts_stopped(&self) -> bool {
+        self.autostart == Some(false)
+    }
+
+    /// Resolves `NAME` or `TENANT/NAME`. The parser has checked each name in the definition.
+    pub(crate) fn resolve(&self, name: &str) -> Option<VmId> {
+        if name.contains('/') { name.parse().ok() } else { format!("{}/{name}", self.tenant).parse().ok() }
+    }
+}
+
+#[cfg(test)]
+mod tests;

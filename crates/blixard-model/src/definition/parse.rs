@@ -1,0 +1,47 @@
+//! Parses and validates the `blixard` attribute of a runner.
+
+use std::fmt;
+
+use blixard_types::SpecError;
+use blixard_types::spec::{OnPartition, internal};
+use serde_json::Value;
+
+use super::Definition;
+use crate::codec;
+
+/// A written key that has no effect. Refusing it would break a flake that an earlier release has deployed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IgnoredKey {
+    pub key: String,
+    pub remedy: &'static str,
+}
+
+impl fmt::Display for IgnoredKey {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "`{}` is ignored; {}", self.key, self.remedy)
+    }
+}
+
+impl Definition {
+    /// Fails with the first problem and its key. The schema version is checked first, so that a definition with a later
+    /// schema is not reported as having unknown keys.
+    pub fn parse(json: &Value) -> Result<Self, SpecError> {
+        internal::check_schema(json)?;
+        let mut definition: Self = internal::read(json)?;
+        // The default of the released type is that of the first release.
+        if json.pointer("/placement/onPartition").is_none() {
+            definition.placement.on_partition = OnPartition::Auto;
+        }
+        codec::labels::take_reserved(&mut definition);
+        for (index, share) in definition.shares.iter().enumerate() {
+            if share.renamed_from.is_some() && !share.holds_state() {
+                let key = format!("shares[{index}].renamedFrom");
+                definition
+                    .ignored
+                    .push(IgnoredKey { key, remedy: "set `state = true` on the share, or remove the key" });
+            }
+        }
+        codec::check_released_rules(&definition, json)?;
+        Ok(definition)
+    }
+}

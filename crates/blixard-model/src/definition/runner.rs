@@ -1,0 +1,21 @@
+//! What the guest module and the evaluator report about a VM's runner. Users set none of it.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+/// The serde form appears in plans, below the key `runner`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunnerFacts {
+    /// The guest's CPU model, if that does not depend on its host.
+    pub portable_cpu: Option<String>,
+    /// Whether the runner starts QEMU without a QMP socket.
+    pub lacks_qmp: bool,
+    /// The entry of `nixosConfigurations` that has the guest in its `microvm.vms`.
+    pub declared_in: Option<String>,
+    /// A hash of each part that only a boot can change, such as `kernel`. A plan names the changed parts as the reason
+    /// for a restart.
+    #[serde(skip)]
+    pub boot_parts: BTreeMap<String, String>,
+}

@@ -1,0 +1,136 @@
+use blixard_types::spec::Rollout;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::codec::{decode_spec, encode_spec};
+
+fn written(keys: &Value) -> Value {
+    let mut json = json!({
+        "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 },
+        "identity": {}, "network": {}, "agent": { "transport": "serial" },
+    });
+    json.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    json
+}
+
+fn parse(keys: &Value) -> Definition {
+    Definition::parse(&written(keys)).unwrap()
+}
+
+fn share(tag: &str, source: &str) -> Value {
+    json!({ "tag": tag, "source": source, "protocol": "9p", "state": true })
+}
+
+#[test]
+fn committed_json_schema_matches_types() {
+    let schema = serde_json::to_string_pretty(&Definition::json_schema()).unwrap() + "\n";
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/spec-v1.schema.json");
+    if std::env::var_os("BLIXARD_UPDATE_SCHEMA").is_some() {
+        std::fs::write(path, &schema).unwrap();
+    }
+    let committed = std::fs::read_to_string(path).unwrap_or_default();
+    assert!(committed == schema, "run BLIXARD_UPDATE_SCHEMA=1 cargo test -p blixard-model and review {path}");
+}
+
+#[test]
+fn users_label_switches_nothing_on() {
+    let plain = encode_spec(&parse(&json!({})));
+    for (name, value) in [
+        ("switch", "true"),
+        ("switch", "false"),
+        ("ipv6", "true"),
+        ("ipv6", "false"),
+        ("lan.home", "auto"),
+        ("no-qmp", "false"),
+        ("cpu", "host"),
+        ("cpu", "false"),
+        ("cpu", ""),
+        ("boot.kernel", "0123456789abcdef"),
+        ("boot.restarts", "3"),
+        ("boot-key", "key"),
+        ("switch-proven", "true"),
+    ] {
+        let definition = parse(&json!({ "labels": { format!("blixard/{name}"): value } }));
+        assert_eq!(encode_spec(&definition), plain, "{name}");
+        assert_eq!(definition.ignored[0].key, format!("labels.\"blixard/{name}\""));
+    }
+}
+
+#[test]
+fn labels_of_released_modules_become_facts() {
+    let keys = json!({ "update": { "strategy": "switch" }, "labels": {
+        "blixard/no-qmp": "true", "blixard/cpu": "Skylake-Server-v4", "blixard/declared-in": "alpha",
+        "blixard/boot.kernel": "0123456789abcdef", "blixard/team": "shop",
+    } });
+    let definition = parse(&keys);
+    let expected = RunnerFacts {
+        portable_cpu: Some("Skylake-Server-v4".to_owned()),
+        lacks_qmp: true,
+        declared_in: Some("alpha".to_owned()),
+        boot_parts: [("kernel".to_owned(), "0123456789abcdef".to_owned())].into(),
+    };
+    assert_eq!(definition.runner, expected);
+    assert_eq!(json!(definition.labels), json!({ "blixard/team": "shop" }));
+    assert_eq!(encode_spec(&definition), Rollout::parse_with_spec(&written(&keys)).unwrap().0);
+}
+
+#[test]
+fn only_images_have_a_size() {
+    let definition = parse(&json!({
+        "volumes": [{ "name": "a", "image": "a.img", "sizeMib": 1 }, { "name": "b", "image": "/b.img", "sizeMib": 2 }],
+        "shares": [share("c", "c"), share("d", "/d")],
+    }));
+    let found: Vec<_> = definition.storage().iter().map(|volume| (volume.backing, volume.size_mib)).collect();
+    assert_eq!(
+        found,
+        [
+            (Backing::Image("a.img"), Some(1)),
+            (Backing::HostImage("/b.img"), Some(2)),
+            (Backing::Directory("c"), None),
+            (Backing::HostDirectory("/d"), None)
+        ]
+    );
+}
+
+#[test]
+fn unusual_shares_keep_their_released_bytes() {
+    let spelled_out = json!([{ "name": "other", "image": "a/", "sizeMib": 7 }]);
+    for keys in [
+        json!({ "shares": [share("_My.db", "a"), share("b", "/b"), share("again", "a")] }),
+        json!({ "shares": [share("b", "b"), share("a", "a")], "volumes": spelled_out }),
+    ] {
+        let (released, _) = Rollout::parse_with_spec(&written(&keys)).unwrap();
+        assert_eq!(encode_spec(&parse(&keys)), released);
+        assert_eq!(encode_spec(&decode_spec(&released)), released);
+    }
+}
+
+#[test]
+fn error_about_a_state_share_names_the_share() {
+    let volumes = json!([{ "name": "state", "image": "disks/state.img", "sizeMib": 8 }]);
+    for (share, key) in [
+        (share("state", "a"), "shares[0].tag"),
+        (share("_", "a"), "shares[0].tag"),
+        (share("a", "disks"), "shares[0].source"),
+    ] {
+        let json = written(&json!({ "volumes": volumes, "shares": [share] }));
+        assert_eq!(Definition::parse(&json).unwrap_err().key, key);
+    }
+}
+
+#[test]
+fn rename_of_a_share_without_state_is_reported() {
+    let shares = json!([{ "tag": "a", "source": "/a", "protocol": "9p", "renamedFrom": "b" }]);
+    assert_eq!(parse(&json!({ "shares": shares })).ignored[0].key, "shares[0].renamedFrom");
+}
+
+#[test]
+fn differences_of_stored_specs_name_written_keys() {
+    let stored = |keys: Value| decode_spec(&encode_spec(&parse(&keys)));
+    let after = stored(json!({
+        "network": { "ipv6": true, "lans": { "home": {} } }, "update": { "strategy": "switch" },
+        "shares": [share("a", "a")], "placement": { "onPartition": "stop" }, "labels": { "blixard/cpu": "EPYC" },
+    }));
+    let keys: Vec<_> = stored(json!({})).differences(&after).into_iter().map(|change| change.key).collect();
+    assert_eq!(keys, ["network.ipv6", "network.lans", "shares[0]", "update.strategy", "runner.portableCpu"]);
+}

@@ -1,0 +1,84 @@
+//! The key `update`.
+
+use blixard_types::spec::{Promote, internal};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::is_default;
+
+/// How a newly deployed generation of the VM replaces the old one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Update {
+    /// Roll back to the last healthy generation if the new one does not become healthy in time. This applies only to
+    /// services, and only if both generations have the same volumes.
+    pub rollback: bool,
+    /// Takes a snapshot before a new generation starts, and restores it if that generation never becomes healthy. The
+    /// VM is stopped while the snapshot is taken.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = false))]
+    pub rollback_data: bool,
+    /// How many replicas may be unavailable at once. Updates, drains and rebalancing share this limit.
+    #[serde(skip_serializing_if = "is_one")]
+    #[schemars(range(min = 1, max = 1000), extend("default" = 1))]
+    pub max_parallel: u32,
+    /// How many replicas are updated first. If one of them fails, the others keep their generation.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(range(max = 1000), extend("default" = 0))]
+    pub canary: u32,
+    /// When the other replicas follow the canaries: `auto` once the canaries have stayed healthy, `manual` after
+    /// `blixard deployment promote`.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = "auto"))]
+    pub promote: Promote,
+    /// How long an updated VM must stay healthy before the deployment continues, in milliseconds. The default is 10
+    /// seconds with `replicas`, and otherwise 0.
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "internal::optional_milliseconds")]
+    #[schemars(with = "Option<internal::RestartAfter>", extend("default" = null))]
+    pub min_healthy_ms: Option<u64>,
+    /// Names of VMs of the same tenant that are deployed first. This VM waits until each of them is healthy or, for a
+    /// task, has succeeded.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = []))]
+    pub after: Vec<String>,
+    /// How a running VM is replaced in an update, a drain or a rebalance. With `surge`, a second instance boots first,
+    /// and the VM stops once that is healthy and has its traffic. Both then run for a while, so it is refused for VMs
+    /// with persistent volumes, devices or their own taps. With `switch`, the running guest activates each generation
+    /// that needs no reboot.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = "restart"))]
+    pub strategy: UpdateStrategy,
+}
+
+impl Default for Update {
+    fn default() -> Self {
+        Self {
+            rollback: true,
+            rollback_data: false,
+            max_parallel: 1,
+            canary: 0,
+            promote: Promote::Auto,
+            min_healthy_ms: None,
+            after: Vec::new(),
+            strategy: UpdateStrategy::Restart,
+        }
+    }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+const fn is_one(number: &u32) -> bool {
+    *number == 1
+}
+
+/// How a running VM is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum UpdateStrategy {
+    /// The VM stops, and then starts again.
+    #[default]
+    Restart,
+    /// A second instance boots first, and takes over the traffic when it is healthy.
+    Surge,
+    /// The running guest activates the new generation, unless that needs a reboot.
+    Switch,
+}
