@@ -3,6 +3,7 @@
 //! Every rule is a pure function of file contents. This module reads the tree and prints the findings.
 
 mod changelog;
+mod encodings;
 mod layers;
 mod manifest;
 mod modules;
@@ -61,6 +62,7 @@ fn check(texts: &[Text]) -> anyhow::Result<Vec<Finding>> {
     findings.extend(texts.iter().filter_map(changelog::check));
     findings.extend(texts.iter().flat_map(proofs::check));
     findings.extend(texts.iter().flat_map(words::check));
+    findings.extend(texts.iter().flat_map(encodings::check));
     findings.sort_by(|left, right| left.file.cmp(&right.file));
     Ok(findings)
 }

@@ -21,7 +21,7 @@ fn has_extension(text: &Text, wanted: &str) -> bool {
     Path::new(&text.path).extension().is_some_and(|extension| extension == wanted)
 }
 
-fn is_rust(text: &Text) -> bool {
+pub(super) fn is_rust(text: &Text) -> bool {
     has_extension(text, "rs")
 }
 
@@ -82,7 +82,8 @@ const NONDETERMINISTIC: [(&str, &str); 7] = [
 ];
 
 /// All code that a log entry passes through, from its bytes to the state and its digest.
-const REPLICATED: [&str; 4] = [
+const REPLICATED: [&str; 5] = [
+    "crates/blixard-model/src/",
     "crates/blixard-types/src/",
     "crates/blixard-core/src/",
     "crates/blixard-convert/src/",
