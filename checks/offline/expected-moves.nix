@@ -33,6 +33,12 @@ lib.runTests {
     map (cpu: (configOf { microvm = { inherit cpu; }; }).blixard.vm.spec.labels) [ "Nehalem,+aes" "max" null ]
   );
   testMissingSocketIsLabelled = is { "blixard/no-qmp" = "true"; } (configOf { microvm.socket = null; }).blixard.vm.spec.labels;
+  testOnlyUsersReservedLabelWarns = is [ true false ] (
+    map (module: lib.any (lib.hasInfix "blixard/ is reserved") (configOf module).warnings) [
+      { blixard.vm.labels."blixard/no-qmp" = "false"; }
+      { microvm.socket = null; }
+    ]
+  );
   testRbdVolumeIsASocket = is "nbd+unix:///data?socket=/run/blixard-rbd/nbd.sock,werror=stop,rerror=stop,file.reconnect-delay=2" (lib.head inCeph.microvm.volumes).image;
   testRbdVolumeBuilds = is "rbd" (lib.head inCeph.blixard.vm.runner.blixard.volumes).kind;
   testCephIsOffByDefault = is false ((settingsOf (node { })).host or { } ? ceph);

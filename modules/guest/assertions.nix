@@ -35,6 +35,11 @@ let
   overriddenCredentials = lib.filter isOverriddenCredential (names ++ cfg.secrets);
 in
 {
+  warnings = map (
+    key:
+    "blixard.vm.labels.${builtins.toJSON key}: the prefix blixard/ is reserved, and a deployment may ignore this label; choose another key."
+  ) (lib.filter (lib.hasPrefix "blixard/") (lib.attrNames cfg.labels));
+
   assertions = [
     (agrees "hypervisor" config.microvm.hypervisor "hypervisor" cfg.hypervisor)
     (agrees "mem" config.microvm.mem "memory" cfg.resources.memoryMib)

@@ -19,7 +19,7 @@ let
     && machineOpts != null
     && machineOpts.accel or "" == "tcg";
 
-  # These become the labels by which blixard-core/src/rules/data/moves.rs chooses the method of a move.
+  # These facts decide the method of a move. blixard-model/src/codec/labels.rs reads their labels.
   lacksQmp = cfg.hypervisor == "qemu" && cfg.kind == "service" && config.microvm.socket == null;
   cpuModel = lib.head (lib.splitString "," (lib.defaultTo "host" config.microvm.cpu));
   hasPortableCpu = cfg.liveMigration && pkgs.stdenv.hostPlatform.isx86_64 && cpuModel != "host" && cpuModel != "max";

@@ -65,7 +65,7 @@ in
       "single/flake.nix" = flake "one" 1 "";
       "scaled/flake.nix" = flake "one" 2 "";
       "updated/flake.nix" = flake "two" 2 "";
-      "labelled/flake.nix" = flake "one" 1 ''update.strategy = "surge"; labels.tier = "gold";'';
+      "labelled/flake.nix" = flake "one" 1 ''update.strategy = "surge"; labels = { tier = "gold"; "blixard/ipv6" = "false"; };'';
     };
   };
 }

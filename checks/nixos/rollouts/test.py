@@ -64,6 +64,10 @@ with subtest("`vm scale` and a new label restart nothing"):
     assert machine.succeed("blixard vm list -q -l tier=gold").split() == ["default/web-0"]
     assert read("web-0", "/proc/sys/kernel/random/boot_id") == boot
 
+with subtest("a label with the reserved prefix switches nothing on"):
+    assert "is ignored" in machine.succeed("blixard plan /root/infra 2>&1")
+    assert "blixard/ipv6" not in machine.succeed("blixard vm show web-0 --json")
+
 with subtest("the only replica serves while it surges to a new secret, and keeps its identity"):
     names = ["system.hostname", "system.machine_id", "blixard.ssh_host_key"]
     kept = [f"/run/credentials/@system/{name}" for name in names]
