@@ -13,8 +13,7 @@ use crate::{step, testhost};
 /// Runs the demo, and leaves the test host up if `keep` is set.
 pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
-    step::build_blixard(&workspace)?;
-    let image = Image::ready(&workspace, &mut step::say)?;
+    let image = build(&workspace)?;
     let lifetime = if keep { Lifetime::Detached } else { Lifetime::Attached };
     let test_cluster =
         step::step("booting a test host", || TestCluster::start(&workspace, &image, 1, lifetime))?;
@@ -30,6 +29,15 @@ pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
     }
     println!("demo passed");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the programs and the image at once, because the image mostly waits for downloads and the disk.
+fn build(workspace: &Workspace) -> anyhow::Result<Image> {
+    std::thread::scope(|scope| {
+        let image = scope.spawn(|| Image::ready(workspace, &mut step::say));
+        step::build_blixard(workspace)?;
+        image.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 fn show(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
