@@ -17,7 +17,7 @@ const SIGNS: &[(&[&str], &str)] = &[
         &["image.ends_with('/", "image.starts_with('/", "image.strip_suffix('/", "image.trim_end_matches('/"],
         "`Backing`",
     ),
-    (&["cannot be copied while it runs", "CPU has another vendor", "\"paused: "], "`codec::reason`"),
+    (&["guest cannot be copied", "CPU has another vendor", "\"paused: "], "`codec::reason`"),
     (
         &["\"exited with status \"", "\"killed without a clean shutdown: ", "; last console output:"],
         "`codec::exit`",

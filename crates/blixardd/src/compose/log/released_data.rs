@@ -1,6 +1,6 @@
 //! Opens the data directories in `testdata`, which released versions wrote, and the same data marked as newer.
 
-mod fourth_release;
+mod fourth_release_tests;
 mod second_release;
 mod third_release;
 
