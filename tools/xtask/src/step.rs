@@ -88,6 +88,5 @@ fn build_debug(workspace: &Workspace, programs: &[&str], tests: &[&str]) -> anyh
     let mut words = vec!["build", "--workspace"];
     words.extend(programs.iter().flat_map(|&program| ["--bin", program]));
     words.extend(tests.iter().flat_map(|&test| ["--test", test]));
-    // rustc allocates with jemalloc, and is faster with huge pages.
-    cargo(workspace, &words, &[("MALLOC_CONF", "thp:always,metadata_thp:always")])
+    cargo(workspace, &words, &[])
 }
