@@ -7,8 +7,9 @@ use blixard_types::Sha256Hash;
 use crate::model::EvaluationKey;
 use crate::ports::nix::{LockedSource, Selection};
 
-/// Prefix hashed into every evaluation cache key, to separate it from other hashes.
-const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v1\0";
+/// Prefix hashed into every evaluation cache key, to separate it from other hashes. An entry holds parsed
+/// definitions, so raise the number when the parser reads the same JSON differently.
+const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v2\0";
 
 /// Computes the cache key for evaluating the selected VMs of a flake source with this evaluator.
 ///
