@@ -130,7 +130,7 @@ features! {
         MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
         Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
         HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
-        Places: "a share that holds state, or an image at an absolute path",
+        Places: "a share that holds state (`state`, or a relative `source`), or an `image` at an absolute path",
         Lans: "`network.lans`, `network.ipv6`, or `interfaces` beside `network`",
         Switch: "`update.strategy = \"switch\"`",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",

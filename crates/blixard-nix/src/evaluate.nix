@@ -86,7 +86,11 @@ let
     else if vmName name != name && twins != [ ] then
       throw "its VM name ${vmName name} is also that of nixosConfigurations.${builtins.head twins}; rename one of them"
     else
-      description vm machine.config.microvm.declaredRunner (specOf name machine.config);
+      description vm machine.config.microvm.declaredRunner (withoutHost (specOf name machine.config));
+
+  # Only `describeGuest` may name a guest's host. The parser warns about an empty name, and ignores it.
+  withoutHost =
+    spec: if spec ? labels."blixard/declared-in" then spec // { labels = spec.labels // { "blixard/declared-in" = ""; }; } else spec;
 
   isGuest = machine: machine ? config.microvm.declaredRunner;
   # A host may import the guest module too, and then sets `microvm.guest.enable = false`.

@@ -5,8 +5,6 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use blixard_model::codec::labels::is_internal;
-
 use clap::Args;
 
 use crate::output::list;
@@ -104,7 +102,7 @@ fn of_label(key: &str, value: &str) -> String {
 }
 
 /// Formats the user's labels as a selector would match them: `app=db,zone=a`.
-pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
+pub(crate) fn label_list(labels: &BTreeMap<String, String>, is_internal: fn(&str) -> bool) -> String {
     let shown = labels.iter().filter(|(key, _)| !is_internal(key));
     let pairs: Vec<String> = shown.map(|(key, value)| of_label(key, value)).collect();
     list(&pairs, ",")

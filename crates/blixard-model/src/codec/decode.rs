@@ -27,8 +27,7 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         start_empty: settings.starts_empty,
         verify: settings.verify.clone(),
     });
-    let mut labels = spec.labels.clone();
-    labels.retain(|key, _| !labels::is_reserved(key));
+
     Definition {
         schema: spec.schema,
         tenant: spec.tenant.clone(),
@@ -59,7 +58,7 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         update: update(spec, rollout),
         volumes,
         shares,
-        labels,
+        labels: labels::of_user(spec),
         network: network(spec),
         ports: ports.collect(),
         replicas: rollout.replicas,

@@ -12,7 +12,8 @@ const BRIDGE: &str = "blixard/bridge";
 const ACCOUNTS: &str = "blixard/accounts";
 const DEFAULT_ACCOUNTS: &str = "microvm:kvm";
 
-pub(super) fn is_reserved(key: &str) -> bool {
+/// Whether a node's label encodes a setting. Text output hides such labels, and JSON keeps them.
+pub fn is_reserved(key: &str) -> bool {
     [LABEL_LAN, MEMORY, BRIDGE, ACCOUNTS].contains(&key) || key.starts_with(LABEL_LANS)
 }
 

@@ -32,16 +32,24 @@ const AUTO: &str = "auto";
 
 const REMOVE: &str = "Blixard sets this label itself, so remove it";
 
-/// Whether a VM's label encodes something.
-pub(super) fn is_reserved(key: &str) -> bool {
+/// Whether a VM's label encodes something. Text output hides such labels, and JSON keeps them.
+pub fn is_reserved(key: &str) -> bool {
     [SWITCH, IPV6, CPU, NO_QMP, DECLARED_IN, BOOT_KEY, PROVEN].contains(&key)
         || key.starts_with(LABEL_LANS)
         || key.starts_with(LABEL_BOOT)
 }
 
-/// Whether a label of a VM or a node encodes something. Text output hides such labels, and JSON keeps them.
-pub fn is_internal(key: &str) -> bool {
-    is_reserved(key) || super::host::is_reserved(key)
+/// The labels of a stored spec that its user has written. Release 0.3.0 also stored reserved ones, and removing such a label
+/// can restart the guest, so a plan must show it.
+pub(super) fn of_user(spec: &Spec) -> Labels {
+    let mut labels = spec.labels.clone();
+    labels.retain(|key, value| match key.as_str() {
+        SWITCH | IPV6 | NO_QMP => value != TRUE,
+        BOOT_KEY | PROVEN => true,
+        key if key.starts_with(LABEL_BOOT) => !spec.switches(),
+        key => !is_reserved(key),
+    });
+    labels
 }
 
 /// Moves the labels that a guest module writes into the runner's facts, and ignores the other reserved ones.
@@ -50,9 +58,9 @@ pub(crate) fn take_reserved(definition: &mut Definition) {
     let mut accepted = Labels::new();
     for (key, value) in definition.labels.extract_if(.., |key, _| is_reserved(key)) {
         let is_fact = match key.as_str() {
-            CPU => is_cpu_model(&value),
+            CPU => definition.live_migration && is_cpu_model(&value),
             NO_QMP => value == TRUE,
-            DECLARED_IN => true,
+            DECLARED_IN => !value.is_empty(),
             key => switches && boot_part(key).is_some(),
         };
         if is_fact {
@@ -73,7 +81,7 @@ pub fn ignore_declaring_host(definition: &mut Definition) {
 
 /// [`RunnerFacts::declared_in`] of a written definition, which may be invalid.
 pub fn declaring_host(written: &Value) -> Option<&str> {
-    written.get("labels")?.get(DECLARED_IN)?.as_str()
+    written.get("labels")?.get(DECLARED_IN)?.as_str().filter(|host| !host.is_empty())
 }
 
 fn ignored(key: &str) -> IgnoredKey {
@@ -93,7 +101,7 @@ fn is_cpu_model(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     name.len() >= 3
         && name.bytes().all(is_plain)
-        && !["host", "max", TRUE, "false", "yes", "off"].contains(&name)
+        && !["host", "max", TRUE, "false", "yes", "off", "none"].contains(&name)
 }
 
 fn boot_part(key: &str) -> Option<&str> {

@@ -7,7 +7,7 @@ use crate::codec::{decode_spec, encode_spec};
 fn written(keys: &Value) -> Value {
     let mut json = json!({
         "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 },
-        "identity": {}, "network": {}, "agent": { "transport": "serial" },
+        "liveMigration": true, "identity": {}, "network": {}, "agent": { "transport": "serial" },
     });
     json.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
     json
@@ -45,6 +45,7 @@ fn users_label_switches_nothing_on() {
         ("cpu", "host"),
         ("cpu", "false"),
         ("cpu", ""),
+        ("declared-in", ""),
         ("boot.kernel", "0123456789abcdef"),
         ("boot.restarts", "3"),
         ("boot-key", "key"),
@@ -133,4 +134,14 @@ fn differences_of_stored_specs_name_written_keys() {
     }));
     let keys: Vec<_> = stored(json!({})).differences(&after).into_iter().map(|change| change.key).collect();
     assert_eq!(keys, ["network.ipv6", "network.lans", "shares[0]", "update.strategy", "runner.portableCpu"]);
+}
+
+#[test]
+fn label_that_a_release_stored_is_a_difference() {
+    let keys = json!({ "labels": { "blixard/ipv6": "yes", "blixard/boot.kernel": "1" } });
+    let (released, _) = Rollout::parse_with_spec(&written(&keys)).unwrap();
+    let after = encode_spec(&parse(&json!({ "network": { "ipv6": true } })));
+    let changes = decode_spec(&released).differences(&decode_spec(&after));
+    let keys: Vec<_> = changes.into_iter().map(|change| change.key).collect();
+    assert_eq!(keys, ["labels.blixard/boot.kernel", "labels.blixard/ipv6"]);
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use blixard_api::v1::{GetVmRequest, GroupSummary, SearchGroupsRequest, Vm};
+use blixard_model::codec::labels::is_reserved;
 use blixard_types::VmId;
 use blixard_view::short_commit;
 use maud::{Markup, html};
@@ -105,7 +106,7 @@ impl GroupPage {
             ("Ports", &widget::ports(&vm.ports)),
             ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
             ("Commit", &short_commit(&vm.flake_commit)),
-            ("Labels", &widget::labels(&labels)),
+            ("Labels", &widget::labels(&labels, is_reserved)),
         ])
     }
 }

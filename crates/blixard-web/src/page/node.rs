@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use blixard_api::v1::{Node, NodeOverview, NodeState, OverviewRequest, OverviewResponse, Role, UsageRequest};
-use blixard_model::HostSettings;
+use blixard_model::{HostSettings, codec};
 use blixard_view::{Label as _, size, size_of_mib};
 use maud::{Markup, html};
 use tonic::Status;
@@ -126,7 +126,7 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
             ("Kernel", &facts.kernel),
             ("Blixard", &facts.version),
             ("Nix", &facts.nix_version),
-            ("Labels", &widget::labels(&labels)),
+            ("Labels", &widget::labels(&labels, codec::host::is_reserved)),
         ], &settings))
         .toolbar #vms { h2 { "VMs" } (visit.listing.search_box("Search VMs")) }
         (vms)

@@ -2,7 +2,6 @@
 
 use blixard_api::hint::hint_of;
 use blixard_api::v1::{Allocation, VmPort};
-use blixard_model::codec::labels::is_internal;
 use maud::{Markup, Render, html};
 use tonic::Status;
 
@@ -91,7 +90,10 @@ pub(crate) fn ports(ports: &[VmPort]) -> Markup {
     }
 }
 
-pub(crate) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {
+pub(crate) fn labels<'a>(
+    labels: impl IntoIterator<Item = (&'a String, &'a String)>,
+    is_internal: fn(&str) -> bool,
+) -> Markup {
     let shown = labels.into_iter().filter(|(key, _)| !is_internal(key));
     html! { @for (key, value) in shown { span.tag { (key) "=" (value) } " " } }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_model::HostSettings;
+use blixard_model::{HostSettings, codec};
 use blixard_view::{node_status, one_line};
 use serde::Serialize;
 
@@ -102,7 +102,7 @@ fn write_table(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
             or_nothing(facts.and_then(|facts| facts.nix_version.as_deref()).map(one_line)),
             or_nothing(facts.map(|facts| one_line(&facts.version))),
             or_nothing(node.last_seen_ms.map(|at_ms| out.age(at_ms))),
-            label_list(&node.labels()),
+            label_list(&node.labels(), codec::host::is_reserved),
         ]);
     }
     if !out.wide {
@@ -141,7 +141,7 @@ fn write_details(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     out.field("Roles", node.roles.join(", "))?;
     out.field("Raft role", or_nothing(node.raft_role))?;
     out.field("Address", or_nothing(node.address.as_deref().map(one_line)))?;
-    out.field("Labels", label_list(&node.labels()))?;
+    out.field("Labels", label_list(&node.labels(), codec::host::is_reserved))?;
     for (name, value) in blixard_view::host_settings(&HostSettings::decode(&node.labels())) {
         out.field(name, value)?;
     }

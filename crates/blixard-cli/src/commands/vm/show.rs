@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use blixard_model::codec;
 use blixard_types::VmId;
 use blixard_view::{count, indent_below, mebibytes, one_line};
 
@@ -68,7 +69,7 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     }
     out.field("Volumes", or_nothing(spec::volumes(&vm.spec)))?;
     out.field("Health check", or_nothing(spec::health(&vm.spec)))?;
-    out.field("Labels", label_list(&spec::labels(&vm.spec)))?;
+    out.field("Labels", label_list(&spec::labels(&vm.spec), codec::labels::is_reserved))?;
     out.field("Epoch", vm.epoch)?;
     out.field("Failures", vm.failures)?;
     out.field("Source", one_line(&vm.source))?;

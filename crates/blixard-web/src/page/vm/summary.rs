@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_api::v1::{Allocation, UsageHistoryRequest};
 use blixard_model::codec::decode_spec;
+use blixard_model::codec::labels::is_reserved;
 use blixard_view::{mebibytes, short_commit, size};
 use maud::{Markup, html};
 
@@ -102,7 +103,7 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
             ),
             ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
             ("Commit", &short_commit(&vm.flake_commit)),
-            ("Labels", &widget::labels(&labels)),
+            ("Labels", &widget::labels(&labels, is_reserved)),
         ],
         &settings,
     )
