@@ -191,7 +191,7 @@ impl FakeNode {
             }
             ["end-hold"] => {
                 bootstrap::announce(self.server.clone(), "n1".parse().unwrap(), FIRST_ROLES.into(), None)
-                    .await
+                    .await;
             }
             ["older-reads", name] => return older_api::compare_reads(&host::socket(FIRST), name).await,
             ["messages"] => return self.webhook.take().concat(),
