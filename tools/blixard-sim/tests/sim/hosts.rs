@@ -61,7 +61,7 @@ fn surges_stop_no_serving_replica() {
 
 #[test]
 fn moved_vms_find_their_last_record() {
-    let reports = run_clean(&FaultProfile::moves(), 1..=2);
+    let reports = run_clean(&FaultProfile::moves(), 3..=4);
     let moved: usize = reports.iter().map(|report| report.moved_volumes).sum();
     assert!(moved >= 3, "too few volumes have moved: {moved}");
     let broken = FaultProfile::moves().breaking(BrokenRule::SealsStaleCopy);
