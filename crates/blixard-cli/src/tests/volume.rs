@@ -259,3 +259,9 @@ async fn export_writes_a_file_only_once_it_is_complete() {
         assert_eq!(dir.path().read_dir().unwrap().count(), usize::from(expected.is_some()));
     }
 }
+
+#[tokio::test]
+async fn wide_list_has_the_data_column() {
+    let listed = daemon(false).blixard("volume list -o wide").await.out;
+    assert!(listed.contains("DATA"), "{listed}");
+}

@@ -144,7 +144,7 @@ impl Reader {
             self.vm
         );
         let hint = format!(
-            "name one, as in `blixard backup restore {} ID`; `blixard volume list --wide` shows the current data",
+            "name one, as in `blixard backup restore {} ID`; `blixard volume list -o wide` shows the current data",
             self.vm
         );
         Err(with_hint(Status::failed_precondition(text), &hint))
