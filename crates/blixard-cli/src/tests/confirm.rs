@@ -142,3 +142,20 @@ async fn vm_delete_prints_host_and_full_paths() {
     assert_eq!(json["keptDirectory"], "/var/lib/blixard/vms/default/db");
     assert_eq!(json["keptVolumeFiles"][1]["path"], "/srv/vms/default/db/old.img");
 }
+
+#[tokio::test]
+async fn vm_delete_preview_keeps_absolute_paths() {
+    for image in ["/srv/db/", "/srv/db.img"] {
+        let volume = Volume {
+            volume: "default/db:data".to_owned(),
+            node: "a".to_owned(),
+            image: image.to_owned(),
+            ..Volume::default()
+        };
+        let vms = vec![vm("default/db", VmStatus::Healthy)];
+        let daemon = Daemon::start(Script { vms, volumes: vec![volume], ..Script::default() });
+        let preview = daemon.blixard("vm delete db --volumes").await.out;
+        assert!(preview.contains(&format!("would be released; {image} stays on a")), "{preview}");
+        assert!(!preview.contains("volumes would be deleted"), "{preview}");
+    }
+}

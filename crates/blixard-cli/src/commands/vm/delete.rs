@@ -264,8 +264,27 @@ fn write_preview(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) 
         vm.generations.iter().map(|generation| generation.number.to_string()).collect();
     let numbers = if numbers.is_empty() { NOTHING.to_owned() } else { numbers.join(", ") };
     writeln!(out, "{name}: would be deleted (generations: {numbers})")?;
-    let action = if volumes { "be deleted, with all other files of the VM" } else { "be kept" };
-    writeln!(out, "{name}: its volumes would {action}")?;
-    let line = |volume: &Volume| format!("  {}: {} on {}", volume.volume, volume.size_text(), volume.node);
-    removed.iter().try_for_each(|volume| writeln!(out, "{}", line(volume)))
+    if volumes {
+        write_removed(out, name, removed)
+    } else {
+        writeln!(out, "{name}: its volumes would be kept")
+    }
+}
+
+fn write_removed(out: &mut Out<'_>, vm: &str, removed: &[Volume]) -> io::Result<()> {
+    let is_in_place = |volume: &Volume| volume.backing().is_in_place();
+    if removed.iter().any(is_in_place) {
+        writeln!(out, "{vm}: its files would be deleted, except for the volumes at absolute paths")?;
+    } else {
+        writeln!(out, "{vm}: its volumes would be deleted, with all other files of the VM")?;
+    }
+    for volume in removed {
+        let detail = if is_in_place(volume) {
+            format!("would be released; {} stays", one_line(&volume.image))
+        } else {
+            volume.size_text()
+        };
+        writeln!(out, "  {}: {detail} on {}", volume.volume, volume.node)?;
+    }
+    Ok(())
 }
