@@ -265,16 +265,19 @@ struct ForgottenVolume {
     instance: u64,
     /// The same value as `instance`, under the older JSON key that existing scripts may read.
     life: u64,
+    #[serde(skip)]
+    image: String,
 }
 
 impl Forgotten {
     fn of(response: ForgetVolumesResponse, dry_run: bool) -> Self {
-        let convert = |v1::ForgottenVolume { volume, node, size_mib, life }| ForgottenVolume {
+        let convert = |v1::ForgottenVolume { volume, node, size_mib, life, image }| ForgottenVolume {
             volume,
             node,
             size_mib,
             instance: life,
             life,
+            image,
         };
         Self { forgotten: response.volumes.into_iter().map(convert).collect(), dry_run }
     }
@@ -326,19 +329,29 @@ fn write_deletion(out: &mut Out<'_>, deletion: &Deletion) -> io::Result<()> {
 }
 
 fn write_forgotten(out: &mut Out<'_>, forgotten: &Forgotten) -> io::Result<()> {
-    for ForgottenVolume { volume, node, size_mib, instance, .. } in &forgotten.forgotten {
+    for ForgottenVolume { volume, node, size_mib, instance, image, .. } in &forgotten.forgotten {
         let (abandoned, stays, takes) = if forgotten.dry_run {
             ("would be abandoned", "would remain, unused", "would use")
         } else {
             ("abandoned", "remains, unused", "uses")
         };
-        if *size_mib == 0 {
-            writeln!(out, "{volume}: {abandoned}; its data on {node} {stays}")?;
-        } else {
-            let delete = format!("`blixard volume delete {volume} --instance {instance} --confirm`");
+        let backing = Backing::decode(image);
+        let delete = format!("`blixard volume delete {volume} --instance {instance} --confirm`");
+        if backing.is_in_place() {
+            let path = one_line(image);
             writeln!(
                 out,
-                "{volume}: {abandoned}; it {takes} {size_mib} MiB on {node} until you run {delete}, which destroys its data"
+                "{volume}: {abandoned}; {path} stays on {node}, even after you release it with {delete}"
+            )?;
+        } else if *size_mib == 0 {
+            writeln!(out, "{volume}: {abandoned}; its data on {node} {stays}")?;
+        } else {
+            let space = backing
+                .size_mib(*size_mib)
+                .map_or_else(|| "disk space".to_owned(), |size| format!("{size} MiB"));
+            writeln!(
+                out,
+                "{volume}: {abandoned}; it {takes} {space} on {node} until you run {delete}, which destroys its data"
             )?;
         }
     }

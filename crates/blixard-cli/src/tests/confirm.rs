@@ -18,6 +18,7 @@ fn daemon() -> Daemon {
         node: "a".to_owned(),
         size_mib: 4096,
         life: 1,
+        image: "data.img".to_owned(),
     };
     Daemon::start(Script {
         vms: vec![vm("default/db", VmStatus::Healthy)],
@@ -157,5 +158,26 @@ async fn vm_delete_preview_keeps_absolute_paths() {
         let preview = daemon.blixard("vm delete db --volumes").await.out;
         assert!(preview.contains(&format!("would be released; {image} stays on a")), "{preview}");
         assert!(!preview.contains("volumes would be deleted"), "{preview}");
+    }
+}
+
+#[tokio::test]
+async fn forget_describes_shares_and_absolute_paths() {
+    for (image, expected, is_destroyed) in [
+        ("/srv/db/", "/srv/db/ stays on a", false),
+        ("/srv/db.img", "/srv/db.img stays on a", false),
+        ("db/", "would use disk space on a", true),
+    ] {
+        let forgotten = ForgottenVolume {
+            volume: "default/db:data".to_owned(),
+            node: "a".to_owned(),
+            size_mib: 1,
+            life: 1,
+            image: image.to_owned(),
+        };
+        let daemon = Daemon::start(Script { forgotten: vec![forgotten], ..Script::default() });
+        let preview = daemon.blixard("volume forget db").await.out;
+        assert!(preview.contains(expected) && !preview.contains("MiB"), "{preview}");
+        assert_eq!(preview.contains("destroys"), is_destroyed, "{preview}");
     }
 }

@@ -48,7 +48,7 @@ fn old() -> Volume {
 fn daemon(gone: bool) -> Daemon {
     let of = |volume: &str, size_mib, life| {
         let (volume, node) = (volume.to_owned(), "a".to_owned());
-        ForgottenVolume { volume, node, size_mib, life }
+        ForgottenVolume { volume, node, size_mib, life, image: String::new() }
     };
     Daemon::start(Script {
         volumes: vec![old(), data(), abandoned()],

@@ -37,7 +37,9 @@ fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) ->
     let node = if record.is_some_and(|(_, record)| record.rbd.is_some()) { "Ceph".to_owned() } else { node };
     let (size_mib, instance) =
         record.map(|(_, record)| (record.size_mib, record.instance.0)).unwrap_or_default();
-    ForgottenVolume { volume: VolumeId { vm: vm.clone(), name }.to_string(), node, size_mib, life: instance }
+    let image = record.map(|(_, record)| record.image.clone()).unwrap_or_default();
+    let volume = VolumeId { vm: vm.clone(), name }.to_string();
+    ForgottenVolume { volume, node, size_mib, life: instance, image }
 }
 
 fn identities<'a>(state: &'a ClusterState, vm: &'a VmId) -> impl Iterator<Item = Entry> + 'a {
