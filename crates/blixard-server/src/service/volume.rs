@@ -16,6 +16,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
+use blixard_model::Backing;
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 
@@ -40,6 +41,42 @@ fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) ->
     let image = record.map(|(_, record)| record.image.clone()).unwrap_or_default();
     let volume = VolumeId { vm: vm.clone(), name }.to_string();
     ForgottenVolume { volume, node, size_mib, life: instance, image }
+}
+
+/// The host to which a VM's shares pin it once these volumes are abandoned. A state share then counts as an ordinary
+/// writable share.
+fn share_host_after_forget(state: &ClusterState, vm: &VmId, only: Option<&VolumeName>) -> Option<String> {
+    // Most VMs have no writable share, and need no copy of the state.
+    if !state.data.share_hosts.contains_key(vm) {
+        return None;
+    }
+    let mut after = state.clone();
+    if let Some(records) = after.volumes.get_mut(vm) {
+        records.retain(|name, _| only.is_some_and(|only| only != name));
+    }
+    after.target_share_pin(vm).map(|host| state.name_of(host))
+}
+
+fn next_start_warnings(
+    vm: &VmId,
+    abandoned: &[ForgottenVolume],
+    share_host: Option<&str>,
+    backup_age_ms: Option<u64>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(host) = share_host {
+        warnings.push(format!(
+            "{vm} can still start only on {host}, which has the files of its shares; to start it elsewhere without \
+             them, also run `blixard vm move {vm} --leave-directories`"
+        ));
+    }
+    if backup_age_ms.is_some() {
+        let keeps_files = share_host.is_some()
+            || abandoned.iter().any(|volume| Backing::decode(&volume.image).is_in_place());
+        let fact = if keeps_files { "has a backup" } else { "will start empty" };
+        warnings.push(format!("{vm} {fact}; to get its data back, {}", restore_hint(vm, backup_age_ms)));
+    }
+    warnings
 }
 
 fn identities<'a>(state: &'a ClusterState, vm: &'a VmId) -> impl Iterator<Item = Entry> + 'a {
@@ -191,8 +228,8 @@ impl VolumeService for VolumeApi {
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
         });
         let age_ms = self.server.state.read(|state| state.backup_age_ms(&vm, self.server.clock.wall()));
-        let restore = age_ms
-            .map(|_| format!("{vm} will start empty; to get its data back, {}", restore_hint(&vm, age_ms)));
+        let share_host = self.server.state.read(|state| share_host_after_forget(state, &vm, name.as_ref()));
+        let next_start = next_start_warnings(&vm, &volumes, share_host.as_deref(), age_ms);
         if !request.dry_run {
             let request_id = self.server.request_id(&request.request_id)?;
             let command = VolumeCommand::Forget { vm, volume: name };
@@ -200,7 +237,23 @@ impl VolumeService for VolumeApi {
         }
         Ok(Response::new(ForgetVolumesResponse {
             volumes,
-            warnings: restore.into_iter().chain(warnings).collect(),
+            warnings: next_start.into_iter().chain(warnings).collect(),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vm_pinned_by_shares_does_not_start_empty() {
+        let vm: VmId = "shop/doc".parse().unwrap();
+        for backup_age_ms in [None, Some(1)] {
+            let text = next_start_warnings(&vm, &[], Some("n3"), backup_age_ms).concat();
+            assert!(text.contains("only on n3") && text.contains("--leave-directories"), "{text}");
+            assert!(!text.contains("start empty"), "{text}");
+        }
+        assert!(next_start_warnings(&vm, &[], None, Some(1)).concat().contains("will start empty"));
     }
 }
