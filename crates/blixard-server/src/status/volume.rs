@@ -2,6 +2,7 @@
 
 use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::VolumeRejection;
+use blixard_model::Backing;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &VolumeRejection) -> Status {
@@ -28,8 +29,8 @@ pub(super) fn rejection(rejection: &VolumeRejection) -> Status {
             precondition("copy its files with `blixard snapshot cp` or `blixard backup cp`")
         }
         VolumeRejection::InUse { .. } => precondition("stop the VM first with `blixard vm stop`"),
-        VolumeRejection::OtherImage { .. } => {
-            precondition("keep the volume's `image`, or give the new volume a different name")
+        VolumeRejection::OtherImage { image, .. } => {
+            with_hint(Status::failed_precondition(text), &changed_path_hint(Backing::decode(image)))
         }
         VolumeRejection::IsLocal { .. }
         | VolumeRejection::IsRbd { .. }
@@ -48,5 +49,33 @@ pub(super) fn rejection(rejection: &VolumeRejection) -> Status {
             "wait for the host to return, or make sure that it is powered off and run `blixard volume \
              forget` with the VM's name",
         ),
+    }
+}
+
+/// The rejection does not record whether the volume is being renamed, so the hint covers both cases.
+fn changed_path_hint(backing: Backing<'_>) -> String {
+    let path_key = if backing.is_directory() { "the share's `source`" } else { "the volume's `image`" };
+    let name_key = if backing.is_directory() { "tag" } else { "name" };
+    format!(
+        "to keep the data, leave {path_key} at {:?}; to start without it, use a new {name_key} without `renamedFrom`",
+        backing.path()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_api::hint::hint_of;
+
+    use super::*;
+
+    #[test]
+    fn changed_path_hint_covers_shares_and_renames() {
+        for (image, expected) in [("/srv/a/", r#"`source` at "/srv/a""#), ("a.img", r#"`image` at "a.img""#)]
+        {
+            let refused =
+                VolumeRejection::OtherImage { id: "db:data".parse().unwrap(), image: image.to_owned() };
+            let hint = hint_of(&rejection(&refused)).unwrap();
+            assert!(hint.contains(expected) && hint.contains("without `renamedFrom`"), "{hint}");
+        }
     }
 }
