@@ -1,7 +1,9 @@
 //! Statuses and hints for rejected commands that concern the policy or API tokens.
 
 use blixard_api::hint::with_hint;
+use blixard_core::model::access::QuotaResource;
 use blixard_core::model::rejection::AccessRejection;
+use blixard_types::TenantName;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &AccessRejection) -> Status {
@@ -12,11 +14,9 @@ pub(super) fn rejection(rejection: &AccessRejection) -> Status {
         AccessRejection::NotAdmin { .. } | AccessRejection::NotDeployer { .. } => {
             with_hint(Status::permission_denied(text), "run `blixard whoami` to see your roles")
         }
-        AccessRejection::QuotaExceeded { tenant, resource, .. } => precondition(&format!(
-            "`blixard tenant list` shows the use, which includes stopped VMs and kept volumes; ask an \
-             admin to raise `blixard.cluster.tenants.{tenant}.quota.{}`, or delete some, which destroys a volume's data",
-            resource.key()
-        )),
+        AccessRejection::QuotaExceeded { tenant, resource, .. } => {
+            precondition(&quota_hint(tenant, *resource))
+        }
         AccessRejection::NotAllowed { vm, resource } => precondition(&match (vm.tenant(), resource.key()) {
             (tenant, Some("egress")) => format!(
                 "narrow `blixard.vm.network.egress`, which needs the cluster network, or ask an admin to raise \
@@ -43,5 +43,36 @@ pub(super) fn rejection(rejection: &AccessRejection) -> Status {
             "ask an admin to set `tokenRenewalLimitMs` in `blixard.cluster` or in `blixard.cluster.users.{user}`"
         )),
         AccessRejection::TooManyTokens => precondition("revoke unused tokens with `blixard token revoke`"),
+    }
+}
+
+fn quota_hint(tenant: &TenantName, resource: QuotaResource) -> String {
+    let causes = match resource {
+        QuotaResource::Disk => {
+            "kept volumes and snapshots; a restore or `volume copy` keeps the replaced data as a snapshot \
+             `before-restore-N`. Check `blixard snapshot list` and `blixard volume list`, and delete data that you no \
+             longer need"
+        }
+        QuotaResource::Vms | QuotaResource::Vcpus | QuotaResource::Memory => {
+            "stopped VMs; delete VMs that you no longer need"
+        }
+    };
+    format!(
+        "`blixard tenant list` shows the use, which includes {causes}, or ask an admin to raise \
+         `blixard.cluster.tenants.{tenant}.quota.{}`",
+        resource.key()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_disk_quota_hint_names_snapshots() {
+        for resource in QuotaResource::ALL {
+            let hint = quota_hint(&"shop".parse().unwrap(), resource);
+            assert_eq!(hint.contains("before-restore"), resource == QuotaResource::Disk, "{hint}");
+        }
     }
 }
