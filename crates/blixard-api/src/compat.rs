@@ -152,8 +152,17 @@ pub async fn complete_snapshots(
 
 impl From<BackupDetails> for VolumeBackup {
     fn from(details: BackupDetails) -> Self {
-        let BackupDetails { backup, vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms } =
-            details;
+        let BackupDetails {
+            backup,
+            vm,
+            cluster,
+            of_this_cluster,
+            data,
+            pinned,
+            last_copy,
+            verified_at_ms,
+            ..
+        } = details;
         Self {
             vm,
             cluster,
@@ -171,7 +180,17 @@ impl From<VolumeBackup> for BackupDetails {
     fn from(backup: VolumeBackup) -> Self {
         let VolumeBackup { vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms, .. } =
             backup.clone();
-        Self { backup: Some(backup), vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms }
+        Self {
+            backup: Some(backup),
+            vm,
+            cluster,
+            of_this_cluster,
+            data,
+            pinned,
+            last_copy,
+            verified_at_ms,
+            new_id: String::new(),
+        }
     }
 }
 

@@ -73,12 +73,19 @@ fn request(
 pub(super) async fn unpin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
     let details =
         session.volume_backups().unpin(request(backup, false)).await.requires(Feature::DataIdentity)?;
-    let result =
-        if details.pinned { "is no longer pinned, and has another ID now" } else { "was not pinned" };
-    session.print_line(
-        &json_of(&details.into()),
-        format_args!("{}: backup {} {result}", backup.vm, short_backup_id(&backup.id)),
-    )
+    let result = if !details.pinned {
+        "was not pinned".to_owned()
+    } else if details.new_id.is_empty() {
+        format!("is no longer pinned; `blixard backup list {}` shows its new ID", backup.vm)
+    } else {
+        format!("is no longer pinned; its new ID is {}", short_backup_id(&details.new_id))
+    };
+    let new_id = some(details.new_id.clone());
+    let mut json = json_of(&details.into());
+    if let Some(keys) = json.as_object_mut() {
+        keys.insert("newId".to_owned(), new_id.into());
+    }
+    session.print_line(&json, format_args!("{}: backup {} {result}", backup.vm, short_backup_id(&backup.id)))
 }
 
 pub(super) async fn delete(session: &mut Session<'_>, backup: &NamedBackup, dry_run: bool) -> Result {

@@ -44,10 +44,13 @@ impl DataApi {
         let mut reader = self.reader(&source, &vm).await?;
         let all = reader.list().await?;
         let found = reader.find(&all, &request.id)?;
-        if let Some(change) = change(found).filter(|_| !request.dry_run) {
-            reader.change(&found.id, &change).await?;
+        let mut details = v1::BackupDetails::from(reader.view(&all, found));
+        if !request.dry_run
+            && let Some(change) = change(found)
+        {
+            details.new_id = reader.change(found, &change).await?.unwrap_or_default();
         }
-        Ok(Response::new(reader.view(&all, found).into()))
+        Ok(Response::new(details))
     }
 
     /// The first request that may begin now. If there is none, the first one, whose rejection explains why.

@@ -168,16 +168,23 @@ impl Reader {
         }
     }
 
-    /// Unpins or deletes the backup with this ID. Either ends that ID.
-    pub(super) async fn change(&mut self, id: &str, change: &BackupQuery) -> Result<(), Status> {
+    /// Unpins or deletes a backup. Either ends its ID. Returns the new ID of an unpinned backup.
+    pub(super) async fn change(
+        &mut self,
+        changed: &ListedBackup,
+        change: &BackupQuery,
+    ) -> Result<Option<String>, Status> {
+        let id = changed.id.as_str();
         query(&mut self.client, &self.repository, change).await.map_err(|error| self.failed(&error))?;
+        let remaining = self.list().await?;
         // restic succeeds even if the repository refuses the removal.
-        if self.list().await?.iter().any(|backup| backup.id == id) {
+        if remaining.iter().any(|backup| backup.id == id) {
             let status =
                 Status::failed_precondition(format!("the repository {} still has backup {id:.8}", self.name));
             return Err(with_hint(status, "check that its login may delete files"));
         }
-        Ok(())
+        let first_id = changed.first_id.as_deref().unwrap_or(id);
+        Ok(remaining.into_iter().find(|backup| backup.has_had_id(first_id)).map(|backup| backup.id))
     }
 
     /// The download of a backup for each host that may receive it.
