@@ -65,7 +65,8 @@ fn problem_item(problem: &Problem) -> Markup {
                     Some(Subject::Node(node)) => (node_link(node)),
                     Some(Subject::Vm(vm)) => (vm_link(vm)),
                     Some(Subject::Deployment(number)) => a.name href={ "deployments/" (number) } { "Deployment " (number) },
-                    None => strong.name { "Cluster" },
+                    // The summary names its subject, such as a domain or a repository.
+                    None => {},
                 }
                 " " (message(&problem.summary))
             }

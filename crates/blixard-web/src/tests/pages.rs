@@ -299,3 +299,11 @@ async fn redirect_shows_its_target() {
     client.api.returns("NetworkService/ListDomains", &message!(ListDomainsResponse { domains: [site] }));
     client.shows("/domains", "to wiki.test").await;
 }
+
+#[tokio::test]
+async fn problem_of_a_domain_has_no_prefix() {
+    let mut client = Client::signed_in().await;
+    let problems = [message!(Problem { summary: "wiki.test: no user can sign in" })];
+    client.api.returns("MonitoringService/Health", &message!(ClusterHealth { problems }));
+    client.shows("/", "<p> wiki.test: no user can sign in").await;
+}
