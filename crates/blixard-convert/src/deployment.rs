@@ -48,6 +48,7 @@ pub fn deployment_view(
         vms_done: steps.iter().filter(|step| step.status() == DeploymentStepStatus::Done).count() as u64,
         steps,
         notes: None,
+        control_denied: false,
         tenants: tenants.iter().map(ToString::to_string).collect(),
         removed: deployment.removed.iter().filter(|vm| is_visible(vm)).map(ToString::to_string).collect(),
     }

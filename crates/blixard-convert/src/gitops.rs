@@ -53,6 +53,7 @@ pub fn failed_build_view(state: &ClusterState, number: u64, build: &FailedBuild)
         by: build.by.map(|by| by.named(state)).unwrap_or_default(),
         builder: state.name_of(build.builder),
         reason: build.reason.clone(),
+        log_denied: false,
     }
 }
 

@@ -9,6 +9,7 @@ mod gitops;
 mod group;
 mod node;
 mod overview;
+mod permission;
 mod task;
 mod team;
 mod vm;

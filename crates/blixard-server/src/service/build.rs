@@ -5,7 +5,9 @@ use std::io::ErrorKind;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::build_service_client::BuildServiceClient;
 use blixard_api::v1::build_service_server::BuildService;
-use blixard_api::v1::{BuildLogRequest, BuildLogResponse, ListFailedBuildsRequest, ListFailedBuildsResponse};
+use blixard_api::v1::{
+    self, BuildLogRequest, BuildLogResponse, ListFailedBuildsRequest, ListFailedBuildsResponse,
+};
 use blixard_convert::failed_build_view;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, FailedBuild};
@@ -32,6 +34,12 @@ fn visible<'a>(
     state.failed_builds.iter().rev().filter(|(_, build)| may_read(state, caller, build, TenantRole::Viewer))
 }
 
+fn view(state: &ClusterState, caller: &Caller, number: u64, build: &FailedBuild) -> v1::FailedBuild {
+    let role = TenantRole::Operator;
+    let may_read_log = caller.grants().has_anywhere(role) && may_read(state, caller, build, role);
+    v1::FailedBuild { log_denied: !may_read_log, ..failed_build_view(state, number, build) }
+}
+
 fn find(state: &ClusterState, caller: &Caller, wanted: u64) -> Result<(u64, FailedBuild), Status> {
     let found = visible(state, caller).find(|(number, _)| wanted == 0 || **number == wanted);
     let (number, build) = found.ok_or_else(|| match wanted {
@@ -55,7 +63,7 @@ impl BuildService for BuildApi {
         let (ListFailedBuildsRequest { stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let builds = self.server.state.read(|state| {
-            visible(state, &caller).map(|(number, build)| failed_build_view(state, *number, build)).collect()
+            visible(state, &caller).map(|(number, build)| view(state, &caller, *number, build)).collect()
         });
         Ok(Response::new(ListFailedBuildsResponse { builds }))
     }

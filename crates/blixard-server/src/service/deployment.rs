@@ -321,11 +321,15 @@ fn find(state: &ClusterState, number: u64) -> Result<&Deployment, Status> {
     })
 }
 
+fn may_control(caller: &Caller, record: &Deployment) -> bool {
+    record.vms().all(|vm| caller.grants().has(vm.tenant(), TenantRole::Deployer))
+}
+
 /// Names the record's tenants in the audit entry, and fails unless the caller is a deployer in all of them.
 fn require_deployer(state: &ClusterState, caller: &Caller, number: u64) -> Result<(), Status> {
     let record = find(state, number)?;
     caller.acts_on(audit_object(caller, record.vms()));
-    if record.vms().all(|vm| caller.grants().has(vm.tenant(), TenantRole::Deployer)) {
+    if may_control(caller, record) {
         return Ok(());
     }
     Err(denied(&format!("this needs the role deployer in every tenant of deployment {number}")))
@@ -350,6 +354,7 @@ pub(super) fn view(
     waiting: &BTreeMap<VmId, Wait>,
 ) -> DeploymentRecord {
     let mut view = deployment_view(state, number, record, waiting, |vm| caller.sees(vm.tenant()));
+    view.control_denied = !may_control(caller, record);
     for reason in view.steps.iter_mut().map(|step| &mut step.reason).chain([&mut view.reason]) {
         *reason = caller.redact(state, reason);
     }
@@ -426,6 +431,16 @@ mod tests {
             assert!(!refused.message().contains("blog"), "{refused}");
         }
         assert_eq!(audit_object(&deployer_of("shop"), find(&state(), 4).unwrap().vms()), "shop/*");
+    }
+
+    #[test]
+    fn hidden_tenant_denies_control_in_the_view() {
+        let state = state();
+        for (number, is_denied) in [(2, false), (4, true)] {
+            let record = find(&state, number).unwrap();
+            let shown = view(&state, &deployer_of("shop"), number, record, &BTreeMap::new());
+            assert_eq!(shown.control_denied, is_denied);
+        }
     }
 
     #[test]

@@ -67,7 +67,8 @@ fn view(
             .is_some_and(|record| record.status() == DeploymentStatus::AwaitingPromotion)
     };
     let view = gitops_view(state, name, tracker, awaits_promotion);
-    GitopsRepository { error: caller.redact(state, &view.error), ..view }
+    let control_denied = !caller.grants().covers(&state.grants(tracker.principal()), TenantRole::Deployer);
+    GitopsRepository { error: caller.redact(state, &view.error), control_denied, ..view }
 }
 
 impl GitopsApi {

@@ -12,7 +12,7 @@ use tonic::Status;
 use super::{Context, Page, PageResult, Visit};
 use crate::view::format::{self, message};
 use crate::view::status;
-use crate::view::widget::{self, action, cells, optional, vm_link, vm_name};
+use crate::view::widget::{self, cells, optional, vm_link, vm_name};
 
 /// Newest first.
 async fn records(visit: &Visit) -> Result<Vec<DeploymentRecord>, Status> {
@@ -75,7 +75,7 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
         header.heading {
             a.parent href="deployments" { "Deployments" }
             h1 { (title) } (status::of(record.status()))
-            .actions { (actions(&record, &all)) }
+            .actions { (actions(&visit, &record, &all)) }
         }
         @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
         (widget::facts(&[
@@ -108,7 +108,7 @@ pub(super) async fn rollout(visit: &Visit, number: u64, vms: &[&VmSummary]) -> R
             a href={ "deployments/" (number) } { "#" (number) " " (record.kind().label()) }
             (status::of(record.status()))
             span.muted { (format::time(record.started_at_ms)) @if !record.by.is_empty() { " by " (record.by) } }
-            @if record.ended_at_ms.is_none() { .actions { (actions(&record, &[])) } }
+            @if record.ended_at_ms.is_none() { .actions { (actions(visit, &record, &[])) } }
         }
         @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
         @if !steps.is_empty() { (waves(&steps)) }
@@ -116,8 +116,12 @@ pub(super) async fn rollout(visit: &Visit, number: u64, vms: &[&VmSummary]) -> R
 }
 
 /// Rollbacks name their target, so that a deployment made after the page was drawn cannot change what they restore.
-fn actions(record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
-    let (number, status) = (record.number, record.status());
+fn actions(visit: &Visit, record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
+    if !visit.may_control(record) {
+        return Markup::default();
+    }
+    let number = record.number;
+    let status = record.status();
     let shares_tenant =
         |other: &DeploymentRecord| other.tenants.iter().any(|tenant| record.tenants.contains(tenant));
     let mut related = all.iter().filter(|other| {
@@ -125,18 +129,19 @@ fn actions(record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
     });
     let is_latest = related.next().is_none_or(|latest| latest.number == number);
     let target = if is_latest {
-        related.find(|other| other.status() == DeploymentStatus::Succeeded).map(|other| other.number)
+        related.find(|other| other.status() == DeploymentStatus::Succeeded)
     } else {
-        (status == DeploymentStatus::Succeeded).then_some(number)
+        (status == DeploymentStatus::Succeeded).then_some(record)
     };
+    let target = target.filter(|target| visit.may_control(target)).map(|target| target.number);
     html! {
         @if record.ended_at_ms.is_none() {
-            @if status == DeploymentStatus::AwaitingPromotion { (action("Promote", "promote", number)) }
-            @if status == DeploymentStatus::Paused { (action("Resume", "resume", number)) }
-            @if status == DeploymentStatus::Running { (action("Pause", "pause", number)) }
-            (action("Abort", "abort", number))
+            @if status == DeploymentStatus::AwaitingPromotion { (visit.action("Promote", "promote", number)) }
+            @if status == DeploymentStatus::Paused { (visit.action("Resume", "resume", number)) }
+            @if status == DeploymentStatus::Running { (visit.action("Pause", "pause", number)) }
+            (visit.action("Abort", "abort", number))
         } @else if let Some(target) = target {
-            (action(&format!("Roll back to #{target}"), "rollback", target))
+            (visit.action(&format!("Roll back to #{target}"), "rollback", target))
         }
     }
 }

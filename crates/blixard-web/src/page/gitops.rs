@@ -7,7 +7,7 @@ use blixard_api::v1::{
 use blixard_view::{lines, short_commit};
 use maud::{Markup, html};
 
-use super::{Context, Page, PageResult};
+use super::{Context, Page, PageResult, Visit};
 use crate::view::format::{message, plain, time};
 use crate::view::status;
 use crate::view::widget::{self, cells, optional};
@@ -19,52 +19,66 @@ pub(super) async fn list(visit: Context) -> PageResult {
     let all = visit.api().gitops().list(ListGitopsRequest { stale: true }).await?.into_inner().repositories;
     let builds =
         visit.api().builds().list(ListFailedBuildsRequest { stale: true }).await?.into_inner().builds;
-    let (shown, total) = visit.listing.select(&all, |one| format!("{} {} {}", one.name, one.url, one.commit));
+    let (shown, total) = visit
+        .listing
+        .select(&all, |repository| format!("{} {} {}", repository.name, repository.url, repository.commit));
     let table = widget::table(
         ["Repository", "Status", "Commit", "Subject", "Outcome", "Started", "Action"],
-        shown.iter().copied().map(repository_row),
+        shown.iter().map(|repository| repository_row(&visit, repository, &builds)),
     );
+    let build_rows = builds.iter().take(BUILDS_SHOWN).map(|build| build_row(&visit, build));
     let empty = widget::empty("No repositories", "Declare one in `blixard.cluster.gitops`.");
     let content = html! {
         (widget::heading("GitOps", "blixard gitops list"))
-        @for one in shown.iter().filter(|one| !one.error.is_empty()) {
-            .notice.bad { p { (one.name) ": " (plain(&one.error)) } p { (message(&one.hint)) } }
+        @for repository in shown.iter().filter(|repository| !repository.error.is_empty()) {
+            .notice.bad { p { (repository.name) ": " (plain(&repository.error)) } p { (message(&repository.hint)) } }
         }
         (visit.listing.search_box("Search by name, URL or commit"))
         (visit.listing.results(total, &table, &empty))
         @if !builds.is_empty() {
             h2 { "Failed builds" }
-            (widget::table(["Build", "Failed", "Commit", "By", "Detail"], builds.iter().take(BUILDS_SHOWN).map(build_row)))
+            (widget::table(["Build", "Failed", "Commit", "By", "Detail"], build_rows))
         }
     };
     Ok(Page::new("GitOps", content))
 }
 
-fn build_link(number: u64) -> Markup {
-    html! { a.name href={ "builds/" (number) } { "build " (number) } }
+fn build_link(visit: &Visit, build: &FailedBuild) -> Markup {
+    let number = build.number;
+    if visit.may_read_build_logs() && !build.log_denied {
+        html! { a.name href={ "builds/" (number) } { "build " (number) } }
+    } else {
+        html! { span.name { "build " (number) } }
+    }
 }
 
-fn repository_row(one: &GitopsRepository) -> [Markup; 7] {
-    let (label, verb) =
-        if one.status() == GitopsStatus::Paused { ("Resume", "resume-gitops") } else { ("Sync", "sync") };
+fn repository_row(visit: &Visit, repository: &GitopsRepository, builds: &[FailedBuild]) -> [Markup; 7] {
+    let action = if repository.control_denied {
+        Markup::default()
+    } else if repository.status() == GitopsStatus::Paused {
+        visit.action("Resume", "resume-gitops", &repository.name)
+    } else {
+        visit.action("Sync", "sync", &repository.name)
+    };
+    let build = builds.iter().find(|build| build.number == repository.build);
     cells![
-        html! { span.name title=(one.url) { (one.name) } " " span.muted { (one.branch) } },
-        status::of(one.status()),
-        short_commit(&one.commit),
-        plain(&one.subject),
+        html! { span.name title=(repository.url) { (repository.name) } " " span.muted { (repository.branch) } },
+        status::of(repository.status()),
+        short_commit(&repository.commit),
+        plain(&repository.subject),
         html! {
-            (status::of(one.outcome())) " "
-            @if one.deployment > 0 { a href={ "deployments/" (one.deployment) } { "#" (one.deployment) } }
-            @if one.build > 0 { (build_link(one.build)) }
+            (status::of(repository.outcome())) " "
+            @if repository.deployment > 0 { a href={ "deployments/" (repository.deployment) } { "#" (repository.deployment) } }
+            @if let Some(build) = build { (build_link(visit, build)) }
         },
-        optional((one.started_at_ms > 0).then(|| time(one.started_at_ms))),
-        widget::action(label, verb, &one.name)
+        optional((repository.started_at_ms > 0).then(|| time(repository.started_at_ms))),
+        action
     ]
 }
 
-fn build_row(build: &FailedBuild) -> [Markup; 5] {
+fn build_row(visit: &Visit, build: &FailedBuild) -> [Markup; 5] {
     cells![
-        build_link(build.number),
+        build_link(visit, build),
         time(build.at_ms),
         short_commit(&build.commit),
         build.by,

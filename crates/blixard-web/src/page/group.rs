@@ -68,6 +68,7 @@ struct GroupPage {
     /// The replica with the most recent spec: a rollout starts with the first.
     first: Vm,
     spec: Value,
+    may_read_logs: bool,
 }
 
 impl GroupPage {
@@ -80,13 +81,23 @@ impl GroupPage {
             }
             None => Vm::default(),
         };
-        Ok(Self { id, group, spec: serde_json::from_str(&first.spec).unwrap_or_default(), first })
+        let may_read_logs = visit.may_read_logs(&group.group);
+        Ok(Self {
+            id,
+            group,
+            spec: serde_json::from_str(&first.spec).unwrap_or_default(),
+            first,
+            may_read_logs,
+        })
     }
 
     /// Puts the content of a tab below the group's heading. `command` is the equivalent one, without the group's name.
     fn tab(&self, current: &str, command: &str, content: &Markup) -> Page {
         let (id, name) = (self.id.to_string(), vm_name(&self.group.group));
-        let tabs = [("Summary", format!("groups/{id}")), ("Logs", format!("groups/{id}/logs"))];
+        let mut tabs = vec![("Summary", format!("groups/{id}"))];
+        if self.may_read_logs {
+            tabs.push(("Logs", format!("groups/{id}/logs")));
+        }
         let content = html! {
             header.heading { a.parent href="groups" { "Groups" } h1 { (name) } (health(&self.group)) }
             (widget::tabs("Pages of this group", &tabs, current, &format!("{command} {}", vm_name(&id))))

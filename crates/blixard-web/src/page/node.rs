@@ -11,7 +11,7 @@ use super::{Context, PART_TIMEOUT, Page, PageResult, Visit, activity, vm};
 use crate::error::within;
 use crate::view::listing::PAGE_SIZE;
 use crate::view::status;
-use crate::view::widget::{self, action, cells, meter, node_link, optional};
+use crate::view::widget::{self, cells, meter, node_link, optional};
 
 pub(super) async fn search(visit: &Visit) -> Result<OverviewResponse, Status> {
     let request = OverviewRequest {
@@ -52,18 +52,18 @@ pub(super) fn roles(node: &Node) -> String {
     node.roles().map(name).collect::<Vec<_>>().join(", ")
 }
 
-fn actions(node: &Node) -> Markup {
+fn actions(visit: &Visit, node: &Node) -> Markup {
     let state = node.state();
     html! {
         @if node.roles().any(|role| role == Role::Host) && state != NodeState::Leaving {
             .actions {
                 @if matches!(state, NodeState::Cordoned | NodeState::Draining) {
-                    (action("Uncordon", "uncordon", &node.name))
+                    (visit.action("Uncordon", "uncordon", &node.name))
                 } @else {
-                    (action("Cordon", "cordon", &node.name))
+                    (visit.action("Cordon", "cordon", &node.name))
                 }
-                @if state != NodeState::Draining { (action("Drain", "drain", &node.name)) }
-                (action("Drain with volumes", "move-volumes", &node.name))
+                @if state != NodeState::Draining { (visit.action("Drain", "drain", &node.name)) }
+                (visit.action("Drain with volumes", "move-volumes", &node.name))
             }
         }
     }
@@ -81,7 +81,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
             meter("Memory", overview.memory_mib, size_of_mib),
             meter("vCPUs", overview.vcpus, |count| count.to_string()),
             optional(node.facts.as_ref().map(|facts| &facts.version)),
-            actions(node),
+            actions(&visit, node),
         ])
     });
     let table =
@@ -111,7 +111,7 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
     let labels = facts.terms.as_ref().map(|terms| terms.labels.clone()).unwrap_or_default();
     let settings = blixard_view::host_settings(&HostSettings::decode(&labels));
     let content = html! {
-        header.heading { a.parent href="nodes" { "Nodes" } h1 { (name) } (status::node(&overview)) (actions(&node)) }
+        header.heading { a.parent href="nodes" { "Nodes" } h1 { (name) } (status::node(&overview)) (actions(&visit, &node)) }
         .card.meters {
             (meter("Memory allocated", overview.memory_mib, size_of_mib))
             (meter("vCPUs allocated", overview.vcpus, |count| count.to_string()))

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::vm::VmPage;
 use super::{Context, Page, PageResult, Visit};
-use crate::view::widget::{self, action, cells, node_link, optional, vm_name};
+use crate::view::widget::{self, cells, node_link, optional, vm_name};
 use crate::view::{format, status};
 
 async fn tasks(visit: &Visit) -> Result<Vec<TaskInfo>, Status> {
@@ -33,9 +33,9 @@ pub(super) async fn list(visit: Context) -> PageResult {
             html! { @if !task.cron.is_empty() { code { (task.cron) } " " span.muted { (task.time_zone) } } },
             optional(task.next_due_ms.map(format::time)),
             if is_running {
-                action("Cancel run", "cancel", &task.vm)
+                visit.action("Cancel run", "cancel", &task.vm)
             } else {
-                action("Run", "run", &task.vm)
+                visit.action("Run", "run", &task.vm)
             },
         ]
     });
@@ -60,7 +60,13 @@ pub(super) async fn runs(page: VmPage) -> PageResult {
         let by = if run.due_ms.is_some() { "schedule" } else { &run.by };
         let (started, reason) = (format::time(run.started_at_ms), format::message(&run.reason));
         cells![
-            html! { a href={ "vms/" (page.vm.vm) "/logs?run=" (run.number) } title="Show its output" { (run.number) } },
+            html! {
+                @if page.visit.may_read_logs(&page.vm.vm) {
+                    a href={ "vms/" (page.vm.vm) "/logs?run=" (run.number) } title="Show its output" { (run.number) }
+                } @else {
+                    (run.number)
+                }
+            },
             status::of(run.status()),
             started,
             took(run),
@@ -71,7 +77,7 @@ pub(super) async fn runs(page: VmPage) -> PageResult {
         ]
     });
     let content = if runs.is_empty() {
-        widget::empty("No runs yet", "The task runs on its schedule, or when you choose Run.")
+        widget::empty("No runs yet", "The task runs on its schedule, or when an operator chooses Run.")
     } else {
         widget::table(["Run", "Status", "Started", "Took", "By", "Node", "Attempts", "Detail"], rows)
     };

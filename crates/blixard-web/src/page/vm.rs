@@ -22,7 +22,7 @@ use crate::error::PageError;
 use crate::view::format::message;
 use crate::view::listing::PAGE_SIZE;
 use crate::view::status;
-use crate::view::widget::{self, action, cells, node_link, vm_link, vm_name};
+use crate::view::widget::{self, cells, node_link, vm_link, vm_name};
 
 pub(super) const FIRST_DEPLOYMENT: &str =
     "Define a VM under `microvms` in your flake, and run `nix run .#deploy`.";
@@ -104,16 +104,17 @@ impl VmPage {
 
     fn actions(&self) -> Markup {
         let vm = &self.vm;
+        let visit = &self.visit;
         html! {
             @if vm.desired() == Desired::Stopped {
-                (action("Start", "start", &vm.vm))
+                (visit.action("Start", "start", &vm.vm))
             } @else {
-                @if !self.is_task() { (action("Restart", "restart", &vm.vm)) }
-                @else if vm.finished || vm.status() == VmStatus::Stopped { (action("Run", "run", &vm.vm)) }
-                @else { (action("Cancel run", "cancel", &vm.vm)) }
-                (action("Stop", "stop", &vm.vm))
+                @if !self.is_task() { (visit.action("Restart", "restart", &vm.vm)) }
+                @else if vm.finished || vm.status() == VmStatus::Stopped { (visit.action("Run", "run", &vm.vm)) }
+                @else { (visit.action("Cancel run", "cancel", &vm.vm)) }
+                (visit.action("Stop", "stop", &vm.vm))
             }
-            @if self.visit.health.nodes > 1 { (action("Move", "move", &vm.vm)) }
+            @if visit.health.nodes > 1 { (visit.action("Move", "move", &vm.vm)) }
         }
     }
 
@@ -124,6 +125,8 @@ impl VmPage {
         let others = ["Runs", "Logs", "Terminal", "Data", "Backups", "Generations", "Placement"].into_iter();
         let others = others.filter(|&tab| match tab {
             "Runs" => self.is_task(),
+            "Logs" => self.visit.may_read_logs(&vm.vm),
+            "Terminal" => self.visit.may_open_terminal(&vm.vm),
             "Data" | "Backups" => tab == current || !self.spec("/volumes/0").is_null(),
             _ => true,
         });

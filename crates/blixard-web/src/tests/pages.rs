@@ -196,6 +196,7 @@ async fn vm_on_a_dead_host_is_not_shown_as_healthy() {
 async fn rollback_targets_the_last_success_of_the_same_flake() {
     use DeploymentStatus::{Failed, Succeeded};
     let mut client = Client::signed_in().await;
+    client.api.returns("AccessService/WhoAmI", &message!(WhoAmIResponse { admin: true }));
     let records = [(4_u64, "a", Succeeded), (3, "b", Succeeded), (2, "a", Failed), (1, "a", Succeeded)].map(
         |(number, source, status)| message!(DeploymentRecord { number, source, status, ended_at_ms: 1_u64 }),
     );
@@ -306,4 +307,73 @@ async fn problem_of_a_domain_has_no_prefix() {
     let problems = [message!(Problem { summary: "wiki.test: no user can sign in" })];
     client.api.returns("MonitoringService/Health", &message!(ClusterHealth { problems }));
     client.shows("/", "<p> wiki.test: no user can sign in").await;
+}
+
+/// The user has `role` in the tenant `a`, which has a VM, a task, a group and a deployment.
+async fn with_role(role: &str) -> Client {
+    let client = Client::signed_in().await;
+    let api = &client.api;
+    let roles = [("a".to_owned(), role.to_owned())];
+    api.returns("AccessService/WhoAmI", &message!(WhoAmIResponse { admin: role == "admin", roles }));
+    let generations = [message!(Generation { number: 1_u64 })];
+    api.returns("VmService/Get", &message!(Vm { vm: "a/b", generations }));
+    let snapshots = vec![message!(Snapshot { vm: "a/b", name: "c" })];
+    api.returns("SnapshotService/List", &ListSnapshotsResponse { snapshots });
+    let tasks = vec![message!(TaskInfo { vm: "a/b", runs: [TaskRun::default()] })];
+    api.returns("TaskService/List", &ListTasksResponse { tasks });
+    let groups = vec![message!(GroupSummary { group: "a/b" })];
+    api.returns("MonitoringService/SearchGroups", &SearchGroupsResponse { groups, total: 1 });
+    let node = message!(Node { name: "n1", roles: [i32::from(Role::Host)] });
+    let nodes = vec![message!(NodeOverview { node })];
+    api.returns("MonitoringService/Overview", &OverviewResponse { nodes, total: 1 });
+    set_denied(api, false);
+    client
+}
+
+fn set_denied(api: &FakeApi, control_denied: bool) {
+    let record = message!(DeploymentRecord { number: 1_u64, tenants: ["a".to_owned()], control_denied });
+    api.returns("DeploymentService/Get", &record);
+    let repositories = vec![message!(GitopsRepository { name: "infra", control_denied })];
+    api.returns("GitopsService/List", &ListGitopsResponse { repositories });
+    let builds = vec![message!(FailedBuild { number: 1_u64, log_denied: control_denied })];
+    api.returns("BuildService/List", &ListFailedBuildsResponse { builds });
+}
+
+#[tokio::test]
+async fn links_need_the_role_of_their_call() {
+    let roles = ["viewer", "operator", "deployer", "admin"];
+    for (rank, role) in roles.into_iter().enumerate() {
+        let mut client = with_role(role).await;
+        for (path, link, needed) in [
+            ("/vms/a/b", "actions/stop/", "operator"),
+            ("/vms/a/b", "a/b/logs", "operator"),
+            ("/vms/a/b", "a/b/terminal", "deployer"),
+            ("/vms/a/b/data", "actions/snapshot/", "operator"),
+            ("/vms/a/b/data", "actions/restore-snapshot/", "deployer"),
+            ("/vms/a/b/generations", "actions/rollback-vm/", "deployer"),
+            ("/vms/a/b/runs", "logs?run=", "operator"),
+            ("/groups/a/b", "a/b/logs", "operator"),
+            ("/tasks", "actions/cancel/", "operator"),
+            ("/deployments/1", "actions/abort/", "deployer"),
+            ("/gitops", "actions/sync/", "deployer"),
+            ("/gitops", "builds/1", "operator"),
+            ("/nodes", "actions/drain/", "admin"),
+        ] {
+            let page = client.get(path).await.into_body();
+            assert_eq!(page.contains(link), roles[..=rank].contains(&needed), "{link} for {role}: {page}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn role_in_another_tenant_offers_nothing() {
+    let mut client = with_role("deployer").await;
+    client.api.returns("VmService/Get", &message!(Vm { vm: "other/b" }));
+    set_denied(&client.api, true);
+    for path in ["/vms/other/b", "/deployments/1", "/gitops"] {
+        let page = client.get(path).await.into_body();
+        for link in ["actions/", "/terminal", "builds/"] {
+            assert!(!page.contains(link), "{path} has {link}: {page}");
+        }
+    }
 }

@@ -41,15 +41,6 @@ pub(crate) fn tabs(label: &str, tabs: &[(&str, String)], current: &str, equivale
     }
 }
 
-/// A link to the confirmation of an action. See [`crate::action::Action::parse`].
-pub(crate) fn action(label: &str, verb: &str, subject: impl Render) -> Markup {
-    html! {
-        a.button.primary[verb == "promote"] href={ "actions/" (verb) "/" (subject) } data-action aria-haspopup="dialog" {
-            (label)
-        }
-    }
-}
-
 pub(crate) fn error(status: &Status) -> Markup {
     html! {
         .notice.bad role="alert" {

@@ -343,7 +343,9 @@ impl Test<'_> {
 
     fn tokens_have_their_roles(&self) -> anyhow::Result<()> {
         self.sign_in("viewer")?;
-        self.act("stop/shop/api", "blixard vm stop shop/api")?;
+        self.browser.await_true("!document.querySelector('[data-action], a[href$=terminal]')")?;
+        self.visit("actions/stop/shop/api", "blixard vm stop shop/api")?;
+        self.browser.click("main form .primary")?;
         self.browser.await_text("main [role=alert]", "viewer is not allowed to do this")?;
         self.capture("refused")?;
         self.server.await_success("blixard audit --user viewer | grep shop/api | grep refused")?;

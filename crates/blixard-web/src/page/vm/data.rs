@@ -11,9 +11,9 @@ use super::VmPage;
 use crate::Api;
 use crate::action::backups_of;
 use crate::page::data::{backup_statuses, backup_table, operation_table};
-use crate::page::{Page, PageResult, volume};
+use crate::page::{Page, PageResult, Visit, volume};
 use crate::view::format::time;
-use crate::view::widget::{self, action, cells, optional};
+use crate::view::widget::{self, cells, optional};
 
 const OPERATIONS_SHOWN: usize = 5;
 
@@ -40,31 +40,38 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         .operations;
     let statuses = backup_statuses(api).await?.vms;
     let volumes = volume::table(&page.visit, &volumes).await;
+    let snapshot_rows = snapshots.iter().rev().map(|snapshot| snapshot_row(&page.visit, snapshot));
     let content = html! {
         h2 { "Volumes" } (volumes)
         @if !operations.is_empty() {
             h2 { "Operations" } (operation_table(&operations.iter().take(OPERATIONS_SHOWN).collect::<Vec<_>>()))
         }
-        header.heading { h2 { "Backups" } .actions { (action("Back up", "backup", vm)) } }
+        header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
         @if let Some(status) = statuses.iter().find(|own| own.vm == *vm) {
             (backup_table(&[status]))
         } @else {
             (widget::empty("No scheduled backups", "Set `blixard.vm.backup.to` in your flake."))
         }
-        header.heading { h2 { "Snapshots" } .actions { (action("Take a snapshot", "snapshot", vm)) } }
+        header.heading { h2 { "Snapshots" } .actions { (page.visit.action("Take a snapshot", "snapshot", vm)) } }
         @if snapshots.is_empty() {
             (widget::empty("No snapshots", "A snapshot is a copy of all volumes on their host."))
         } @else {
-            (widget::table(["Snapshot", "Taken", "Size", "Note", "Action"], snapshots.iter().rev().map(snapshot_row)))
+            (widget::table(["Snapshot", "Taken", "Size", "Note", "Action"], snapshot_rows))
         }
     };
     Ok(page.tab("Data", "blixard snapshot list", &content))
 }
 
-fn snapshot_row(own: &Snapshot) -> [Markup; 5] {
-    let restore =
-        (!own.deleting).then(|| action("Restore", "restore-snapshot", format!("{}/{}", own.vm, own.name)));
-    cells![own.name, time(own.taken_at_ms), mebibytes(own.size_mib), snapshot_note(own), optional(restore)]
+fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 5] {
+    let subject = format!("{}/{}", snapshot.vm, snapshot.name);
+    let restore = (!snapshot.deleting).then(|| visit.action("Restore", "restore-snapshot", &subject));
+    cells![
+        snapshot.name,
+        time(snapshot.taken_at_ms),
+        mebibytes(snapshot.size_mib),
+        snapshot_note(snapshot),
+        optional(restore)
+    ]
 }
 
 async fn list_backups(api: &Api, vm: &str) -> Result<Vec<VolumeBackup>, tonic::Status> {
@@ -96,8 +103,8 @@ pub(crate) async fn backups(page: VmPage) -> Page {
                     optional(backup.verified_at_ms.map(time)),
                     notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
                     html! {
-                        (action("Verify", "verify", &subject)) " "
-                        (action("Restore", "restore-backup", &subject))
+                        (page.visit.action("Verify", "verify", &subject)) " "
+                        (page.visit.action("Restore", "restore-backup", &subject))
                     }
                 ]
             });
@@ -110,7 +117,9 @@ pub(crate) async fn backups(page: VmPage) -> Page {
             )
         }
     };
-    let content =
-        html! { header.heading { h2 { "Backups" } .actions { (action("Back up", "backup", vm)) } } (list) };
+    let content = html! {
+        header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
+        (list)
+    };
     Page { is_live: false, ..page.tab("Backups", "blixard backup list", &content) }
 }

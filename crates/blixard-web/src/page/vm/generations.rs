@@ -10,7 +10,7 @@ use super::VmPage;
 use crate::page::Page;
 use crate::view::format;
 use crate::view::status::{self, BUSY, GOOD, IDLE, badge};
-use crate::view::widget::{self, action, cells, optional, vm_name};
+use crate::view::widget::{self, cells, optional, vm_name};
 
 pub(crate) async fn list(page: VmPage) -> Page {
     let vm = &page.vm;
@@ -27,7 +27,7 @@ pub(crate) async fn list(page: VmPage) -> Page {
         let actions = html! {
             .actions {
                 @if oldest != Some(generation.number) { a.button href={ "vms/" (vm.vm) "/diff?to=" (generation.number) } { "Changes" } }
-                @if generation.number != vm.generation { (action(verb, "rollback-vm", format!("{}/{}", vm.vm, generation.number))) }
+                @if generation.number != vm.generation { (page.visit.action(verb, "rollback-vm", format!("{}/{}", vm.vm, generation.number))) }
             }
         };
         let closure_size = generation.closure.as_ref().map(|closure| size(closure.nar_size));
