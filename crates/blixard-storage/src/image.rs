@@ -69,7 +69,8 @@ impl VmDir {
     }
 
     fn refused(&self, action: &'static str, image: &str) -> impl Fn(Errno) -> VolumeError {
-        let (path, is_absolute) = (self.path_of(image), Backing::decode(image).is_in_place());
+        let path = self.path_of(image);
+        let is_absolute = Backing::decode(image).is_in_place();
         move |cause| match cause {
             Errno::LOOP | Errno::NOTDIR | Errno::ISDIR => VolumeError::NotPlain { image: path.clone() },
             Errno::ROFS if is_absolute => crate::places::refused(
@@ -83,10 +84,10 @@ impl VmDir {
     /// The directory of an absolute image with its name there, or else this directory. Only the host's administrator can put a
     /// link on the way to the first.
     pub(crate) fn around<'a>(&self, image: &'a str) -> Result<(Self, &'a str), VolumeError> {
-        let (path, name) = image
-            .rsplit_once('/')
-            .filter(|_| Backing::decode(image).is_in_place())
-            .unwrap_or((&self.path, image));
+        let (path, name) = match image.rsplit_once('/') {
+            Some(parts) if Backing::decode(image).is_in_place() => parts,
+            _ => (self.path.as_str(), image),
+        };
         let dir =
             openat(CWD, path, DIR - OFlags::NOFOLLOW, Mode::empty()).map_err(self.refused("open", image))?;
         Ok((Self { dir, path: path.to_owned() }, name))
