@@ -97,10 +97,10 @@ pub fn prepare_cases(host: &Host, nixpkgs: &str) -> anyhow::Result<()> {
     let there = format!("{DIR}/cases");
     host.run_ok(&["rm", "-rf", &there])?;
     copy_tree(host, &Workspace::here()?.root().join("checks/offline"), &there)?;
-    host.shell(&format!(
-        "cd {there}; sed -i 's,path:{DIR}/nixpkgs,{nixpkgs},' flake.nix; nix flake lock path:$PWD"
-    ))
-    .map(drop)
+    let lock =
+        format!("cd {there}; sed -i 's,path:{DIR}/nixpkgs,{nixpkgs},' flake.nix; nix flake lock path:$PWD");
+    // Locking reads all of nixpkgs, which takes minutes on a slow disk.
+    host.run_within(Duration::from_mins(20), &["sh", "-ec", &lock], &[])?.ok().map(drop)
 }
 
 /// Rewrites and locks the inputs of Blixard's flake on the host, so that it uses the copied checkouts.
