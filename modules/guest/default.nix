@@ -94,6 +94,7 @@ let
   route = {
     domains = [ ];
     allowClients = [ ];
+    allowClientsOn = [ ];
     preferLocal = false;
     paths = [ ];
     redirectFrom = [ ];
@@ -101,7 +102,14 @@ let
     speaks = "http";
     auth = null;
   };
-  portsWith = keep: lib.mapAttrs (_: lib.filterAttrs (key: value: route ? ${key} -> keep key value)) cfg.ports;
+  # Older builders refuse `auth.only`.
+  withoutUnusedAuth =
+    port: if port.auth.only or null == [ ] then port // { auth = removeAttrs port.auth [ "only" ]; } else port;
+  portsWith =
+    keep:
+    lib.mapAttrs (
+      _: port: lib.filterAttrs (key: value: route ? ${key} -> keep key value) (withoutUnusedAuth port)
+    ) cfg.ports;
 
   # agent.nix appends this device with `apply`. It does not make the host wait for a readiness notification.
   hasOnlyAgentVsock =

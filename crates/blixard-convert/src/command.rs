@@ -389,8 +389,10 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
 
 fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<CacheEvaluation, ConvertError> {
     let vm = |vm: envelope::RememberedVm| {
-        let (rollout, data) = rollout::cached_from(&vm.rollout_json)?;
+        let blixard_model::Settings { rollout, data, guarded_paths } =
+            rollout::cached_from(&vm.rollout_json)?;
         Ok(CachedVm {
+            guarded_paths,
             rollout,
             data,
             attribute: vm.attribute,

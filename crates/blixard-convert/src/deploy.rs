@@ -148,8 +148,9 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         Stage::Superseded => (v1::Stage::Superseded, String::new(), String::new()),
     };
     let present = state.vms.get(vm);
+    let serving = state.returning_vm(vm).map(|(_, old)| old).or(present);
     let healthy =
-        present.filter(|vm| matches!(stage, Stage::Waiting(_) | Stage::Failed(_)) && state.runs_healthy(vm));
+        serving.filter(|vm| matches!(stage, Stage::Waiting(_) | Stage::Failed(_)) && state.runs_healthy(vm));
     let reached = deploy_event::StageReached {
         vm: vm.to_string(),
         stage: kind.into(),

@@ -71,7 +71,11 @@ fn step_view(vm: &VmId, step: &Step, wait: Option<&Wait>) -> v1::DeploymentStep 
         wave: 0,
         canary: false,
         vm: vm.to_string(),
-        generation_before: step.before.map(|number| number.0),
+        renamed_from: step.renamed.as_ref().map(|renamed| renamed.from.to_string()).unwrap_or_default(),
+        generation_before: step
+            .before
+            .or(step.renamed.as_ref().map(|renamed| renamed.generation))
+            .map(|number| number.0),
         generation: step.after.0,
         status: status.into(),
         reason: step.cause.as_ref().map(ToString::to_string).or(wait).unwrap_or_default(),
@@ -93,9 +97,20 @@ mod tests {
     /// `blog/db` is done, and `shop/web` waits.
     fn deployment() -> Deployment {
         let (before, after) = (Some(GenerationNumber(1)), GenerationNumber(2));
-        let step = |phase| Step { before, after, phase, reverts: false, deleted: false, cause: None };
+        let step = |phase| Step {
+            is_settings_only: false,
+            renamed: None,
+            released: None,
+            before,
+            after,
+            phase,
+            reverts: false,
+            deleted: false,
+            cause: None,
+        };
         Deployment {
             notes: Vec::new(),
+            is_resolved: false,
             kept: Vec::new(),
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),

@@ -1,9 +1,9 @@
 //! Converts domains and the state of their certificates to their client API form.
 
-use blixard_core::model::ingress::{CertificateSupply, IngressChange, Site};
+use blixard_core::model::ingress::{CertificateSupply, Guard, IngressChange, Site};
 use blixard_core::model::{ClusterState, Deletion, Vm};
 use blixard_core::network::map::MapVm;
-use blixard_core::status::ingress::{certificate_problem, sign_in_problem};
+use blixard_core::status::ingress::{certificate_problem, guard_notes, sign_in_problem};
 use blixard_core::time::UnixMillis;
 
 use crate::v1::{self, CertificateSource};
@@ -12,6 +12,8 @@ use crate::v1::{self, CertificateSource};
 #[must_use]
 pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1::IngressDomain {
     let Site { domain, workload, port, route, path, .. } = site;
+    let guards = state.ingress.guards_of(site);
+    let clients = guards.iter().find_map(Guard::clients).unwrap_or(&route.allow_clients);
     let source = state.ingress.policy.source_of(domain);
     let replicas: Vec<_> =
         state.vms_of_workload(workload).filter(|(_, vm)| vm.deletion == Deletion::Keep).collect();
@@ -31,7 +33,7 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
         port: port.to_owned(),
         replicas: replicas.len() as u64,
         healthy_replicas: replicas.iter().filter(|(id, vm)| serves(id, vm)).count() as u64,
-        allow_clients: route.allow_clients.iter().map(ToString::to_string).collect(),
+        allow_clients: clients.iter().map(ToString::to_string).collect(),
         source: match source {
             None => CertificateSource::None,
             Some((_, CertificateSupply::Http(_))) => CertificateSource::Http01,
@@ -47,10 +49,12 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
 }
 
 fn route_view(state: &ClusterState, site: Site<'_>) -> v1::IngressRoute {
-    let sign_in = site.auth().and_then(|auth| auth.workload(site.workload.tenant()));
+    let guards = state.ingress.guards_of(site);
+    let sign_in = guards.iter().find_map(Guard::auth).and_then(|auth| auth.workload(site.workload.tenant()));
     v1::IngressRoute {
         redirect_to: site.redirect.map(ToString::to_string).unwrap_or_default(),
         sign_in: sign_in.map(|vm| vm.to_string()).unwrap_or_default(),
+        guard_notes: guard_notes(state, site),
         error: sign_in_problem(state, site).unwrap_or_default(),
     }
 }

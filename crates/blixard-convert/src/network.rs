@@ -175,7 +175,12 @@ pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Spec) -> Vec<v1
     let ports = spec.ports.iter().map(|(name, port)| v1::VmPort {
         name: name.clone(),
         port: port.port.into(),
-        publish: port.publish.map(u32::from),
+        // A kept guard closes the port.
+        publish: if state.ingress.guards(state.workload_of(id), name).is_empty() {
+            port.publish.map(u32::from)
+        } else {
+            None
+        },
         protocol: protocol_to(port.protocol).into(),
         conflicts: Vec::new(),
         urls: sites()
@@ -230,6 +235,7 @@ fn vm_to(id: &VmId, vm: &MapVm, tenants: &BTreeMap<&TenantName, u32>) -> wire::V
         closed: vm.closed,
         served: vm.served.iter().map(|(name, port)| (name.clone(), (*port).into())).collect(),
         limits: json_to(&vm.limits),
+        details: json_to(&vm.details),
         instance_of: vm.instance_of.as_ref().map(ToString::to_string).unwrap_or_default(),
         is_spare: vm.is_spare,
     }
@@ -262,6 +268,7 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
             .map(|(name, port)| Ok((name.clone(), port_number(*port)?)))
             .collect::<Result<_, ConvertError>>()?,
         limits: json_from("limits", &vm.limits)?,
+        details: json_from("details", &vm.details)?,
         instance_of: (!vm.instance_of.is_empty()).then(|| vm_id(&vm.instance_of)).transpose()?,
         is_spare: vm.is_spare,
     })
@@ -315,6 +322,10 @@ mod tests {
         MapVm {
             instance_of: Some("shop/old".parse().unwrap()),
             is_spare: true,
+            details: blixard_core::network::details::VmDetails {
+                signed_in: [80].into(),
+                ..Default::default()
+            },
             address: Ipv4Addr::new(10, 213, 0, 2),
             node: Some(NodeId(u64::MAX)),
             healthy: true,
@@ -383,6 +394,7 @@ mod tests {
         let tenants: Vec<String> = (0..32).map(|number| format!("{number:063}")).collect();
         let id = |number: u32| format!("{number:063}/{number:063}").parse().unwrap();
         let vm = MapVm { group: Some(id(0)), ..vm(&tenants.iter().map(String::as_str).collect::<Vec<_>>()) };
+        let plain = MapVm { details: blixard_core::network::details::VmDetails::default(), ..vm.clone() };
         let whole = MapChange {
             whole: true,
             sites: [].into(),
@@ -390,7 +402,10 @@ mod tests {
             range: Some(AddressRange::DEFAULT),
             nodes: (0..1000).map(|number| (NodeId(number), Some(node()))).collect(),
             servers: BTreeMap::new(),
-            vms: (0..10_000).map(|number| (id(number), Some(vm.clone()))).collect(),
+            // A cluster has at most 1,000 domains.
+            vms: (0..10_000)
+                .map(|number| (id(number), Some(if number < 1000 { &vm } else { &plain }.clone())))
+                .collect(),
         };
         assert!(encode_map_change(&whole).encoded_len() < 4 << 20);
     }

@@ -58,6 +58,7 @@ pub fn vm_view_at(
     let address = state.address_in_use(id);
 
     Ok(v1::Vm {
+        deletion_warnings: Vec::new(),
         vm: id.to_string(),
         status: status.into(),
         desired: desired_to(vm.desired).into(),

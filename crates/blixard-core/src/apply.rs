@@ -26,7 +26,9 @@ mod retention;
 mod rollback;
 mod rollout;
 mod rotation;
+mod routes;
 mod secret;
+mod settings;
 mod standby;
 mod task;
 mod version;
@@ -36,7 +38,7 @@ use blixard_types::{LogPosition, Revision};
 
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Event, EventKind, Feature, Principal};
+use crate::model::{ClusterState, Event, EventKind, Feature, Principal, Subject};
 use crate::time::UnixMillis;
 
 /// The log position and time of the command being applied, and who requested it.
@@ -66,13 +68,18 @@ impl ClusterState {
         let (revision, term) = (position.revision(), position.term);
         let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
         let had_identities = self.has(Feature::DataIdentity);
+        let had_history = self.has(Feature::SettingsHistory);
         let outcome = self.change(&envelope.command, context);
         if outcome.is_ok() {
             if !had_identities && self.has(Feature::DataIdentity) {
                 self.identify_original_data();
             }
+            if !had_history && self.has(Feature::SettingsHistory) {
+                self.inherit_settings(context);
+            }
             self.settle(context);
         }
+        self.unsettled.clear();
         self.vms.update_index();
         self.requests.remember(envelope.request, outcome.clone());
         outcome
@@ -88,11 +95,13 @@ impl ClusterState {
         if self.settle_surges(context) {
             self.settle_operations(context);
         }
+        self.settle_settings(context);
     }
 
     #[cfg(test)]
     pub(crate) fn is_settled(&self, at: UnixMillis) -> bool {
         let mut again = self.clone();
+        again.unsettled = self.vms.keys().cloned().collect();
         again.settle(ApplyContext {
             revision: self.applied.revision(),
             term: self.applied.term,
@@ -159,6 +168,9 @@ impl ClusterState {
     }
 
     fn note(&mut self, context: ApplyContext, kind: EventKind) {
+        if let Subject::Vm(vm) = kind.subject() {
+            self.unsettled.insert(vm.clone());
+        }
         let event = Event { revision: context.revision, at: context.at, by: context.by, kind };
         if let Some(forgotten) = self.events.push(event) {
             self.events_forgotten = forgotten.revision;

@@ -35,6 +35,7 @@ mod request;
 mod rollout;
 mod rotation;
 mod secret;
+mod settings;
 mod sharing;
 pub mod signature;
 mod source;
@@ -47,8 +48,9 @@ mod vm;
 mod vms;
 mod volume;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::Settings;
 use blixard_types::spec::{VmKind, VolumeKind};
 use blixard_types::{
     ClusterId, Epoch, GitopsName, Incarnation, LogPosition, NodeId, NodeName, ReceiverName, Revision,
@@ -63,8 +65,8 @@ use crate::model::version::StateMachineVersion;
 
 pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
 pub use deployment::{
-    Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure,
-    STEPS_KEPT, Step, StepPhase,
+    Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, Released,
+    Renamed, STEPS_KEPT, Step, StepPhase,
 };
 pub use device::{NoDevice, offers};
 pub use diagnosis::{Diagnosis, PORTS_CHECKED_MAX, RunDiagnosis};
@@ -105,8 +107,9 @@ pub use standby::{ClosurePresence, Standby, Standbys};
 pub use surge::{Instance, InstanceName, Surge, first_name, second_name};
 pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
 pub use vm::{
-    Deletion, Desired, Files, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,
-    Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Switch, Unplaced, Vm, cut_reason,
+    Deletion, Desired, Files, FormerName, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus,
+    InPartition, Phase, Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Switch, Unplaced, Vm,
+    cut_reason,
 };
 pub use vms::Vms;
 pub(crate) use volume::managed;
@@ -179,6 +182,12 @@ pub struct ClusterState {
     pub failed_builds: BTreeMap<u64, FailedBuild>,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
     pub specs: BTreeMap<Sha256Hash, Spec>,
+    /// The settings that generations refer to, keyed by their hash. Set only from state machine version 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<Sha256Hash, Settings>,
+    /// The VMs and groups that the current command has changed, so that their settings in force must be derived again.
+    #[serde(skip)]
+    pub unsettled: BTreeSet<VmId>,
     /// Cached results of recent flake evaluations.
     #[serde(default)]
     pub evaluations: EvaluationCache,

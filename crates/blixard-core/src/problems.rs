@@ -24,8 +24,7 @@ pub use crate::model::notification::TopicKind as Kind;
 use crate::model::{ClusterState, Feature};
 use crate::notify::{self, Findings};
 
-/// A failure stops being a problem after a day. Deploying the previous flake after a revert changes nothing and adds no
-/// record, so the failure may remain the latest record indefinitely.
+/// A failure stops being a problem after a day, because its flake may never be deployed again.
 pub const FAILURE_SHOWN_MS: u64 = 24 * 3_600_000;
 /// How long a problem that may pass by itself must last before it is sent.
 const LASTING_MS: u64 = 60_000;

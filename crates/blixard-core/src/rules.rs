@@ -25,6 +25,7 @@ pub mod retention;
 pub mod retry;
 mod rollback;
 mod secrets;
+pub(crate) mod settings;
 mod surge;
 pub mod switch;
 pub mod upgrade;

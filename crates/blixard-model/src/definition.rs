@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use backup::Backup;
 pub use diff::Difference;
-pub use network::{Lan, Network, Port};
+pub use network::{Auth, Lan, Network, Port};
 pub use parse::IgnoredKey;
 pub use runner::RunnerFacts;
 pub use storage::{Backing, Share, Storage, Volume};

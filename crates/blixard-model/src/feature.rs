@@ -137,6 +137,8 @@ features! {
     }
     12 => {
         ApiFields: "the API's fields that replace separate calls and metadata",
+        SettingsHistory: "the rollback of routes, backups, update rules and names",
+        GuardedPaths: "`auth.only` and `allowClientsOn`",
     }
 }
 

@@ -7,11 +7,14 @@ pub mod codec;
 pub mod definition;
 mod feature;
 mod host_settings;
+pub mod path_set;
 pub mod rollout_wait;
+mod settings;
 pub mod time;
 mod version;
 
 pub use definition::{Backing, Definition};
 pub use feature::{Fallback, Feature, NewerKey};
 pub use host_settings::HostSettings;
+pub use settings::{GuardedPaths, GuardedPorts, Settings};
 pub use version::StateMachineVersion;

@@ -24,4 +24,6 @@ pub enum Wait {
     Instance,
     #[error("the second instances of other VMs must free their capacity first")]
     Room,
+    #[error("the ingress applies its guard first")]
+    Guard,
 }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::access::Grants;
 use blixard_core::model::command::{
-    AutomationCommand, Command, DeployRollout, DeployedVm, GitopsReport, GitopsRound, TakeOver,
+    AutomationCommand, Command, DeployRollout, DeployedVm, GitopsReport, GitopsRound, Note, TakeOver,
 };
 use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
 use blixard_core::ports::BoxFuture;
@@ -38,7 +38,7 @@ use blixard_core::store::gc_roots::upload_root;
 use blixard_types::{DeploymentId, RequestId, UploadId, VmId};
 
 pub(crate) use self::build::Built;
-pub(crate) use self::checks::setting_changes;
+
 pub(crate) use self::commit::Committed;
 pub(crate) use self::error::DeployError;
 pub(crate) use self::evaluate::Evaluated;
@@ -131,6 +131,8 @@ pub(crate) struct Flake {
     configurations: Option<Vec<String>>,
     /// For a preview, the valid parts of the VMs, with each group once.
     previewed: Vec<ValidatedVm>,
+    /// What the deployment means for data, guards and other tenants, and the keys that it ignores.
+    pub(crate) warnings: Vec<Note>,
 }
 
 impl Flake {

@@ -164,7 +164,10 @@ type Build = (DeploymentId, VmId);
 
 fn needed_builds(state_store: &StateStore) -> BTreeSet<Build> {
     let builds_of = |(id, vm): (&VmId, &Vm)| {
-        let deployments = vm.generations.values().map(|generation| (generation.deployment, id.clone()));
+        let deployments = vm
+            .generations
+            .values()
+            .map(|generation| (generation.deployment, generation.built_as(id).clone()));
         deployments.collect::<Vec<_>>()
     };
     state_store.read(|state| state.vms.iter().flat_map(builds_of).collect())

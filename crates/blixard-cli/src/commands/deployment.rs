@@ -101,6 +101,9 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
         DeploymentCommand::Abort(number) => client.abort(control(number)?).await,
     };
     let record = response.requires(Feature::Rollouts)?;
+    for line in record.notes.iter().flat_map(|notes| &notes.lines) {
+        session.reporter.line(blixard_view::one_line(line));
+    }
     session.print_line(
         &record_json(&record),
         format_args!("deployment {}: {}", record.number, record.status().label()),

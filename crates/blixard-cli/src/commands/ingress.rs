@@ -65,6 +65,8 @@ struct Site {
     redirect_to: Option<String>,
     sign_in: Option<String>,
     sign_in_error: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guard_notes: Vec<String>,
     #[serde(skip)]
     clients: &'static str,
 }
@@ -88,6 +90,7 @@ impl From<v1::IngressDomain> for Site {
             redirect_to: some(route.redirect_to),
             sign_in: some(route.sign_in),
             sign_in_error: some(route.error),
+            guard_notes: route.guard_notes,
         }
     }
 }
@@ -133,8 +136,8 @@ fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
     table.write(out)?;
     let mut seen = BTreeSet::new();
     for site in sites {
-        if let Some(error) = &site.sign_in_error {
-            writeln!(out, "\n{}: {}", one_line(&site.url), one_line(error))?;
+        for note in site.guard_notes.iter().chain(&site.sign_in_error) {
+            writeln!(out, "\n{}: {}", one_line(&site.url), one_line(note))?;
         }
         let Some(error) = site.error.as_ref().filter(|_| seen.insert(&site.domain)) else { continue };
         let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", out.time(at_ms)));

@@ -119,19 +119,34 @@ fn undone(out: &Out<'_>, verb: &str, preview: &RollbackPreview) -> String {
 /// The text output of `blixard rollback --dry-run`.
 fn preview_lines(out: &Out<'_>, preview: &RollbackPreview) -> Vec<String> {
     let steps = preview.steps.iter().map(|step| {
+        let renamed = if step.renamed_from.is_empty() {
+            String::new()
+        } else {
+            format!(", renamed back from {}", one_line(&step.renamed_from))
+        };
         format!(
-            "{}: generation {} -> {}",
+            "{}: generation {} -> {}{renamed}",
             one_line(&step.vm),
             or_nothing(step.generation_before),
             step.generation
         )
     });
     let left = preview.not_restored.iter().map(|change| format!("not restored: {}", one_line(change)));
-    std::iter::once(undone(out, "would undo", preview)).chain(steps).chain(left).collect()
+    std::iter::once(undone(out, "would undo", preview))
+        .chain(steps)
+        .chain(preview.changes.iter().map(|change| one_line(change)))
+        .chain(left)
+        .collect()
 }
 
 fn preview_json(preview: &RollbackPreview) -> Value {
-    let step = |step: &DeploymentStep| json!({ "vm": step.vm, "generationBefore": step.generation_before, "generation": step.generation });
+    let step = |step: &DeploymentStep| {
+        let mut entry = json!({ "vm": step.vm, "generationBefore": step.generation_before, "generation": step.generation });
+        if let (Some(keys), Some(name)) = (entry.as_object_mut(), json::some(step.renamed_from.clone())) {
+            keys.insert("renamedFrom".to_owned(), name.into());
+        }
+        entry
+    };
     json!({
         "dryRun": true,
         "deployment": preview.deployment.as_ref().map(summary_json),

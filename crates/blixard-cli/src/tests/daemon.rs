@@ -236,6 +236,7 @@ impl VmService for Services {
         let host = self.vm(&request.vm)?.node;
         let kept_on = if request.discard_files { String::new() } else { host };
         Ok(Response::new(DeleteVmResponse {
+            warnings: Vec::new(),
             gone: self.script.gone,
             kept_on,
             state_dirs: self.script.state_dirs.clone(),

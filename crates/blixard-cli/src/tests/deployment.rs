@@ -13,6 +13,7 @@ use super::{NOW_MS, blixard};
 
 fn script() -> Script {
     let step = |vm: &str, generation_before, status: DeploymentStepStatus, reason: &str| DeploymentStep {
+        renamed_from: String::new(),
         wave: 0,
         canary: false,
         vm: vm.to_owned(),

@@ -21,6 +21,7 @@ fn script(source: &str) -> Script {
     let preview = RollbackPreview {
         deployment: Some(record.clone()),
         undone: vec![7],
+        changes: Vec::new(),
         steps: vec![step],
         not_restored: vec!["blog/old was deleted".to_owned()],
     };

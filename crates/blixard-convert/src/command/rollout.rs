@@ -2,7 +2,7 @@
 
 use blixard_core::model::CachedVm;
 use blixard_core::model::command::DeployRollout;
-use blixard_types::spec::{DataSettings, Rollout};
+use blixard_model::Settings;
 
 use crate::{ConvertError, decode_json, encode_json};
 
@@ -15,7 +15,11 @@ pub(super) fn settings_from(json: &str) -> Result<DeployRollout, ConvertError> {
 }
 
 /// The settings of a cached VM. With settings for its data, which need state machine version 11, they are a pair.
-pub(super) fn cached_to(CachedVm { rollout, data, .. }: &CachedVm) -> String {
+/// With guarded paths, which need version 12, they are a list of three.
+pub(super) fn cached_to(CachedVm { rollout, data, guarded_paths, .. }: &CachedVm) -> String {
+    if !guarded_paths.is_empty() {
+        return serde_json::json!([rollout, data, guarded_paths]).to_string();
+    }
     match (rollout.is_default(), data.is_default()) {
         (true, true) => String::new(),
         (false, true) => serde_json::json!(rollout).to_string(),
@@ -23,9 +27,11 @@ pub(super) fn cached_to(CachedVm { rollout, data, .. }: &CachedVm) -> String {
     }
 }
 
-pub(super) fn cached_from(json: &str) -> Result<(Rollout, DataSettings), ConvertError> {
+pub(super) fn cached_from(json: &str) -> Result<Settings, ConvertError> {
+    // serde reads a list as the fields in their order.
     if json.starts_with('[') {
         return decode_json("rollout_json", json);
     }
-    Ok((decode_json("rollout_json", if json.is_empty() { "{}" } else { json })?, DataSettings::default()))
+    let rollout = decode_json("rollout_json", if json.is_empty() { "{}" } else { json })?;
+    Ok(Settings { rollout, ..Settings::default() })
 }

@@ -71,6 +71,7 @@ fn deploy(take_over: TakeOver, vms: Vec<VmDefinition>) -> Command {
 fn remember(attributes: Vec<&str>) -> Command {
     let vm = |attribute: &str| CachedVm {
         data: DataSettings::default(),
+        guarded_paths: [].into(),
         attribute: attribute.to_owned(),
         drv: store_path("runner.drv"),
         out: store_path("runner"),

@@ -1,5 +1,7 @@
 //! Applies a deployment: adds new generations of VMs.
 
+mod define;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
@@ -10,8 +12,8 @@ use crate::model::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmD
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
     ClusterState, Deletion, Desired, EventKind, Feature, Files, FlakeIdentity, GENERATIONS_KEPT, Generation,
-    HealthHistory, InPartition, NamedFlake, Node, Principal, Restart, Role, Run, SourceId, Standbys,
-    TaskState, Unplaced, Vm, VmRollout, signature,
+    InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, TaskState, Unplaced, Vm,
+    VmRollout, signature,
 };
 use crate::rules::refuse_first;
 
@@ -22,13 +24,14 @@ impl ClusterState {
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
         let mut prepared = self.with_outgoing(deploy, context)?;
+        let departing = self.departing_vms(deploy);
         let has_rollouts = self.has(Feature::Rollouts);
         let base = prepared.as_ref().unwrap_or(self);
         let regrouped = has_rollouts.then(|| base.regrouped(deploy, context)).transpose()?.flatten();
         let Some((mut next, removed)) = regrouped.or_else(|| Some((prepared.take()?, Vec::new()))) else {
-            return self.deploy_vms(deploy, Vec::new(), context);
+            return self.deploy_vms(deploy, &departing, Vec::new(), context);
         };
-        let outcome = next.deploy_vms(deploy, removed, context)?;
+        let outcome = next.deploy_vms(deploy, &departing, removed, context)?;
         *self = next;
         Ok(outcome)
     }
@@ -37,6 +40,7 @@ impl ClusterState {
     fn deploy_vms(
         &mut self,
         deploy: &Deploy,
+        departing: &BTreeSet<&VmId>,
         removed: Vec<VmId>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
@@ -46,10 +50,10 @@ impl ClusterState {
         }
         self.check_repositories(&deploy.rollout)?;
         self.check_routes(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout)?;
-        let digests = spec_digests(&deploy.vms)?;
+        let declared = self.declarations(deploy, departing)?;
         if !leaving.is_empty() {
             let mut then = self.clone();
-            for entry in then.define_all(deploy, &digests, context) {
+            for entry in then.define_all(deploy, &declared, context) {
                 if then.vms.get(&entry.vm).is_some_and(|vm| vm.target != entry.generation) {
                     then.set_target(&entry.vm, entry.generation, context);
                 }
@@ -59,11 +63,16 @@ impl ClusterState {
         let before = self.starting_points(deploy);
         self.protect(deploy, context);
         self.set_data_settings(deploy, context);
-        let vms = self.define_all(deploy, &digests, context);
+        let vms = self.define_all(deploy, &declared, context);
         self.inherit_desired(&deploy.rollout.data, context);
         for DeployedVm { vm, .. } in vms.iter().filter(|own| own.change == VmChange::Added) {
             if self.data.settings.get(vm).is_some_and(|own| own.starts_stopped)
-                && !deploy.rollout.data.renames.contains_key(vm)
+                && !deploy
+                    .rollout
+                    .data
+                    .renames
+                    .get(vm)
+                    .is_some_and(|old| self.vms.contains_key(old) || !self.has(Feature::SettingsHistory))
             {
                 drop(self.set_desired(vm, Desired::Stopped, context));
             }
@@ -75,7 +84,12 @@ impl ClusterState {
         }
         self.adopt_unnamed(deploy, context);
         self.address_deployed(&vms);
-        leaving.retain(|id| !self.is_rolled(id));
+        let is_queued = |id: &VmId| {
+            vms.iter().any(|entry| {
+                entry.vm == *id && self.vms.get(id).is_some_and(|vm| vm.target != entry.generation)
+            })
+        };
+        leaving.retain(|id| !self.is_rolled(id) && !is_queued(id));
         self.leave_hosts(&leaving, context);
         if self.has(Feature::Rollouts) {
             self.record_deploy(deploy, &vms, &before, removed, context);
@@ -126,16 +140,6 @@ impl ClusterState {
                 vm.named = Some(NamedFlake { name: named.name.clone(), commit: None });
             }
         }
-    }
-
-    fn define_all(
-        &mut self,
-        deploy: &Deploy,
-        digests: &[Sha256Hash],
-        context: ApplyContext,
-    ) -> Vec<DeployedVm> {
-        let vms = deploy.vms.iter().zip(digests);
-        vms.map(|(definition, &digest)| self.define(deploy, definition, digest, context)).collect()
     }
 
     /// Checks that a builder node has signed the deployment's closures. Until a builder has published its key, there is
@@ -219,11 +223,18 @@ impl ClusterState {
         let Some((generation, newest)) = unseen else {
             return self.check_not_rolled_back(deploy, definition);
         };
-        let target = vm.target_generation().filter(|target| target.closure == definition.closure);
-        if target.is_some_and(|target| self.specs.get(&target.spec) == Some(&definition.spec)) {
+        if vm.target_generation().is_some_and(|target| self.is_defined_by(target, deploy, definition)) {
             return Ok(());
         }
         Err(Rejection::DeployedMeanwhile { vm: definition.vm.clone(), generation, by: newest.by })
+    }
+
+    fn is_defined_by(&self, generation: &Generation, deploy: &Deploy, definition: &VmDefinition) -> bool {
+        let has_settings =
+            || *self.settings_of(generation) == deploy.rollout.settings_of(self.workload_of(&definition.vm));
+        generation.closure == definition.closure
+            && self.specs.get(&generation.spec) == Some(&definition.spec)
+            && (!self.has(Feature::SettingsHistory) || has_settings())
     }
 
     /// A rollback adds no generation, so it is found by its record.
@@ -235,9 +246,7 @@ impl ClusterState {
             return Ok(());
         };
         let restored = self.vms.get(&definition.vm).and_then(|vm| vm.generations.get(&step.after));
-        let is_same = restored.is_some_and(|restored| {
-            restored.closure == definition.closure && self.specs.get(&restored.spec) == Some(&definition.spec)
-        });
+        let is_same = restored.is_some_and(|restored| self.is_defined_by(restored, deploy, definition));
         let is_rollback = record.kind.is_rollback() && record.kind.is_of_flake();
         if !is_rollback || record.revision <= base_revision || is_same {
             return Ok(());
@@ -245,106 +254,15 @@ impl ClusterState {
         Err(RolloutRejection::RolledBackMeanwhile { vm: definition.vm.clone(), number }.into())
     }
 
-    fn define(
-        &mut self,
-        deploy: &Deploy,
-        definition: &VmDefinition,
-        spec: Sha256Hash,
-        context: ApplyContext,
-    ) -> DeployedVm {
-        let id = definition.vm.clone();
-        let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
-        let retired = self.retired_epoch;
-        let is_rolled = self.is_rolled(&id);
-        let group = Some(self.future_workload(&id)).filter(|workload| **workload != id).cloned();
-        let queued = self.open_step(&id).filter(|step| self.is_pending(&id, step) && !step.reverts);
-        let (queued, revert_point) = (queued.map(|step| step.after), self.revert_point(&id));
-        // A deployment does not take back a change of secrets that the VM has yet to receive.
-        let secrets_at = self.next_generation(&id).map(|next| next.secrets_at).unwrap_or_default();
-        let with_data = self.data.generation_with_data(&id);
-        let flake = self.flake_of(deploy);
-        let rollout = VmRollout { group, held: is_rolled, ..VmRollout::default() };
-        let vm = self
-            .vms
-            .entry(id.clone())
-            .or_insert_with(|| Vm { rollout, ..new_vm(deploy.source.clone(), retired) });
-        let moved = set_flake(vm, flake, context.by);
-        let same = |generation: &Generation| {
-            generation.closure == definition.closure
-                && generation.spec == spec
-                && generation.secrets_at >= secrets_at
-        };
-        if vm.target_generation().is_some_and(same) {
-            // The flake again defines the generation that the VM was rolled back to, so clear the record of the
-            // rollback.
-            if self.machine_version.has(Feature::RollbackCleared) {
-                vm.rollback = None;
-            }
-            // For a flake at a local path, the deployer recorded in the newest generation identifies the node that has
-            // the flake.
-            let taken_over = moved || deploy.take_over == TakeOver::Allow;
-            if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {
-                newest.get_mut().by = context.by;
-            }
-            // Record the new builder, which has the closure and has signed it. The previous builder may be gone
-            // permanently.
-            let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
-            // The VM's host may have failed to start it because the closure was missing. This deployment has just built
-            // the closure, so retry.
-            let retries = self.machine_version.has(Feature::RetryOnDeploy)
-                && by.is_some()
-                && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } });
-            if retries {
-                vm.reset_failures();
-                vm.run = Run::Unplaced { why: Unplaced::Stopped };
-            }
-            if let Some(known) = vm.generations.get_mut(&generation)
-                && let Some(node) = by
-                && (known.builder != by || retries)
-            {
-                (known.builder, known.deployment) = (by, deploy.deployment);
-                self.note(context, EventKind::Rebuilt { vm: id.clone(), generation, node });
-            }
-            return DeployedVm { vm: id, generation, change: VmChange::Unchanged };
-        }
-        let builder = deploy.builder.as_ref().map(|signature| signature.node);
-        if let Some(number) = queued.filter(|_| is_rolled)
-            && let Some(known) = vm.generations.get_mut(&number).filter(|known| same(known))
-        {
-            // The generation already waits for its turn. This deployment's GC root now protects its closure.
-            (known.builder, known.deployment) = (builder, deploy.deployment);
-            return DeployedVm { vm: id, generation: number, change };
-        }
-        let generation = Generation {
-            answered: [].into(),
-            closure: definition.closure.clone(),
-            spec,
-            drv: definition.drv.clone(),
-            system: definition.system.clone(),
-            deployment: deploy.deployment,
-            builder,
-            at: context.at,
-            by: context.by,
-            revision: context.revision,
-            health_history: HealthHistory::None,
-            secrets_at,
-        };
-        let waits = is_rolled && !vm.rollout.held;
-        let number = add_generation(vm, generation, [waits.then_some(vm.target), revert_point, with_data]);
-        self.specs.entry(spec).or_insert_with(|| definition.spec.clone());
-        if !waits {
-            self.set_target(&id, number, context);
-        }
-        self.note(context, EventKind::GenerationAdded { vm: id.clone(), generation: number });
-        DeployedVm { vm: id, generation: number, change }
-    }
-
-    /// Removes the specs that no generation or cached evaluation refers to.
+    /// Removes the specs and settings that no generation or cached evaluation refers to.
     pub(super) fn drop_unused_specs(&mut self) {
         let generations = self.vms.values().flat_map(|vm| vm.generations.values());
         let specs = generations.map(|generation| generation.spec);
         let used: BTreeSet<Sha256Hash> = specs.chain(self.evaluations.specs()).collect();
         self.specs.retain(|digest, _| used.contains(digest));
+        let generations = self.vms.values().flat_map(|vm| vm.generations.values());
+        let used: BTreeSet<Sha256Hash> = generations.filter_map(|generation| generation.settings).collect();
+        self.settings.retain(|digest, _| used.contains(digest));
     }
 }
 
@@ -366,26 +284,6 @@ pub(super) fn add_generation(
         vm.generations.remove(&oldest);
     }
     number
-}
-
-/// Records the flake that deploys a VM. Returns whether the flake is at another location than before.
-fn set_flake(vm: &mut Vm, flake: FlakeIdentity<'_>, by: Option<Principal>) -> bool {
-    let before = vm.generations.last_key_value().and_then(|(_, newest)| newest.by?.node());
-    let other_node =
-        flake.named.is_some() && flake.source.is_local() && before != by.and_then(Principal::node);
-    vm.named = flake.named.cloned();
-    std::mem::replace(&mut vm.source, flake.source.clone()) != *flake.source || other_node
-}
-
-/// The hash of each VM's spec. The replicas of a group are adjacent, so their spec is hashed once.
-fn spec_digests(vms: &[VmDefinition]) -> Result<Vec<Sha256Hash>, Rejection> {
-    let mut digests = Vec::with_capacity(vms.len());
-    for alike in vms.chunk_by(|first, next| first.spec == next.spec) {
-        let Some(VmDefinition { vm, spec, .. }) = alike.first() else { continue };
-        let digest = spec.digest().map_err(|_| Rejection::SpecEncoding { vm: vm.clone() })?;
-        digests.extend(std::iter::repeat_n(digest, alike.len()));
-    }
-    Ok(digests)
 }
 
 pub(super) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {

@@ -12,6 +12,7 @@ use crate::model::ingress::{
 };
 use crate::model::rejection::{IngressRejection as Refused, Rejection};
 use crate::model::{ClusterState, EventKind, Feature};
+use crate::rules::groups::workloads_of;
 
 impl ClusterState {
     pub(super) fn change_ingress(
@@ -135,24 +136,29 @@ impl ClusterState {
     /// Stores the routes of a deployment whose VMs exist.
     pub(super) fn set_routes(&mut self, deploy: &Deploy, context: ApplyContext) {
         let after = self.routes_after(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout);
-        let served: BTreeMap<_, _> =
-            self.ingress.sites().map(|site| (site.location(), site.workload)).collect();
-        let mut seen = BTreeSet::new();
-        let twice = after.claims().filter(|site| !seen.insert((site.domain, site.path)));
-        let contested = twice.map(|site| {
-            (site.location(), served.get(&site.location()).copied().unwrap_or(site.workload).clone())
-        });
-        self.ingress.contested = contested.collect();
+        let earlier = self.has(Feature::SettingsHistory).then(|| self.ingress.clone());
+        self.ingress.contested = after.find_contested(&self.ingress);
+        let guarded_paths = std::mem::replace(&mut self.ingress.guarded_paths, after.guarded_paths);
         let before = std::mem::replace(&mut self.ingress.routes, after.routes);
         let http = std::mem::replace(&mut self.ingress.http, after.http);
         let workloads: BTreeSet<&VmId> = before.keys().chain(deploy.rollout.routes.keys()).collect();
         for workload in workloads {
             if before.get(workload) != self.ingress.routes.get(workload)
+                || guarded_paths.get(workload) != self.ingress.guarded_paths.get(workload)
                 || http.get(workload) != self.ingress.http.get(workload)
             {
                 self.ingress.revision = context.revision;
                 self.note_ingress(workload, IngressChange::RoutesSet, context);
             }
+        }
+        if let Some(earlier) = earlier {
+            let vms = deploy.vms.iter().map(|definition| &definition.vm);
+            let deployed: BTreeSet<_> = workloads_of(vms, &deploy.rollout.settings).into_values().collect();
+            let settings: BTreeMap<_, _> = deployed
+                .into_iter()
+                .map(|workload| (workload, deploy.rollout.settings_of(workload)))
+                .collect();
+            self.begin_routes(&earlier, &settings, context);
         }
     }
 
@@ -166,12 +172,27 @@ impl ClusterState {
                 .map(|site| site.workload)
                 .collect();
             let serves = |workload| self.vms_of_workload(workload).any(|(id, vm)| self.serves(id, vm));
-            let is_gone =
-                !workloads.contains(&&current) || self.vms_of_workload(&current).all(|(_, vm)| !vm.wanted());
+            let has_history = self.has(Feature::SettingsHistory);
+            let is_gone = !workloads.contains(&&current)
+                || self.vms_of_workload(&current).all(|(id, vm)| {
+                    !vm.wanted()
+                        || has_history && self.predecessors(id).any(|(_, handover)| handover.is_reverted())
+                        || has_history
+                            && vm.failure().is_some()
+                            && !vm.has_been_healthy()
+                            && self.has_gone_back(id)
+                });
+            // The canary of a renamed group must not get all requests.
+            let is_rolling = |workload| {
+                let mut steps = self.vms_of_workload(workload).filter_map(|(id, _)| self.open_step(id));
+                steps.any(|step| step.renamed.is_some() && !step.is_finished()) && serves(&current)
+            };
             let is_next = |workload| {
                 serves(workload)
                     && (is_gone
-                        || self.is_workload_outgoing(&current) && !self.is_workload_outgoing(workload))
+                        || self.is_workload_outgoing(&current)
+                            && !self.is_workload_outgoing(workload)
+                            && !is_rolling(workload))
             };
             let next = workloads.iter().copied().find(|workload| is_next(*workload));
             let next = next
@@ -181,7 +202,13 @@ impl ClusterState {
             if let Some(workload) = next {
                 self.ingress.revision = context.revision;
                 self.note_ingress(&workload, IngressChange::RoutesSet, context);
+                let is_undone =
+                    has_history && self.holds_domains(&current) && !self.is_workload_outgoing(&current);
+                let before = is_undone.then(|| self.ingress.clone());
                 self.ingress.contested.insert(domain.clone(), workload);
+                if let Some(before) = before {
+                    self.keep_passed_guards(&before);
+                }
             }
             if is_decided {
                 self.ingress.contested.remove(&domain);
@@ -191,11 +218,20 @@ impl ClusterState {
 
     /// Removes the routes of a workload whose last VM has just been removed.
     pub(super) fn forget_routes(&mut self, workload: &VmId, context: ApplyContext) {
-        if self.ingress.routes.contains_key(workload) && self.vms_of_workload(workload).next().is_none() {
-            self.ingress.routes.remove(workload);
-            self.ingress.http.remove(workload);
-            self.ingress.revision = context.revision;
+        if self.vms_of_workload(workload).next().is_some() {
+            self.unsettled.insert(workload.clone());
+            return;
         }
+        let ingress = &mut self.ingress;
+        if ingress.routes.remove(workload).is_some() | ingress.aliases.remove(workload).is_some() {
+            ingress.revision = context.revision;
+        }
+        ingress.http.remove(workload);
+        ingress.guarded_paths.remove(workload);
+        ingress.routed.remove(workload);
+        ingress.waiting.remove(workload);
+        ingress.kept.remove(workload);
+        ingress.further_guards.remove(workload);
     }
 
     pub(super) fn set_ingress_policy(&mut self, policy: &IngressPolicy, context: ApplyContext) {
@@ -223,7 +259,7 @@ impl ClusterState {
         }
     }
 
-    fn note_ingress(&mut self, workload: &VmId, change: IngressChange, context: ApplyContext) {
+    pub(super) fn note_ingress(&mut self, workload: &VmId, change: IngressChange, context: ApplyContext) {
         let vm = self.vms_of_workload(workload).next().map_or(workload, |(id, _)| id).clone();
         self.note(context, EventKind::Ingress { vm, change });
     }

@@ -1,5 +1,7 @@
 //! Applies a host's reports about its VMs.
 
+use std::borrow::Cow;
+
 use blixard_types::{DaemonId, Epoch, GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
@@ -40,6 +42,7 @@ impl ClusterState {
         }
         let counts_exits =
             self.has(Feature::Problems) && self.vms.get(id).is_some_and(|vm| !self.is_task(vm));
+        let report = &*self.for_task_target(id, report);
         let vm = self.known_vm(id)?;
         if !matches!(vm.run, Run::Placed { node: host, epoch: current, .. } if (host, current) == (node, epoch))
         {
@@ -108,6 +111,18 @@ impl ClusterState {
                 Ok(if exhausted { self.roll_back(id, cut_reason(reason), outcome, context) } else { outcome })
             }
         }
+    }
+
+    /// A task may end before its host has learned of a generation that changes only settings. It must not run again.
+    fn for_task_target<'a>(&self, id: &VmId, report: &'a VmReport) -> Cow<'a, VmReport> {
+        let Some(vm) = self.vms.get(id).filter(|vm| self.is_task(vm)) else { return Cow::Borrowed(report) };
+        let mut report = report.clone();
+        if let VmReport::Succeeded { generation } | VmReport::Failed { generation, .. } = &mut report
+            && self.is_same_guest(vm, *generation, vm.target)
+        {
+            *generation = vm.target;
+        }
+        Cow::Owned(report)
     }
 
     fn record_running(
@@ -207,6 +222,13 @@ impl ClusterState {
     }
 
     fn reach(&mut self, id: &VmId, epoch: Epoch, reached: Phase, context: ApplyContext) -> Outcome {
+        // A unit that is still starting takes a generation that changes only settings.
+        let continued = self.vms.get(id).and_then(|vm| match (&vm.run, &reached) {
+            (Run::Placed { phase: Phase::Starting { .. }, .. }, Phase::Starting { .. }) => {
+                self.continued_generation(vm)
+            }
+            _ => None,
+        });
         let Some(vm) = self.vms.get_mut(id) else {
             return Outcome::Unchanged;
         };
@@ -220,10 +242,10 @@ impl ClusterState {
             _ => return Outcome::Unchanged,
         };
         if !matches!(reached, Phase::Running { .. }) {
-            vm.booted = None;
+            vm.booted = continued;
         }
         if let Phase::Running { generation, .. } = reached
-            && vm.booted.is_none()
+            && (vm.booted.is_none() || matches!(before, Phase::Starting { .. }))
             && !was_switching
             && self.machine_version.has(Feature::StartTime)
             && !matches!(before, Phase::Running { generation: ran, .. } if ran == generation)

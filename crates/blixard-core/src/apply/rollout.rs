@@ -5,6 +5,7 @@ mod handover;
 mod outgoing;
 mod prune;
 mod record;
+mod rename;
 mod retire;
 mod revert;
 mod scale;
@@ -202,6 +203,7 @@ impl ClusterState {
     }
 
     fn step_mut(&mut self, number: u64, id: &VmId) -> Option<&mut Step> {
+        self.unsettled.insert(id.clone());
         self.rollouts.deployments.get_mut(&number)?.steps.get_mut(id)
     }
 

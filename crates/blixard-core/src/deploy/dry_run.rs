@@ -34,7 +34,7 @@ pub struct VmPreview {
     /// The generation that the VM should run after the deployment.
     pub after: GenerationNumber,
     pub action: PlannedAction,
-    /// The keys of the spec that change. Empty for a new VM.
+    /// The keys of the definition that change. For a new VM, its routes, backups and update rules.
     pub spec_changes: Vec<SpecChange>,
     /// Why the new generation would not be rolled back if it failed, and whether the deployment undoes `vm scale`.
     pub warnings: Vec<String>,
@@ -136,7 +136,27 @@ pub fn preview_built<'a>(
     let plan = planner.plan(&after, now);
     let preview = |entry: DeployedVm| {
         let Position { wave, canary } = positions.get(&entry.vm).copied().unwrap_or_default();
-        Some(VmPreview { wave, canary, ..forecast(state, &after, &plan, &mut planner, entry)? })
+        let settings = rollout.settings_of(after.workload_of(&entry.vm));
+        let old_name = rollout.data.renames.get(&entry.vm).filter(|old| state.vms.contains_key(*old));
+        let spec = after.target_spec(after.vms.get(&entry.vm)?)?;
+        let mut spec_changes = spec_diff::planned(state, old_name.unwrap_or(&entry.vm), spec, &settings);
+        if let Some(old) = old_name {
+            let key = "name".to_owned();
+            spec_changes.insert(
+                0,
+                SpecChange {
+                    key,
+                    before: old.name().as_str().into(),
+                    after: entry.vm.name().as_str().into(),
+                    restarts: true,
+                },
+            );
+        }
+        let mut preview = forecast(state, &after, &plan, &mut planner, entry)?;
+        if preview.change == VmChange::Unchanged && !spec_changes.is_empty() {
+            preview.change = VmChange::Changed;
+        }
+        Some(VmPreview { spec_changes, wave, canary, ..preview })
     };
     Ok(deployed.into_iter().filter_map(preview).collect())
 }
@@ -325,9 +345,12 @@ fn forecast(
         other => other,
     };
     let present = before.vms.get(&id).map(|vm| vm.target);
-    let specs = before.vms.get(&id).and_then(|old| before.target_spec(old)).zip(after.target_spec(vm));
-    let spec_changes = specs.map(|(old, new)| spec_diff::compare(old, new)).unwrap_or_default();
-    let mut warnings = if change == VmChange::Changed { rollback_obstacles(after, &id) } else { Vec::new() };
+    let is_same_guest = present.is_some_and(|present| after.is_same_guest(vm, present, generation));
+    let mut warnings = if change == VmChange::Changed && !is_same_guest && before.rename_of(&id).is_none() {
+        rollback_obstacles(after, &id)
+    } else {
+        Vec::new()
+    };
     warnings.extend(undoes_scaling(before, after, &id));
     Some(VmPreview {
         vm: id,
@@ -335,7 +358,7 @@ fn forecast(
         before: present,
         after: generation,
         action,
-        spec_changes,
+        spec_changes: Vec::new(),
         warnings,
         wave: 0,
         canary: false,

@@ -6,7 +6,7 @@ use blixard_model::Fallback;
 use blixard_types::text::one_line;
 
 use super::validate::ValidatedVm;
-use crate::model::command::DeployRollout;
+use crate::model::command::{DeployRollout, Note};
 use crate::model::{ClusterState, Feature, NamedFlake};
 use crate::rules::upgrade::NeedsUpgrade;
 
@@ -39,12 +39,18 @@ pub fn check(
     Ok(())
 }
 
+#[must_use]
+pub fn ignored_keys(vms: &[ValidatedVm]) -> Vec<Note> {
+    let keys = vms.iter().flat_map(|vm| vm.definition.ignored.iter().map(move |key| (&vm.vm, key)));
+    keys.map(|(vm, key)| Note { vm: vm.clone(), text: one_line(&key.to_string()), is_warning: true })
+        .collect()
+}
+
 /// A message for each key that the deployment does not store: an ignored one, or a default that the cluster is too old for.
 #[must_use]
 pub fn omissions(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeSet<String> {
-    let mut messages = BTreeSet::new();
-    for ValidatedVm { vm, definition, .. } in vms {
-        messages.extend(definition.ignored.iter().map(|key| one_line(&format!("warning: {vm}: {key}"))));
+    let mut messages: BTreeSet<_> = ignored_keys(vms).iter().map(ToString::to_string).collect();
+    for ValidatedVm { definition, .. } in vms {
         for key in definition.newer_keys().iter().filter(|key| key.fallback == Fallback::Omit) {
             if let Err(error) = state.require(key.feature) {
                 messages.insert(format!(
@@ -58,4 +64,4 @@ pub fn omissions(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeSet<String> 
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -46,7 +46,7 @@ pub fn outcome(state: &ClusterState, id: &VmId, vm: &Vm, number: GenerationNumbe
         return GenerationOutcome::Healthy;
     }
     let latest = state.latest_step(id).map(|(_, _, step)| step).filter(|step| step.after == number);
-    let step = latest.or_else(|| added_by(state, generation)?.1.steps.get(id));
+    let step = latest.or_else(|| added_by(state, generation)?.1.steps.get(generation.built_as(id)));
     // A step that was refused before it started has a cause too, but its generation never ran.
     let has_failed =
         step.is_some_and(|step| step.cause.is_some() && (step.reverts || step.phase != StepPhase::Skipped));

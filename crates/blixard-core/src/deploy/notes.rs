@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::UpdateStrategy;
-use blixard_types::spec::OnPartition;
+use blixard_types::spec::{OnPartition, VmKind};
 use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
@@ -68,7 +68,12 @@ impl Notes {
         self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: true });
     }
 
-    fn names(&mut self, state: &ClusterState, ValidatedVm { vm: id, .. }: &ValidatedVm, data: &DeployData) {
+    fn names(
+        &mut self,
+        state: &ClusterState,
+        ValidatedVm { vm: id, definition, .. }: &ValidatedVm,
+        data: &DeployData,
+    ) {
         match (data.renames.get(id), state.renamed_to(id)) {
             (Some(old), _) if state.vms.contains_key(old) || state.has_data(old) => {
                 self.say(
@@ -76,7 +81,8 @@ impl Notes {
                     &format!("renamed from {old}, with its volumes, snapshots, backups and SSH host key"),
                 );
             }
-            (Some(old), _) => {
+            // A further replica of a renamed group has no predecessor.
+            (Some(old), _) if !definition.former_id().is_some_and(|group| state.holds_domains(&group)) => {
                 self.warn(id, &format!("`renamedFrom` names {old}, which does not exist and has no data"));
             }
             (None, Some(heir)) if !state.vms.contains_key(id) => {
@@ -85,7 +91,7 @@ impl Notes {
                     &format!("this name was renamed to {heir}, which keeps the data and the SSH host key"),
                 );
             }
-            (None, _) => {}
+            _ => {}
         }
     }
 
@@ -153,6 +159,17 @@ impl Notes {
         // A group is described by its first replica.
         if definition.replicas.is_some() && !id.name().as_str().ends_with("-0") {
             return;
+        }
+        let is_scheduled = definition.backup.as_ref().is_some_and(|backup| backup.schedule.is_some());
+        let is_proven =
+            state.data.protected.get(state.data_owner(id)).is_some_and(|protected| {
+                protected.backups.last.is_some() && protected.backups.failure.is_none()
+            });
+        if is_scheduled && !is_proven && spec.kind == VmKind::Service {
+            // Only the host knows the file system, and the VM may have no host yet.
+            for share in spec.writable_shares().filter(|share| spec.volume_of(share).is_some()) {
+                self.warn(id, &format!("its scheduled backups fail while it runs, unless the share {} is on ZFS or btrfs; test them with `blixard backup create {id}`", share.source));
+            }
         }
         for source in spec
             .writable_shares()

@@ -1,13 +1,15 @@
-//! The ID of a plan: a hash of the VMs to deploy or prune, and of their current generations.
+//! The ID of a plan: a hash of the VMs to deploy or prune, and of their current generations and settings.
 //!
 //! A deployment computes the ID again and compares it, so no plan is ever stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::Settings;
 use blixard_types::spec::OnFailure;
 use blixard_types::{Sha256Hash, VmId};
 use serde_json::{Value, json};
 
+use super::spec_diff;
 use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, VmDefinition};
 
@@ -24,7 +26,14 @@ pub fn plan_id(
         // The revision distinguishes a VM that was deleted and deployed again, whose numbers start at 1 again.
         let newest = vm.generations.last_key_value().map(|(number, newest)| (number, newest.revision));
         let owner = vm.named.as_ref().map_or_else(|| vm.source.to_string(), |named| named.name.to_string());
-        json!([owner, vm.target, newest, vm.deletion])
+        let settings = state.settings_in_force(id);
+        let kept = spec_diff::kept(state, state.workload_of(id), &settings);
+        let kept: Vec<_> = kept.into_iter().map(|change| (change.key, change.before)).collect();
+        if settings == Settings::default() && kept.is_empty() {
+            json!([owner, vm.target, newest, vm.deletion])
+        } else {
+            json!([owner, vm.target, newest, vm.deletion, settings.digest(), kept])
+        }
     };
     let deployed = vms.iter().map(|definition| {
         (
@@ -37,7 +46,8 @@ pub fn plan_id(
             ]),
         )
     });
-    let pruned = removed.iter().map(|id| (id.to_string(), json!([current(id)])));
+    let pruned =
+        removed.iter().chain(rollout.data.renames.values()).map(|id| (id.to_string(), json!([current(id)])));
     let vms: BTreeMap<_, _> = deployed.chain(pruned).collect();
     let plan = if !rollout.routes.is_empty() {
         json!([
@@ -56,6 +66,7 @@ pub fn plan_id(
         json!(["blixard-plan-v1", vms, rollout.settings, rollout.on_failure])
     };
     let plan = if rollout.data.settings.is_empty() { plan } else { json!([plan, rollout.data.settings]) };
+    let plan = if rollout.guarded_paths.is_empty() { plan } else { json!([plan, rollout.guarded_paths]) };
     let hash = Sha256Hash::of(plan.to_string().as_bytes());
     format!("{:016x}", u64::from_be_bytes(hash.0.first_chunk().copied().unwrap_or_default()))
 }

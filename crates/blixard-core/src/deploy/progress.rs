@@ -139,6 +139,15 @@ fn stage_of_step(
         }
         (StepPhase::Skipped, _) => Some(Stage::Failed(format!("not updated: {}", failure()))),
         (StepPhase::Superseded, _) => Some(Stage::Superseded),
+        (_, None) if step.renamed.is_some() => Some(match state.returning_vm(id) {
+            Some((old, vm)) => match stage(state, old, vm.target, waiting) {
+                stage if stage.is_final() => {
+                    Stage::Failed(format!("reverted to its name {old}: {}", failure()))
+                }
+                stage => stage,
+            },
+            None => Stage::Failed(format!("stopped by the revert: {}", failure())),
+        }),
         (_, None) => Some(Stage::Failed(format!("stopped by the revert: {}", failure()))),
         (StepPhase::Failed, Some(goal)) if step.reverts => {
             Some(Stage::Failed(format!("the revert to generation {goal} failed too: {}", failure())))

@@ -44,6 +44,7 @@ pub fn unavailable(
     if !found.is_empty() {
         then = without_outgoing(state, vms, rollout);
     }
+    found.extend(super::references::dangling(&then, &specs, rollout).refusals);
     found.extend(then.order_refusals(&specs, &rollout.settings));
     then.regroup(&workloads_of(specs.keys().copied(), &rollout.settings), &rollout.settings);
     let definitions: Vec<_> = vms.iter().map(|own| dry_run::definition(state, own.clone())).collect();

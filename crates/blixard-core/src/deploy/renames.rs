@@ -32,7 +32,13 @@ pub fn plan(
             refused.push(RenameObstacle::StillDeclared.between(from, workload));
         } else if !taken.insert(old.clone()) {
             refused.push(RenameObstacle::Twice.between(from, workload));
-        } else if is_due(state, &old, new) {
+        } else if !state.vms.contains_key(&old)
+            && !state.has_data(&old)
+            && let Some(holder) = undone_rename(state, new, workload, absent)
+        {
+            // A rollback has gone back further than the name in `renamedFrom`.
+            renames.insert(new.clone(), holder.clone());
+        } else if is_due(state, &old, new, absent) {
             if absent.is_none() && state.vms.contains_key(&old) {
                 refused.push(RenameObstacle::PartOfFlake.between(from, workload));
             } else {
@@ -41,6 +47,22 @@ pub fn plan(
         }
     }
     (renames, refused)
+}
+
+/// The replicas of renamed groups that no replica takes over. They go like any surplus replica, without `--prune`.
+#[must_use]
+pub fn surplus(
+    state: &ClusterState,
+    renames: &BTreeMap<VmId, VmId>,
+    absent: &BTreeSet<VmId>,
+) -> BTreeSet<VmId> {
+    let renamed: BTreeSet<_> = renames.values().collect();
+    let groups: BTreeSet<_> = renamed.iter().map(|old| state.workload_of(old)).collect();
+    absent
+        .iter()
+        .filter(|id| groups.contains(state.workload_of(id)) && !renamed.contains(id))
+        .cloned()
+        .collect()
 }
 
 /// The VM that has had the place of `new` in the workload `from`. A single VM corresponds to a group's first replica.
@@ -58,12 +80,13 @@ fn former_member(state: &ClusterState, new: &VmId, workload: &VmId, from: &VmId)
     from.replica(index.unwrap_or(0)).ok().filter(|_| !is_single).unwrap_or_else(|| from.clone())
 }
 
-fn is_due(state: &ClusterState, old: &VmId, new: &VmId) -> bool {
+fn is_due(state: &ClusterState, old: &VmId, new: &VmId, absent: Option<&BTreeSet<VmId>>) -> bool {
     if let Some(own) = state.rollouts.handovers.get(old).filter(|own| own.heir.as_ref() == Some(new)) {
         return own.is_reverted();
     }
     if state.renamed_to(old) == Some(new) {
-        return state.has_data(old) && !state.has_data(new);
+        let has_returned = state.has_data(old) || absent.is_some_and(|absent| absent.contains(old));
+        return has_returned && !state.has_data(new);
     }
     // In a new cluster, the old name may still have backups.
     let is_new = !state.vms.contains_key(new) && !state.has_data(new);
@@ -71,6 +94,7 @@ fn is_due(state: &ClusterState, old: &VmId, new: &VmId) -> bool {
 }
 
 /// The VM whose `renamedFrom` a reverted commit takes back: it is gone from the flake, and its old name has returned.
+/// The same holds for a flake that is deployed again after a rollback has undone its rename.
 fn undone_rename<'a>(
     state: &'a ClusterState,
     id: &VmId,
@@ -78,6 +102,11 @@ fn undone_rename<'a>(
     absent: Option<&BTreeSet<VmId>>,
 ) -> Option<&'a VmId> {
     let heir = state.renamed_to(id).filter(|_| !state.vms.contains_key(id) && !state.has_data(id))?;
-    (absent?.contains(heir) && state.data.settings.get(heir)?.renamed_from.as_ref() == Some(workload))
-        .then_some(heir)
+    let names_it = state
+        .data
+        .settings
+        .get(heir)
+        .is_some_and(|settings| settings.renamed_from.as_ref() == Some(workload));
+    let was_rolled_back = state.vms.get(heir)?.generations.values().next_back()?.built_as(heir) == id;
+    (absent?.contains(heir) && (names_it || was_rolled_back)).then_some(heir)
 }

@@ -53,6 +53,11 @@ pub fn rollout(state: &ClusterState, vms: &[ValidatedVm]) -> DeployRollout {
         settings: settings(vms),
         protection: protection(vms),
         routes: routes(vms),
+        guarded_paths: vms
+            .iter()
+            .map(|vm| (vm.vm.clone(), vm.definition.guarded_paths()))
+            .filter(|(_, ports)| !ports.is_empty())
+            .collect(),
         data: Box::new(DeployData { settings: data_settings(state, vms), ..DeployData::default() }),
         ..DeployRollout::default()
     }

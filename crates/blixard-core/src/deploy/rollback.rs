@@ -8,13 +8,14 @@ use std::fmt;
 use blixard_types::text::count;
 use blixard_types::{RequestId, VmId};
 
+use super::spec_diff::{SpecChange, compare_definitions};
 use crate::model::command::{Command, Envelope, RolloutCommand};
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Principal};
 use crate::time::UnixMillis;
 
-/// Returns the record that a rollback would create now. `state` is a copy that is discarded. Fails with the rejection
-/// that the rollback would get.
+/// Returns the record that a rollback would create now, with what it would keep as its notes. `state` is a copy that is
+/// discarded. Fails with the rejection that the rollback would get.
 pub fn preview(
     mut state: ClusterState,
     to: Option<u64>,
@@ -26,7 +27,11 @@ pub fn preview(
     position.index += 1;
     let command = Command::Rollout(RolloutCommand::Rollback { to });
     state.apply(&Envelope { request, at, by, command }, position)?;
-    Ok(state.rollouts.deployments.pop_last().map(|(_, record)| record))
+    let newest = state.rollouts.deployments.last_key_value();
+    Ok(newest.map(|(number, record)| Deployment {
+        notes: super::remainder::notes(&state, *number, record),
+        ..record.clone()
+    }))
 }
 
 /// The deployments that a rollback undoes: those of one flake, from number `from` on.
@@ -41,6 +46,15 @@ pub struct Undone {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotRestored {
     Deleted(VmId),
+    /// A rename from before state machine version 12, which has not kept the generations.
+    Renamed {
+        from: VmId,
+        to: VmId,
+    },
+    /// The VM has volumes.
+    Data(VmId),
+    /// A secret of the VM has changed.
+    Secrets(VmId),
     Replicas {
         group: VmId,
         now: usize,
@@ -59,6 +73,9 @@ impl NotRestored {
         match self {
             Self::Deleted(vm)
             | Self::Added(vm)
+            | Self::Renamed { to: vm, .. }
+            | Self::Data(vm)
+            | Self::Secrets(vm)
             | Self::AddedGroup(vm)
             | Self::Task(vm)
             | Self::Replicas { group: vm, .. } => vm,
@@ -73,6 +90,11 @@ impl fmt::Display for NotRestored {
             Self::Replicas { group, now, before: previous } => {
                 write!(out, "{group} keeps {} instead of {previous}", count(*now, "replica"))
             }
+            Self::Renamed { from, to } => {
+                write!(out, "{from} was renamed to {to}, and keeps that name and its data")
+            }
+            Self::Data(vm) => write!(out, "the volumes of {vm} keep their data and their size"),
+            Self::Secrets(vm) => write!(out, "{vm} keeps the current values of its secrets"),
             Self::Added(vm) => write!(out, "{vm} was added, and is not deleted"),
             Self::AddedGroup(group) => write!(out, "the group {group} was added, and is not deleted"),
             Self::Task(vm) => write!(out, "the task {vm} keeps its generation, and does not run again"),
@@ -161,7 +183,21 @@ impl Undone {
     pub fn not_restored(self, state: &ClusterState) -> Vec<NotRestored> {
         let mut left = BTreeSet::new();
         let mut scaled = BTreeMap::<VmId, Vec<NotRestored>>::new();
-        for (id, existed) in self.existed(state) {
+        let steps = self.records(state).flat_map(|(_, record)| &record.steps);
+        let renames = steps
+            .filter(|(_, step)| !step.reverts)
+            .filter_map(|(id, step)| Some([id, &step.renamed.as_ref()?.from]));
+        let mut renamed: BTreeSet<&VmId> = renames.flatten().collect();
+        let existed = self.existed(state);
+        for &from in existed.keys().filter(|id| !state.vms.contains_key(id)) {
+            if let Some(to) =
+                state.renamed_to(from).filter(|to| existed.get(to) == Some(&false) && !renamed.contains(from))
+            {
+                left.insert(NotRestored::Renamed { from: from.clone(), to: to.clone() });
+                renamed.extend([from, to]);
+            }
+        }
+        for (id, existed) in existed.into_iter().filter(|(id, _)| !renamed.contains(id)) {
             let vm = state.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep);
             let (change, group) = match (existed, vm) {
                 (true, None) => (NotRestored::Deleted(id.clone()), former_group(state, id)),
@@ -191,6 +227,43 @@ impl Undone {
         }
         left.into_iter().collect()
     }
+}
+
+/// The keys that a rollback changes, each with its VM or group.
+#[must_use]
+pub fn changes(state: &ClusterState, rollback: &Deployment) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for (id, step) in &rollback.steps {
+        let id = step.renamed.as_ref().map_or(id, |renamed| &renamed.from);
+        let Some(vm) = state.vms.get(id) else { continue };
+        let definition = |number| {
+            let generation = vm.generations.get(&number)?;
+            Some((state.specs.get(&generation.spec)?, state.settings_of(generation)))
+        };
+        let Some((now, then)) = definition(vm.target).zip(definition(step.after)) else { continue };
+        for SpecChange { key, before, after, .. } in compare_definitions(now, then) {
+            lines.insert(format!("{}: {key}: {before} -> {after}", state.workload_of(id)));
+        }
+    }
+    lines
+}
+
+/// The data and the secrets that the VMs of a rollback keep.
+#[must_use]
+pub fn untouched(state: &ClusterState, rollback: &Deployment) -> BTreeSet<NotRestored> {
+    let mut left = BTreeSet::new();
+    for (id, step) in rollback.steps.iter().filter(|(_, step)| !step.is_settings_only) {
+        let id = step.renamed.as_ref().map_or(id, |renamed| &renamed.from);
+        let Some(vm) = state.vms.get(id) else { continue };
+        let workload = state.workload_of(id);
+        if state.volumes.contains_key(id) {
+            left.insert(NotRestored::Data(workload.clone()));
+        }
+        if vm.generations.range(step.after.next()..).any(|(_, generation)| generation.is_secret_change()) {
+            left.insert(NotRestored::Secrets(workload.clone()));
+        }
+    }
+    left
 }
 
 /// The existing group of which a deleted VM was a replica, judging by its name.

@@ -1,10 +1,11 @@
-//! Compares two stored specs in the terms of a flake, and finds the changes that restart the guest.
+//! Compares two stored definitions in the terms of a flake, and finds the changes that restart the guest.
 
-use blixard_model::codec;
 use blixard_model::definition::Difference;
-use blixard_types::Spec;
-use serde_json::Value;
+use blixard_model::{Settings, codec};
+use blixard_types::{Spec, VmId};
+use serde_json::{Value, json};
 
+use crate::model::{ClusterState, Feature};
 use crate::rules::switch::boot_view;
 
 /// One changed key of a spec. An absent value is null.
@@ -18,14 +19,70 @@ pub struct SpecChange {
     pub restarts: bool,
 }
 
-/// Returns the keys that differ, in alphabetical order.
+/// Returns the keys of two specs that differ, in alphabetical order.
 #[must_use]
 pub fn compare(before: &Spec, after: &Spec) -> Vec<SpecChange> {
-    let seen = differences(&boot_view(before), &boot_view(after));
+    compare_definitions((before, &Settings::default()), (after, &Settings::default()))
+}
+
+/// Like [`compare`], for whole definitions.
+#[must_use]
+pub fn compare_definitions(before: (&Spec, &Settings), after: (&Spec, &Settings)) -> Vec<SpecChange> {
+    if before == after {
+        return Vec::new();
+    }
+    let seen = differences(&boot_view(before.0), &boot_view(after.0));
     let is_seen = |key: &str| seen.iter().any(|seen| seen.key.starts_with(key) || key.starts_with(&seen.key));
     let change =
         |Difference { key, before, after }| SpecChange { restarts: is_seen(&key), key, before, after };
-    differences(before, after).into_iter().map(change).collect()
+    before.1.definition(before.0).differences(&after.1.definition(after.0)).into_iter().map(change).collect()
+}
+
+/// Everything that deploying this definition changes about a VM. For a new VM, these are its settings.
+pub(super) fn planned(state: &ClusterState, id: &VmId, spec: &Spec, settings: &Settings) -> Vec<SpecChange> {
+    let present = state.vms.get(id).and_then(|vm| state.target_spec(vm).zip(vm.target_generation()));
+    let Some((old_spec, generation)) = present else {
+        return compare_definitions((spec, &Settings::default()), (spec, settings));
+    };
+    let mut changes = compare_definitions((old_spec, &state.settings_in_force(id)), (spec, settings));
+    if state.has(Feature::SettingsHistory) {
+        let mut of_generation =
+            compare_definitions((old_spec, state.settings_of(generation)), (spec, settings));
+        of_generation.retain(|change| changes.iter().all(|known| known.key != change.key));
+        changes.extend(of_generation);
+        changes.extend(kept(state, state.workload_of(id), settings));
+    }
+    changes
+}
+
+/// What earlier deployments have left to a workload, and a successful one with these settings removes.
+pub(super) fn kept(state: &ClusterState, workload: &VmId, settings: &Settings) -> Vec<SpecChange> {
+    let change = |key, before, after| SpecChange { key, before, after, restarts: false };
+    let mut changes = Vec::new();
+    for (port, guards) in state.ingress.kept_guards(workload) {
+        changes.extend(guards.iter().map(|guard| {
+            change(format!("kept.ports.{port}.{}", guard.rule.key()), json!(guard.to_string()), Value::Null)
+        }));
+    }
+    // The key `renamedFrom` shows its own alias.
+    let defined = state
+        .leading_generation(workload)
+        .and_then(|generation| state.settings_of(generation).data.renamed_from.as_ref());
+    let aliases = state.kept_aliases(workload, settings).into_iter().filter(|alias| Some(*alias) != defined);
+    let aliases: Vec<_> = aliases.map(|alias| alias.name().as_str()).collect();
+    if !aliases.is_empty() {
+        changes.push(change("kept.dnsNames".to_owned(), json!(aliases), Value::Null));
+    }
+    for site in state.ingress.claims_of(workload) {
+        changes.extend(
+            state
+                .ingress
+                .rival(&site)
+                .filter(|rival| !state.is_workload_outgoing(rival))
+                .map(|rival| change(format!("servedBy.{}", site.location()), json!(rival), json!(workload))),
+        );
+    }
+    changes
 }
 
 fn differences(before: &Spec, after: &Spec) -> Vec<Difference> {

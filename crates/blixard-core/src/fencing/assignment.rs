@@ -321,8 +321,9 @@ impl Index {
 /// host is too old for its routes.
 fn name_contested_hosts(state: &ClusterState, id: &VmId, host: NodeId, spec: &mut Spec) {
     let (ingress, workload) = (&state.ingress, state.workload_of(id));
-    let is_contested = !ingress.contested.is_empty()
-        && ingress.claims_of(workload).any(|site| ingress.contested.contains_key(&site.location()));
+    let is_contested = ingress.waiting.contains_key(workload)
+        || !ingress.contested.is_empty()
+            && ingress.claims_of(workload).any(|site| ingress.contested.contains_key(&site.location()));
     let routes = ingress
         .routes
         .get(workload)

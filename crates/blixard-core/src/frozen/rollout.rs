@@ -19,6 +19,9 @@ use crate::time::UnixMillis;
 /// How long a replica keeps running after it has left DNS and its published ports. This covers the lifetime of a DNS
 /// answer, which is 2 s, and the time that hosts need to update their rules.
 pub const WITHDRAW_MS: u64 = 2500;
+/// How long a new guard precedes the generation that needs it. The proxies reload, and a replaced worker then still
+/// answers on its idle connections for 10 s.
+const GUARD_LEAD_MS: u64 = WITHDRAW_MS + 10_000;
 
 /// What to do now, and why the other VMs wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

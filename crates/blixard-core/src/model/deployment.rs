@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::OnFailure;
+use blixard_types::spec::{OnFailure, Protection};
 use blixard_types::{Epoch, GenerationNumber, Revision, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{FlakeIdentity, NamedFlake, SourceId};
 use crate::model::Principal;
 use crate::model::command::Note;
+use crate::model::ingress::Guard;
 use crate::model::rejection::Rejection;
 use crate::time::UnixMillis;
 
@@ -56,6 +57,9 @@ pub struct Deployment {
     /// What the deployment means for data. Set only from state machine version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Note>,
+    /// Whether a later deployment, which changed nothing, has removed the cause of the failure. Set only from version 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_resolved: bool,
 }
 
 /// What created a record.
@@ -161,6 +165,29 @@ pub struct Step {
     pub deleted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
+    /// Whether the guest and its checks stay the same. This and the following are set only from state machine version 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_settings_only: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renamed: Option<Renamed>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<Box<Released>>,
+}
+
+/// The kept protection that a step's success has ended. No generation has it, so a rollback finds it here.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Released {
+    pub guards: Vec<Guard>,
+    pub protection: Protection,
+}
+
+/// The name and the generation that a VM had before a step renamed it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Renamed {
+    pub from: VmId,
+    pub generation: GenerationNumber,
 }
 
 /// How far a VM has got in a deployment.
@@ -189,6 +216,12 @@ pub enum StepPhase {
 }
 
 impl Step {
+    /// Whether the VM existed before the step, under any name.
+    #[must_use]
+    pub const fn is_update(&self) -> bool {
+        self.before.is_some() || self.renamed.is_some()
+    }
+
     /// The generation that the step leads to. `None` if it stops a new VM.
     #[must_use]
     pub fn goal(&self) -> Option<GenerationNumber> {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use blixard_model::GuardedPorts;
 use blixard_types::spec::{DataSettings, OnFailure, Rollout};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,9 @@ pub struct CachedVm {
     /// Set only from state machine version 11.
     #[serde(default, skip_serializing_if = "DataSettings::is_default")]
     pub data: DataSettings,
+    /// Set only from state machine version 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub guarded_paths: GuardedPorts,
 }
 
 impl CachedVm {

@@ -24,6 +24,12 @@ impl Command {
     #[must_use]
     pub fn feature(&self) -> Option<Feature> {
         Some(match self {
+            Self::Deploy(deploy) | Self::Rehearse(deploy) if !deploy.rollout.guarded_paths.is_empty() => {
+                Feature::GuardedPaths
+            }
+            Self::CacheEvaluation(cached) if cached.vms.iter().any(|vm| !vm.guarded_paths.is_empty()) => {
+                Feature::GuardedPaths
+            }
             Self::Report { report: VmReport::Diagnosed { .. }, .. } => Feature::Diagnoses,
             Self::Data(super::command::DataCommand::EndClusterRetention(_)) => Feature::Problems,
             Self::Data(command) if command.needs_upkeep() => Feature::Upkeep,

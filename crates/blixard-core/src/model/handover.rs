@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use blixard_types::VmId;
 use serde::{Deserialize, Serialize};
 
-use crate::model::ClusterState;
+use crate::model::{ClusterState, Vm};
 
 /// How a VM gives way to others: it is renamed, or is to be pruned and cannot run beside them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -60,6 +60,13 @@ impl ClusterState {
     /// The VMs that give way to this one.
     pub(crate) fn predecessors<'a>(&'a self, id: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a Handover)> {
         self.rollouts.handovers.iter().filter(move |(_, own)| own.successors.contains(id))
+    }
+
+    /// The VM that runs in place of this one, because their rename has not begun or was reverted.
+    pub fn returning_vm(&self, heir: &VmId) -> Option<(&VmId, &Vm)> {
+        let (old, handover) = self.rename_of(heir).filter(|(old, _)| *old != heir)?;
+        matches!(handover.stage, HandoverStage::Waiting | HandoverStage::Reverted)
+            .then(|| self.vms.get_key_value(old))?
     }
 
     /// The old name and the record of the rename in which a VM has either part.

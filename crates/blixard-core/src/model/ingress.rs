@@ -1,16 +1,20 @@
 //! The domains of VMs, and their certificates. Set only from state machine version 10.
 
 mod certificate;
+mod guard;
 mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use blixard_model::{GuardedPorts, Settings};
 use blixard_types::spec::{Auth, HttpRoute, HttpRoutes, Route, Routes};
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 pub use self::certificate::{CHAIN_MAX_BYTES, Certificate, Issued, OrderFailure, Origin};
+pub(crate) use self::guard::{Cover, Exposure};
+pub use self::guard::{Guard, GuardRule};
 pub use self::policy::{Acme, CertificatePolicy, CertificateSupply, IngressPolicy};
 use super::{ClusterState, Deletion, Presence, ProxyReport, Role, Vm};
 
@@ -33,6 +37,24 @@ pub struct Ingress {
     /// The further settings of the ports in `routes`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub http: BTreeMap<VmId, HttpRoutes>,
+    /// This and the following are by workload, and are set only from version 12.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub guarded_paths: BTreeMap<VmId, GuardedPorts>,
+    /// The hash of the settings from which the routes come.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub routed: BTreeMap<VmId, Sha256Hash>,
+    /// The locations whose requests go to a shorter path or a wildcard until the workload is healthy.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub waiting: BTreeMap<VmId, BTreeSet<String>>,
+    /// The guards of URLs that undoing would have opened. The workload's next successful deployment removes them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept: BTreeMap<VmId, Vec<Guard>>,
+    /// By port: the kept guards, and those of other generations that may still serve.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub further_guards: BTreeMap<VmId, BTreeMap<String, Vec<Guard>>>,
+    /// The other names under which DNS and `auth.vm` find a renamed workload.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub aliases: BTreeMap<VmId, BTreeSet<VmId>>,
 }
 
 /// A domain or one of its paths, and where it leads.
@@ -51,13 +73,9 @@ pub struct Site<'a> {
     pub redirect: Option<&'a Domain>,
 }
 
-impl<'a> Site<'a> {
+impl Site<'_> {
     pub fn location(&self) -> String {
         format!("{}{}", self.domain, self.path)
-    }
-
-    pub fn auth(&self) -> Option<&'a Auth> {
-        self.http.auth.as_ref().filter(|_| self.redirect.is_none())
     }
 
     /// Whether a host from before [`super::Feature::HttpRoutes`] can serve it.
@@ -69,11 +87,55 @@ impl<'a> Site<'a> {
     }
 }
 
+/// Stores a value, or removes the entry if the value is the default. Returns whether the map has changed.
+pub(crate) fn store<T: Default + PartialEq>(map: &mut BTreeMap<VmId, T>, key: &VmId, value: T) -> bool {
+    let has_changed = map.remove(key).unwrap_or_default() != value;
+    if value != T::default() {
+        map.insert(key.clone(), value);
+    }
+    has_changed
+}
+
 static PLAIN: LazyLock<HttpRoute> = LazyLock::new(HttpRoute::default);
 
 impl Ingress {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// An ingress that has only these settings.
+    pub(crate) fn of(workload: &VmId, settings: &Settings) -> Self {
+        let mut ingress = Self::default();
+        ingress.set_routes(workload, settings);
+        ingress
+    }
+
+    pub(crate) fn set_routes(&mut self, workload: &VmId, settings: &Settings) {
+        store(&mut self.routes, workload, settings.rollout.routes.clone());
+        store(&mut self.http, workload, settings.data.http.clone());
+        store(&mut self.guarded_paths, workload, settings.guarded_paths.clone());
+    }
+
+    /// The workloads to which a name leads. An alias counts while no workload has that name, or during the rename.
+    pub fn named<'a>(&'a self, name: &VmId) -> Vec<&'a VmId> {
+        let holder = self.routes.get_key_value(name).map(|(workload, _)| workload);
+        let is_partner = |workload| self.aliases.get(name).is_some_and(|aliases| aliases.contains(workload));
+        let renamed = self.aliases.iter().filter(|(workload, aliases)| {
+            aliases.contains(name) && (holder.is_none() || is_partner(*workload))
+        });
+        holder.into_iter().chain(renamed.map(|(workload, _)| workload)).collect()
+    }
+
+    /// The other workload that serves a site's location.
+    pub fn rival(&self, site: &Site<'_>) -> Option<&VmId> {
+        if self.contested.is_empty() {
+            return None;
+        }
+        self.contested.get(&site.location()).filter(|workload| *workload != site.workload)
+    }
+
+    pub fn is_waiting(&self, site: &Site<'_>) -> bool {
+        self.waiting.get(site.workload).is_some_and(|locations| locations.contains(&site.location()))
     }
 
     pub fn http_of(&self, workload: &VmId, port: &str) -> &HttpRoute {
@@ -97,10 +159,7 @@ impl Ingress {
 
     /// The sites that the proxies serve.
     pub fn sites(&self) -> impl Iterator<Item = Site<'_>> {
-        self.claims().filter(|site| {
-            self.contested.is_empty()
-                || self.contested.get(&site.location()).is_none_or(|workload| workload == site.workload)
-        })
+        self.claims().filter(|site| self.rival(site).is_none() && !self.is_waiting(site))
     }
 
     /// One site of each domain.
@@ -111,8 +170,8 @@ impl Ingress {
 
     /// The workload that `auth` names and its domain, if that port can serve as a sign-in.
     pub fn sign_in(&self, user: &VmId, auth: &Auth) -> Option<(&VmId, &Domain)> {
-        let (workload, routes) = self.routes.get_key_value(&auth.workload(user.tenant())?)?;
-        let domain = routes.get(&auth.port)?.host_name()?;
+        let workload = *self.named(&auth.workload(user.tenant())?).first()?;
+        let domain = self.routes.get(workload)?.get(&auth.port)?.host_name()?;
         self.http_of(workload, &auth.port).auth.is_none().then_some((workload, domain))
     }
 
@@ -163,7 +222,7 @@ impl ClusterState {
     }
 
     /// Whether a workload keeps its domains from other VMs. A deleted one does not.
-    pub(crate) fn holds_domains(&self, workload: &VmId) -> bool {
+    pub fn holds_domains(&self, workload: &VmId) -> bool {
         self.vms_of_workload(workload).any(|(_, vm)| vm.deletion == Deletion::Keep)
     }
 

@@ -20,7 +20,7 @@ use crate::time::UnixMillis;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Rollouts {
-    /// The settings of each workload that has any. They are outside the generations, so changing them restarts nothing.
+    /// The replicas and the update rules in force, for each workload that has any.
     pub settings: BTreeMap<VmId, Rollout>,
     /// The recent deployments by number. Numbers start at 1.
     pub deployments: BTreeMap<u64, Deployment>,

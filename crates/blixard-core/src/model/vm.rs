@@ -318,7 +318,15 @@ pub enum InPartition {
     Replaced,
 }
 
-/// One version of a VM: a closure and a spec.
+/// The names under which a generation was deployed, before its VM was renamed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormerName {
+    pub vm: VmId,
+    pub workload: VmId,
+}
+
+/// One version of a VM: a closure, a spec and settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Generation {
@@ -351,6 +359,11 @@ pub struct Generation {
     /// The guest's ports that have ever answered. Set only from state machine version 11.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub answered: BTreeSet<u16>,
+    /// The hash of the settings, unless they are the defaults. This and the next are set only from state machine version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Sha256Hash>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<Box<FormerName>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

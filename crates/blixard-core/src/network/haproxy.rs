@@ -6,6 +6,7 @@
 mod backends;
 mod frontends;
 pub mod log;
+mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;

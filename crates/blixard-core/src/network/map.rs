@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Egress, Protocol};
+use blixard_types::spec::{Egress, Port, Protocol};
 use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Spec, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
+use super::details::VmDetails;
 use super::sites::{MapProxy, MapSite, served_ports, sites_of};
 use crate::model::InstanceName;
 use crate::model::{
@@ -80,6 +81,8 @@ pub struct MapVm {
     /// Whether this is the VM's second instance, or the address that is reserved for one. No name leads to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_spare: bool,
+    #[serde(default, skip_serializing_if = "VmDetails::is_default")]
+    pub details: VmDetails,
 }
 
 /// The machines outside the cluster network that a VM may reach.
@@ -243,18 +246,30 @@ impl MapVm {
         let allow_from = network.map(|network| network.allow_from.clone()).unwrap_or_default();
         let workload = group.as_ref().unwrap_or(owner);
         let routes = state.ingress.routes.get(workload);
-        let published = spec.into_iter().flat_map(|spec| &spec.ports).filter_map(|(name, port)| {
-            let prefer_local =
-                routes.and_then(|routes| routes.get(name)).is_some_and(|route| route.prefer_local);
-            Some(Published { protocol: port.protocol, publish: port.publish?, port: port.port, prefer_local })
-        });
+
         let mut served = spec.map(|spec| served_ports(state, workload, spec)).unwrap_or_default();
-        // An earlier generation may still have another way to a port that has `auth` now.
-        let has_auth = |name: &str| state.ingress.http_of(workload, name).auth.is_some();
-        let guarded: Vec<u16> =
+        let details = VmDetails::of(state, owner, vm, &served).unwrap_or_default();
+        // An earlier generation may still have another way to a port that has a guard now.
+        let has_auth =
+            |name: &str| state.ingress.guards(workload, name).iter().any(|guard| guard.auth().is_some());
+        let signed_in: Vec<u16> =
             served.iter().filter(|(name, _)| has_auth(name)).map(|(_, port)| *port).collect();
-        served.retain(|name, port| has_auth(name) || !guarded.contains(port));
-        let published = published.filter(|own| own.protocol != Protocol::Tcp || !guarded.contains(&own.port));
+        served.retain(|name, port| has_auth(name) || !signed_in.contains(port));
+        let is_open = |(name, port): &(&String, &Port)| {
+            port.protocol != Protocol::Tcp
+                || !signed_in.contains(&port.port) && state.ingress.guards(workload, name).is_empty()
+        };
+        let published =
+            spec.into_iter().flat_map(|spec| &spec.ports).filter(is_open).filter_map(|(name, port)| {
+                let prefer_local =
+                    routes.and_then(|routes| routes.get(name)).is_some_and(|route| route.prefer_local);
+                Some(Published {
+                    protocol: port.protocol,
+                    publish: port.publish?,
+                    port: port.port,
+                    prefer_local,
+                })
+            });
         Some(Self {
             address,
             node,
@@ -262,7 +277,10 @@ impl MapVm {
             allow_from,
             published: published.collect(),
             group,
-            closed: state.data.trials.contains_key(id) || !guarded.is_empty(),
+            closed: state.data.trials.contains_key(id)
+                || !signed_in.is_empty()
+                || !details.signed_in.is_empty(),
+            details,
             served,
             limits: running.into_iter().chain(state.target_spec(vm)).filter_map(OutboundLimit::of).collect(),
             instance_of: None,

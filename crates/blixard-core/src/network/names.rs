@@ -57,12 +57,16 @@ impl NetworkMap {
         };
         let Ok(wanted) = format!("{tenant}/{name}").parse::<VmId>() else { return unknown };
         let is_reachable = |vm: &MapVm| tenant == own.as_str() || vm.allow_from.contains(own);
-        let mut found = self.named(&wanted).filter(|(_, vm)| is_reachable(vm)).peekable();
+        let mut found =
+            self.named(&wanted).chain(self.renamed(&wanted)).filter(|(_, vm)| is_reachable(vm)).peekable();
         if found.peek().is_none() {
             return unknown;
         }
         // Replicas often need each other to become healthy, so a replica's own name resolves once it has a host.
-        let is_listed = |id: &VmId, vm: &MapVm| vm.healthy || *vm.workload(id) != wanted && vm.node.is_some();
+        let is_listed = |id: &VmId, vm: &MapVm| {
+            vm.healthy
+                || *vm.workload(id) != wanted && !vm.details.aliases.contains(&wanted) && vm.node.is_some()
+        };
         let addresses: Vec<_> =
             found.filter(|(id, vm)| is_listed(id, vm)).map(|(_, vm)| vm.address).collect();
         if addresses.is_empty() { Resolved::NoAddress } else { Resolved::Addresses(addresses) }
@@ -101,6 +105,16 @@ impl NetworkMap {
         let candidates = self.vms.range(name..).take_while(move |(id, _)| has_prefix(id));
         candidates.filter(move |(id, vm)| {
             !vm.is_spare && (vm.instance_of.as_ref().unwrap_or(id) == name || vm.group.as_ref() == Some(name))
+        })
+    }
+
+    /// The VMs that have this name as an alias. A VM that has the name itself hides them, unless it is the other side of
+    /// their rename.
+    fn renamed<'a>(&'a self, name: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a MapVm)> {
+        self.vms.iter().filter(move |(id, vm)| {
+            !vm.is_spare
+                && (vm.details.aliases.contains(name) || vm.details.replica_aliases.contains(name))
+                && self.named(name).all(|(_, holder)| holder.details.aliases.contains(vm.workload(id)))
         })
     }
 

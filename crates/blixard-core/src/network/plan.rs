@@ -60,6 +60,7 @@ pub(super) fn example() -> NetworkMap {
     let vm = |last, node| MapVm {
         instance_of: None,
         is_spare: false,
+        details: super::details::VmDetails::default(),
         address: address(last),
         node: Some(NodeId(node)),
         healthy: true,

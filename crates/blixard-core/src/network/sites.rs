@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_types::spec::{HttpRoute, Protocol, Speaks};
+use blixard_types::spec::{HttpRoute, Speaks};
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash, Spec, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::map::{MapVm, NetworkMap};
 use crate::model::ClusterState;
-use crate::model::ingress::{CertificateSupply, Ingress, Site};
+use crate::model::ingress::{CertificateSupply, Cover, Guard, Ingress, Site};
 
 /// The settings that all proxies share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,10 +68,44 @@ pub struct MapRoute {
     pub redirect: Option<Domain>,
     /// The domain and the protocol of the port that `http.auth` names. `None` if it cannot serve as a sign-in.
     pub sign_in: Option<(Domain, Speaks)>,
+    /// If there are any, they replace `clients`, `http.auth` and `sign_in`, which are then at least as strict for older hosts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guards: Vec<MapGuard>,
+    /// The other side of a rename in progress. Its replicas get requests too, so that its canaries are tested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partner: Option<VmId>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MapGuard {
+    pub guard: Guard,
+    /// Like [`MapRoute::sign_in`].
+    pub sign_in: Option<(Domain, Speaks)>,
+    /// The workloads that answer for the sign-in. There are two while it is renamed.
+    pub servers: Vec<VmId>,
+}
+
+impl MapGuard {
+    fn of(ingress: &Ingress, user: &VmId, guard: Guard) -> Self {
+        let sign_in = guard.auth().and_then(|auth| {
+            let (workload, domain) = ingress.sign_in(user, auth)?;
+            Some((domain.clone(), ingress.http_of(workload, &auth.port).speaks))
+        });
+        let name = guard.auth().and_then(|auth| auth.workload(user.tenant()));
+        let servers = match name {
+            Some(name) if sign_in.is_some() => ingress.named(&name).into_iter().cloned().collect(),
+            _ => Vec::new(),
+        };
+        Self { guard, sign_in, servers }
+    }
+}
+
+/// The range from which no client connects.
+const NO_CLIENT: &str = "0.0.0.0/32";
+
 impl MapSite {
-    pub(super) fn routes(&self) -> Cow<'_, [MapRoute]> {
+    pub(crate) fn routes(&self) -> Cow<'_, [MapRoute]> {
         if !self.routes.is_empty() {
             return Cow::Borrowed(&self.routes);
         }
@@ -84,6 +118,8 @@ impl MapSite {
             http: HttpRoute::default(),
             redirect: None,
             sign_in: None,
+            guards: Vec::new(),
+            partner: None,
         }]
         .into()
     }
@@ -96,20 +132,78 @@ impl MapRoute {
         let mut http = if redirect.is_some() { HttpRoute::default() } else { http.clone() };
         http.redirect_from.clear();
         http.paths.retain(|path| sites.iter().any(|site| site.path == path.trimmed()));
-        let sign_in = http.auth.as_ref().and_then(|auth| {
-            let (workload, domain) = ingress.sign_in(workload, auth)?;
-            Some((domain.clone(), ingress.http_of(workload, &auth.port).speaks))
-        });
-        Some(Self {
+        let mut entry = Self {
             workload: workload.clone(),
             port: port.to_owned(),
             position: route.domains.iter().position(|own| own == domain).unwrap_or(route.domains.len()),
             clients: route.allow_clients.clone(),
             http,
             redirect: redirect.cloned(),
-            sign_in,
-        })
+            sign_in: None,
+            guards: Vec::new(),
+            partner: None,
+        };
+        if redirect.is_none() {
+            entry.partner = partner_of(ingress, sites.first()?).cloned();
+            entry.set_guards(
+                ingress
+                    .guards(workload, port)
+                    .into_iter()
+                    .map(|guard| MapGuard::of(ingress, workload, guard))
+                    .collect(),
+            );
+        }
+        Some(entry)
     }
+
+    /// An older host applies one guard of each kind to the whole port. If there are more, it admits no client.
+    fn set_guards(&mut self, guards: Vec<MapGuard>) {
+        let mut sign_ins = guards.iter().filter(|entry| entry.guard.auth().is_some());
+        if let Some(first) = sign_ins.next() {
+            self.http.auth = first.guard.auth().cloned();
+            self.sign_in.clone_from(&first.sign_in);
+        }
+        let mut lists = guards.iter().filter_map(|entry| entry.guard.clients());
+        self.clients = lists.next().cloned().unwrap_or_default();
+        if lists.next().is_some() || sign_ins.next().is_some() {
+            self.clients = NO_CLIENT.parse().into_iter().collect();
+        }
+        if self.all_guards() != guards {
+            self.guards = guards;
+        }
+    }
+
+    pub(crate) fn all_guards(&self) -> Vec<MapGuard> {
+        if !self.guards.is_empty() {
+            return self.guards.clone();
+        }
+        let entry = |guard: Guard| {
+            let sign_in = guard.auth().zip(self.sign_in.clone());
+            let servers =
+                sign_in.iter().filter_map(|(auth, _)| auth.workload(self.workload.tenant())).collect();
+            MapGuard { sign_in: sign_in.map(|(_, target)| target), servers, guard }
+        };
+        Guard::of(&self.clients, self.http.auth.as_ref()).into_iter().map(entry).collect()
+    }
+}
+
+/// The workload with which a site's own one shares its names, if the site's route and guards suit that one too.
+fn partner_of<'a>(ingress: &'a Ingress, site: &Site<'_>) -> Option<&'a VmId> {
+    ingress.aliases.get(site.workload)?.iter().find(|other| {
+        let route = ingress.routes.get(*other).and_then(|routes| routes.get(site.port));
+        let http = ingress.http_of(other, site.port);
+        let guards = ingress.guards(site.workload, site.port);
+        let is_covered = |guard: Guard| {
+            Guard { domains: site.route.domains.iter().cloned().collect(), ..guard }
+                .without(&guards, Cover::AsStrict)
+                .is_none()
+        };
+        ingress.aliases.get(*other).is_some_and(|names| names.contains(site.workload))
+            && route.is_some_and(|route| route.domains == site.route.domains)
+            && http.paths == site.http.paths
+            && http.speaks == site.http.speaks
+            && ingress.guards(other, site.port).into_iter().all(is_covered)
+    })
 }
 
 impl MapProxy {
@@ -121,7 +215,10 @@ impl MapProxy {
             trusted: state.ingress.policy.trusted_proxies.clone(),
             key_holders: enabled.map(|(id, _)| *id).filter(|id| state.may_terminate_tls(*id)).collect(),
             on_trial: (state.data.trials.keys())
-                .filter(|id| state.ingress.http.contains_key(state.workload_of(id)))
+                .filter(|id| {
+                    state.ingress.http.contains_key(state.workload_of(id))
+                        || MapVm::of(state, id).is_some_and(|vm| !vm.details.signed_in.is_empty())
+                })
                 .filter_map(|id| state.network.addresses.get(id).copied())
                 .collect(),
             records_ipv6: state.network.range.is_some() && state.has(crate::model::Feature::Lans),
@@ -144,8 +241,9 @@ pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
             (one.workload, one.port, one.redirect) == (next.workload, next.port, next.redirect)
         });
         let routes: Vec<_> = ports.filter_map(|sites| MapRoute::of(ingress, sites)).collect();
-        let MapRoute { workload, port, position, clients, http, .. } = routes.first()?.clone();
-        let is_plain = sites.iter().all(Site::is_plain);
+        let MapRoute { workload, port, position, clients, http, guards, partner, .. } =
+            routes.first()?.clone();
+        let is_plain = sites.iter().all(Site::is_plain) && http.auth.is_none();
         let site = MapSite {
             workload,
             port: if is_plain { port } else { String::new() },
@@ -156,28 +254,22 @@ pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
                 ingress.policy.source_of(domain),
                 Some((_, CertificateSupply::Http(_)))
             ),
-            routes: if is_plain && http == HttpRoute::default() { Vec::new() } else { routes },
+            routes: if is_plain && guards.is_empty() && partner.is_none() && http == HttpRoute::default() {
+                Vec::new()
+            } else {
+                routes
+            },
         };
         Some((domain.clone(), site))
     };
     domains.into_iter().filter_map(entry).collect()
 }
 
-/// The guest's port for each name that has domains. While a deployment renames a port, the generations that it replaces
-/// serve it under its number.
+/// The guest's port for each name that has domains.
 pub(super) fn served_ports(state: &ClusterState, workload: &VmId, spec: &Spec) -> BTreeMap<String, u16> {
     let routes = state.ingress.routes.get(workload).into_iter().flatten();
-    let number = |spec: &Spec, name: &String| {
-        spec.ports.get(name).filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port)
-    };
-    let renamed = |name: &String| {
-        let generations =
-            state.vms_of_workload(workload).filter_map(|(_, vm)| vm.generations.values().next_back());
-        let mut numbers = generations.filter_map(|newest| number(state.specs.get(&newest.spec)?, name));
-        numbers.next().filter(|number| spec.ports.values().any(|port| port.port == *number))
-    };
     let named = routes.filter(|(_, route)| !route.domains.is_empty()).map(|(name, _)| name);
-    named.filter_map(|name| Some((name.clone(), number(spec, name).or_else(|| renamed(name))?))).collect()
+    named.filter_map(|name| Some((name.clone(), state.served_port(workload, spec, name)?))).collect()
 }
 
 impl MapVm {
@@ -216,7 +308,11 @@ impl NetworkMap {
         }
         let routes = self.sites.values().flat_map(|site| &site.routes);
         let guarded = routes.filter(|route| route.workload == *vm.workload(id) && route.http.auth.is_some());
-        let ports: BTreeSet<_> = guarded.filter_map(|route| vm.served.get(&route.port).copied()).collect();
+        let ports: BTreeSet<_> = guarded
+            .filter_map(|route| vm.served.get(&route.port))
+            .chain(&vm.details.signed_in)
+            .copied()
+            .collect();
         (!ports.is_empty() && !self.proxy.on_trial.contains(&vm.address)).then_some(ports)
     }
 

@@ -78,6 +78,7 @@ fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
         );
         let status = status(number, record, &waiting);
         let has_failed = is_latest
+            && !record.is_resolved
             && matches!(status, DeploymentStatus::Failed | DeploymentStatus::Reverted)
             && record.steps.values().any(|step| !step.deleted);
         if has_failed || is_latest && record.is_open() {

@@ -89,11 +89,10 @@ fn network(view: &ClusterView<'_>, found: &mut Problems) {
         );
     }
     let mut guarded = BTreeSet::new();
-    for site in state
-        .ingress
-        .sites()
-        .filter(|site| site.auth().is_some() && guarded.insert((site.workload, site.port)))
-    {
+    for site in state.ingress.sites().filter(|site| {
+        state.ingress.guards_of(*site).iter().any(|guard| guard.auth().is_some())
+            && guarded.insert((site.workload, site.port))
+    }) {
         let Some(reason) = sign_in_problem(state, site) else { continue };
         let problem = Problem::new(
             Kind::Ingress,
@@ -103,7 +102,7 @@ fn network(view: &ClusterView<'_>, found: &mut Problems) {
         );
         found.add(Problem {
             tenant: Some(site.workload.tenant().clone()),
-            ..problem.about(&site.location()).held(LASTING_MS / 2)
+            ..problem.about(&site.location()).with(Severity::Critical).held(LASTING_MS / 2)
         });
     }
     for site in state.ingress.domains() {

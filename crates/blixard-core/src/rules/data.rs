@@ -168,7 +168,8 @@ impl ClusterState {
         let source = match self.vms.get(id).map(|vm| (vm, &vm.run)) {
             None | Some((_, Run::Unplaced { .. })) => CopySource::Stopped,
             Some((vm, Run::Placed { epoch, phase: Phase::Running { generation, .. }, .. }))
-                if *generation == vm.target && vm.should_keep_placement() =>
+                if (*generation == vm.target || self.is_same_guest(vm, *generation, vm.target))
+                    && vm.should_keep_placement() =>
             {
                 let hypervisor = self.target_spec(vm).map(|spec| spec.hypervisor).unwrap_or_default();
                 if self.target_spec(vm).is_some_and(|spec| !spec.copies_while_running())

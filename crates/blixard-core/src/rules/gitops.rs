@@ -13,7 +13,11 @@ use crate::model::{ClusterState, Deployment, FlakeIdentity};
 pub(crate) fn declaration_digest(vms: &[VmDefinition], rollout: &DeployRollout) -> Option<Sha256Hash> {
     let vms: Vec<_> = vms.iter().map(|own| (&own.vm, &own.closure.root, &own.spec)).collect();
     let all = (vms, &rollout.settings, &rollout.protection, &rollout.routes, &rollout.data.settings);
-    serde_json::to_vec(&all).ok().map(|json| Sha256Hash::of(&json))
+    let mut json = serde_json::to_vec(&all).ok()?;
+    if !rollout.guarded_paths.is_empty() {
+        json.extend(serde_json::to_vec(&rollout.guarded_paths).ok()?);
+    }
+    Some(Sha256Hash::of(&json))
 }
 
 impl ClusterState {

@@ -41,11 +41,20 @@ impl ClusterState {
 
     /// Whether the VM's running guest can become this generation.
     pub(crate) fn can_adopt(&self, vm: &Vm, goal: GenerationNumber) -> bool {
-        let Run::Placed { node, phase: Phase::Running { generation, .. }, .. } = vm.run else { return false };
+        let Run::Placed {
+            node,
+            phase: Phase::Running { generation, .. } | Phase::Starting { generation },
+            ..
+        } = vm.run
+        else {
+            return false;
+        };
+        let is_running = matches!(vm.run, Run::Placed { phase: Phase::Running { .. }, .. });
         let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
         generation != goal
             && session.is_some_and(|session| session.facts.machine_version.has(Feature::InPlaceUpdates))
-            && self.alike(vm, generation, goal).is_some()
+            && (self.is_same_guest(vm, generation, goal)
+                || is_running && self.alike(vm, generation, goal).is_some())
     }
 
     /// Whether the VM reaches this generation without a restart or a move.
@@ -83,6 +92,7 @@ impl ClusterState {
     /// Whether a step changes neither the guest nor its checks, so that watching its health would prove nothing.
     pub(crate) fn is_cosmetic(&self, id: &VmId, step: &Step) -> bool {
         let specs = self.vms.get(id).and_then(|vm| self.alike(vm, step.before?, step.after));
-        specs.is_some_and(|[before, after]| before != after && before.health == after.health)
+        step.is_settings_only
+            || specs.is_some_and(|[before, after]| before != after && before.health == after.health)
     }
 }

@@ -14,7 +14,7 @@ use crate::rules::groups::workloads_of;
 use crate::time::UnixMillis;
 
 impl ClusterState {
-    /// The `routes` and `http` of all workloads after a deployment of `vms`.
+    /// The `routes`, `http` and `guarded_paths` of all workloads after a deployment of `vms`.
     pub fn routes_after<'a>(
         &self,
         vms: impl IntoIterator<Item = &'a VmId>,
@@ -40,6 +40,12 @@ impl ClusterState {
             };
             after.http.extend(http.filter(|own| !own.is_empty()).map(|own| (workload.clone(), own.clone())));
             after.routes.insert(workload.clone(), routes.clone());
+            let paths = if deployed.contains(workload) {
+                &rollout.guarded_paths
+            } else {
+                &self.ingress.guarded_paths
+            };
+            after.guarded_paths.extend(paths.get(workload).map(|paths| (workload.clone(), paths.clone())));
         }
         after
     }
@@ -124,8 +130,13 @@ impl ClusterState {
         rollout: &DeployRollout,
     ) -> Vec<Rejection> {
         let mut found = Vec::new();
-        let after = self.routes_after(specs.keys().copied(), rollout);
+        let mut after = self.routes_after(specs.keys().copied(), rollout);
+        after.aliases.clone_from(&self.ingress.aliases);
         let workloads = workloads_of(specs.keys().copied(), &rollout.settings);
+        // A new cluster would get no alias from this flake in time. Other flakes may have renamed their sign-in.
+        for workload in workloads.values() {
+            after.aliases.remove(*workload);
+        }
         let spec_of = |workload: &VmId| {
             let deployed = specs.iter().find(|(id, _)| workloads.get(**id) == Some(&workload));
             deployed

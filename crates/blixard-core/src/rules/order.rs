@@ -71,8 +71,8 @@ pub(crate) fn initial_canaries(
     name: &VmId,
     members: &[Member<'_>],
 ) -> usize {
-    let is_update =
-        !deployment.kind.is_rollback() && members.iter().any(|member| member.step.before.is_some());
+    let is_update = !deployment.kind.is_rollback()
+        && members.iter().any(|member| member.step.is_update() && !member.step.is_settings_only);
     state.rollouts.settings.get(name).filter(|_| is_update).map_or(0, |settings| settings.canary as usize)
 }
 

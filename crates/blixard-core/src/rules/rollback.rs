@@ -42,7 +42,12 @@ impl ClusterState {
     pub(crate) fn fallback<'a>(&self, id: &VmId, vm: &'a Vm) -> Option<(GenerationNumber, &'a Generation)> {
         let step = self.latest_step(id).map(|(_, _, step)| step).filter(|step| step.after == vm.target);
         let before = step.and_then(|step| vm.generations.get_key_value(&step.before?));
-        let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
+        // Only the revert of a rename returns to the generations from before it.
+        let has_same_name = |(_, generation): &(_, &Generation)| {
+            generation.built_as(id) == id && self.rename_of(id).is_none_or(|_| generation.former.is_none())
+        };
+        let mut earlier =
+            before.into_iter().chain(vm.generations.range(..vm.target).rev().filter(has_same_name));
         let (&number, found) =
             earlier.find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)?;
         Some((number, found))
@@ -53,6 +58,9 @@ impl ClusterState {
     pub(crate) fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, InPartition)> {
         let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
         if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
+            return None;
+        }
+        if self.open_step(id).is_some_and(|step| step.renamed.is_some()) {
             return None;
         }
         let (to, before) = self.fallback(id, vm)?;

@@ -1,9 +1,10 @@
 //! What keeps a domain, or the whole ingress, from working.
 
 use blixard_types::Domain;
+use blixard_types::spec::Auth;
 
-use crate::model::ClusterState;
-use crate::model::ingress::Site;
+use crate::model::ingress::{Guard, Site};
+use crate::model::{ClusterState, Feature};
 use crate::network::map::MapVm;
 use crate::time::UnixMillis;
 
@@ -29,18 +30,31 @@ pub fn certificate_problem(state: &ClusterState, domain: &Domain, now: UnixMilli
 /// Why no user can sign in to a site. The text reveals nothing about another tenant.
 #[must_use]
 pub fn sign_in_problem(state: &ClusterState, site: Site<'_>) -> Option<String> {
-    let (auth, tenant) = (site.auth()?, site.workload.tenant());
-    let sign_in = state.ingress.sign_in(site.workload, auth);
-    let answers = sign_in
-        .into_iter()
-        .flat_map(|(workload, _)| state.vms_of_workload(workload))
-        .any(|(id, _)| MapVm::of(state, id).is_some_and(|vm| vm.healthy && vm.admits(id, tenant)));
-    (!answers).then(|| {
-        format!(
-            "no user can sign in: VM {} is not healthy, or no longer offers that port to this tenant",
-            auth.vm
-        )
-    })
+    let ingress = &state.ingress;
+    let tenant = site.workload.tenant();
+    let answers = |auth: &Auth| {
+        let workloads = auth.workload(tenant).map(|name| ingress.named(&name)).unwrap_or_default();
+        let mut vms = workloads.into_iter().flat_map(|workload| state.vms_of_workload(workload));
+        ingress.sign_in(site.workload, auth).is_some()
+            && vms.any(|(id, _)| MapVm::of(state, id).is_some_and(|vm| vm.healthy && vm.admits(id, tenant)))
+    };
+    let guards = ingress.guards_of(site);
+    let auth = guards.iter().filter_map(Guard::auth).find(|auth| !answers(auth))?;
+    // The user has written this name, so it must not have the form that is redacted.
+    let name = auth
+        .vm
+        .split_once('/')
+        .map_or_else(|| auth.vm.clone(), |(tenant, name)| format!("{name} of the tenant {tenant}"));
+    let is_kept =
+        ingress.kept_guards(site.workload).values().flatten().any(|guard| guard.auth() == Some(auth));
+    let way_out = if is_kept {
+        "; a revert or rollback has kept this `auth`, so repair that VM, or deploy the flake without `auth` to open the site"
+    } else {
+        ""
+    };
+    Some(format!(
+        "no user can sign in: VM {name} is not healthy, or no longer offers that port to this tenant{way_out}"
+    ))
 }
 
 /// What keeps the ingress as a whole from working, each with its fix.
@@ -52,6 +66,14 @@ pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
         problems.extend(proxy.problem.as_ref().map(|problem| format!("{name}: {problem}")));
         if state.has_plain_proxy(id) && !state.ingress.http.is_empty() {
             problems.push(format!("{name}: it is too old for `auth`, `paths`, `redirectFrom`, `responseHeaders` and `speaks`: upgrade it"));
+        }
+        let session = state.nodes.get(&id).and_then(|node| node.session.as_ref());
+        if !state.ingress.guarded_paths.is_empty()
+            && session.is_some_and(|session| !session.facts.machine_version.has(Feature::GuardedPaths))
+        {
+            problems.push(format!(
+                "{name}: it is too old for `auth.only` and `allowClientsOn`, and guards all paths: upgrade it"
+            ));
         }
         if proxy.ports.contains(&443) && !state.may_terminate_tls(id) && !state.ingress.wanted().is_empty() {
             problems.push(format!(
@@ -65,4 +87,23 @@ pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
         );
     }
     problems
+}
+
+/// Describes a site's guards, unless they are just its `auth` and `allowClients` for the whole port.
+#[must_use]
+pub fn guard_notes(state: &ClusterState, site: Site<'_>) -> Vec<String> {
+    let ingress = &state.ingress;
+    let plain = Guard::of(&site.route.allow_clients, site.http.auth.as_ref());
+    let defined = ingress.defined_guards(site.workload, site.port);
+    let kept = ingress.kept_guards(site.workload).remove(site.port).unwrap_or_default();
+    let describe = |guard: &Guard| {
+        if defined.contains(guard) {
+            format!("has {guard}; its other paths lack this guard")
+        } else if kept.contains(guard) {
+            format!("keeps {guard} until its next successful deployment")
+        } else {
+            format!("has {guard} while another generation may serve")
+        }
+    };
+    ingress.guards_of(site).iter().filter(|guard| !plain.contains(guard)).map(describe).collect()
 }

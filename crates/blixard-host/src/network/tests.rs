@@ -175,6 +175,7 @@ fn vm(number: u32) -> (VmId, MapVm) {
     let entry = MapVm {
         instance_of: None,
         is_spare: false,
+        details: blixard_core::network::details::VmDetails::default(),
         closed: false,
         served: [].into(),
         limits: [].into(),

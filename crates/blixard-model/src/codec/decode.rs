@@ -4,7 +4,9 @@ use blixard_types::Spec;
 use blixard_types::spec::{self as released, DataSettings, HttpRoute, OnPartition, Rollout, Route};
 
 use super::{SpecLabels, encode, labels};
-use crate::definition::{Backup, Definition, Lan, Network, Port, Share, Update, UpdateStrategy, Volume};
+use crate::definition::{
+    Auth, Backup, Definition, Lan, Network, Port, Share, Update, UpdateStrategy, Volume,
+};
 
 /// A definition with the defaults for every key that is stored outside the spec.
 pub fn decode_spec(spec: &Spec) -> Definition {
@@ -110,7 +112,15 @@ fn port(stored: released::Port, route: Option<&Route>, http: Option<&HttpRoute>)
         redirect_from,
         response_headers,
         speaks,
-        auth,
+        allow_clients_on: [].into(),
+        auth: auth.map(|released::Auth { vm, port, path, headers, except, .. }| Auth {
+            vm,
+            port,
+            path,
+            headers,
+            except,
+            only: [].into(),
+        }),
     }
 }
 

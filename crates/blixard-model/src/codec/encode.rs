@@ -155,7 +155,12 @@ fn http_route(port: Port) -> HttpRoute {
     route.redirect_from = port.redirect_from;
     route.response_headers = port.response_headers;
     route.speaks = port.speaks;
-    route.auth = port.auth;
+    route.auth = port.auth.map(|written| {
+        let mut auth = released::internal::auth(written.vm, written.port, written.path);
+        auth.headers = written.headers;
+        auth.except = written.except;
+        auth
+    });
     route
 }
 

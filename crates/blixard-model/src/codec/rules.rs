@@ -18,7 +18,16 @@ fn check(definition: &Definition, json: &Value) -> Result<(), SpecError> {
     internal::check_written(&spec)?;
     internal::parse_after(&definition.tenant, &definition.update.after)?;
     encode_rollout(definition).validate(&spec)?;
-    DataSettings::parse(json, &spec).map(drop)
+    DataSettings::parse(&without_newer_keys(json.clone()), &spec).map(drop)
+}
+
+/// The released parser refuses an unknown key in `auth`.
+fn without_newer_keys(mut json: Value) -> Value {
+    let ports = json.get_mut("ports").and_then(Value::as_object_mut).into_iter().flatten();
+    for auth in ports.filter_map(|(_, port)| port.get_mut("auth")?.as_object_mut()) {
+        auth.remove("only");
+    }
+    json
 }
 
 /// Rewords an error about the volume of a share, because the flake has no such entry in `volumes`.

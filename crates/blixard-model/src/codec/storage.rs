@@ -1,6 +1,6 @@
 //! The kind of a volume's storage, as its stored `image` encodes it.
 //!
-//! An `image` that ends with a slash is the directory of a share, and its stored size is a placeholder.
+//! An `image` that ends with a slash is the directory of a share, and its stored size is always 1 MiB.
 
 use blixard_types::Spec;
 use blixard_types::spec::{Share, Volume};

@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::{
-    Auth, Egress, HeaderName, HeaderValue, NetworkMode, PathPrefix, Protocol, Speaks, internal,
+    Egress, HeaderName, HeaderValue, NetworkMode, PathPrefix, Protocol, RequestTarget, Speaks, SpecProblem,
+    internal,
 };
-use blixard_types::{Domain, Subnet, TenantName};
+use blixard_types::{Domain, SpecError, Subnet, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
+
+/// The most paths to which a guard can be limited.
+const GUARDED_PATHS_MAX: usize = 32;
 
 /// The network that Blixard gives a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -75,6 +79,9 @@ pub struct Port {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("default" = []))]
     pub allow_clients: BTreeSet<Subnet>,
+    /// The paths to which `allowClients` applies, such as `/admin`. If the list is empty, it applies to all.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_clients_on: BTreeSet<PathPrefix>,
     /// Whether a host sends the connections to the published port only to its own replicas while one is healthy. Those
     /// see the client's address.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -97,4 +104,77 @@ pub struct Port {
     /// Lets a sign-in service decide about each request. Other VMs then cannot connect to the port.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auth: Option<Auth>,
+}
+
+/// Forward authentication through a VM that runs a service such as oauth2-proxy or Authelia.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Auth {
+    /// The sign-in VM or group, as `NAME` or `TENANT/NAME`. One of another tenant must list this one in `network.allowFrom`.
+    pub vm: String,
+    /// The name of its port, which must have a domain.
+    #[serde(default = "default_sign_in_port")]
+    pub port: String,
+    /// The path that answers with 2xx only for a user who may pass, such as `/api/authz/forward-auth`.
+    pub path: RequestTarget,
+    /// The headers of that answer that the guest gets, such as `Remote-User`. A client cannot set them.
+    #[serde(default)]
+    pub headers: BTreeSet<HeaderName>,
+    /// The paths that need no sign-in, such as `/api/ping`.
+    #[serde(default)]
+    pub except: BTreeSet<PathPrefix>,
+    /// The paths that need the sign-in, such as `/admin`. If the list is empty, all do.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub only: BTreeSet<PathPrefix>,
+}
+
+fn default_sign_in_port() -> String {
+    "http".to_owned()
+}
+
+/// Refuses an entry of `allowClientsOn` or `auth.only` that would guard nothing.
+pub(super) fn check_guarded_paths(ports: &BTreeMap<String, Port>) -> Result<(), SpecError> {
+    let is_below =
+        |path: &PathPrefix, prefix: &PathPrefix| crate::path_set::is_below(path.trimmed(), prefix.trimmed());
+    for (name, port) in ports {
+        let refuse = |key: &str, path: &PathPrefix, rule| {
+            Err(SpecError {
+                key: format!("ports.{name}.{key}"),
+                problem: SpecProblem::Rule { value: path.to_string(), rule },
+            })
+        };
+        let is_served = |path| {
+            port.paths.is_empty()
+                || port.paths.iter().any(|served| is_below(path, served) || is_below(served, path))
+        };
+        let of_auth = port.auth.iter().map(|auth| ("auth.only", &auth.only));
+        for (key, paths) in of_auth.chain([("allowClientsOn", &port.allow_clients_on)]) {
+            if let Some(path) = paths.iter().nth(GUARDED_PATHS_MAX) {
+                return refuse(key, path, "the limit is 32 paths; use a shorter prefix");
+            }
+            if let Some(path) = paths.iter().find(|path| !is_served(*path)) {
+                return refuse(key, path, "the port's `paths` do not include it; write the whole path");
+            }
+        }
+        if let Some(auth) = &port.auth
+            && let Some(path) =
+                auth.only.iter().find(|path| auth.except.iter().any(|open| is_below(path, open)))
+        {
+            return refuse("auth.only", path, "`auth.except` opens this path; remove it from one of the two");
+        }
+        let Some(path) = port.allow_clients_on.first() else { continue };
+        if port.allow_clients.is_empty() {
+            return refuse("allowClientsOn", path, "this needs `allowClients`");
+        }
+        if ports.values().filter(|other| other.port == port.port && other.protocol == port.protocol).count()
+            > 1
+        {
+            return refuse(
+                "allowClientsOn",
+                path,
+                "another name for the same port would bypass the guard; remove that name",
+            );
+        }
+    }
+    Ok(())
 }

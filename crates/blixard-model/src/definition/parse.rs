@@ -42,6 +42,7 @@ impl Definition {
             }
         }
         codec::check_released_rules(&definition, json)?;
+        super::network::check_guarded_paths(&definition.ports)?;
         Ok(definition)
     }
 }

@@ -34,6 +34,12 @@ impl Definition {
         let any_port = |is_set: fn(&Port) -> bool| self.ports.values().any(is_set);
         let in_backup = |is_set: fn(&Backup) -> bool| self.backup.as_ref().is_some_and(is_set);
         let refused = [
+            (
+                "`auth.only`",
+                Feature::GuardedPaths,
+                any_port(|port| port.auth.as_ref().is_some_and(|auth| !auth.only.is_empty())),
+            ),
+            ("`allowClientsOn`", Feature::GuardedPaths, any_port(|port| !port.allow_clients_on.is_empty())),
             ("`renamedFrom`", Feature::Handovers, self.renamed_from.is_some() || self.renames_volumes()),
             ("`autostart`", Feature::Handovers, self.starts_stopped()),
             ("`backup.verify`", Feature::Upkeep, in_backup(|backup| backup.verify.is_some())),

@@ -13,7 +13,7 @@ use blixard_core::model::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
 use blixard_core::model::{CachedVm, ClusterState, EvaluationKey, FlakeName};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
 use blixard_core::store::gc_roots::build_root;
-use blixard_model::codec;
+use blixard_model::{Settings, codec};
 use blixard_types::StorePath;
 use blixard_types::spec::OnFailure;
 
@@ -71,8 +71,8 @@ async fn rooted_runners(server: &Server, builder: &Builder) -> BTreeSet<StorePat
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
-        let definition = codec::decode(state.specs.get(&vm.spec)?, &vm.rollout, &vm.data);
-        let CachedVm { attribute, drv, out, system, .. } = vm.clone();
+        let CachedVm { attribute, drv, out, system, spec, rollout, data, guarded_paths } = vm.clone();
+        let definition = Settings { rollout, data, guarded_paths }.definition(state.specs.get(&spec)?);
         // The cache does not store `output`. It matters only for a guest of `microvm.vms` and in validation errors, and a
         // cache entry with errors is treated as a miss.
         let output = if definition.runner.declared_in.is_some() {
@@ -102,6 +102,7 @@ pub(super) fn entry(key: EvaluationKey, found: &Validated) -> Option<CacheEvalua
             spec: vm.spec.digest().ok()?,
             rollout: codec::encode_rollout(&vm.definition),
             data: codec::encode_data_settings(&vm.definition),
+            guarded_paths: vm.definition.guarded_paths(),
         })
     };
     let vms = found.vms.iter().map(vm).collect::<Option<_>>()?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, older_commit, refusals, replicas};
+use blixard_core::deploy::{dry_run, older_commit, references, refusals, replicas};
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
@@ -101,6 +101,11 @@ impl Resolved {
         .await?;
         self.check_current(|state| refuse_first(state.sign_in_refusals(&specs, &flake.rollout))).await?;
         self.check_current(|state| state.check_order(&specs, &flake.rollout.settings)).await?;
+        self.check_current(|state| {
+            let then = state.before_checks(&specs, &flake.rollout, flake.identity())?;
+            refuse_first(references::dangling(&then, &specs, &flake.rollout).refusals)
+        })
+        .await?;
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
             // The secret may just have been set through another server.
             self.server.consensus.linearize().await?;
@@ -145,8 +150,11 @@ impl Resolved {
         self.server.state.read(|state| dry_run::check_machine(state, flake.identity(), self.order.by, vms))
     }
 
-    /// Names the changed settings for backups and ports. They add no generation, so nothing else shows them.
+    /// Names the changed settings for backups and ports. A plan has them in its own output.
     pub(super) async fn announce_settings(&self, flake: &Flake) {
+        if self.order.is_preview {
+            return;
+        }
         for change in self.server.state.read(|state| setting_changes(state, flake)) {
             self.observer.progress(DeployProgress::Message(change)).await;
         }
@@ -167,7 +175,7 @@ impl Resolved {
     }
 }
 
-pub(crate) fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
+fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
     let mut changes = protection_changes(state, flake);
     for workload in workloads_of(&flake.vms, &flake.rollout.settings).into_values().collect::<BTreeSet<_>>() {
         let [old, new] = [&state.ingress.routes, &flake.rollout.routes]
@@ -177,9 +185,20 @@ pub(crate) fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String
             let http = flake.rollout.data.settings.get(workload).and_then(|own| own.http.get(name));
             let http =
                 http_changes(state.ingress.http_of(workload, name), &http.cloned().unwrap_or_default());
+            let [old_paths, new_paths] = [&state.ingress.guarded_paths, &flake.rollout.guarded_paths]
+                .map(|all| all.get(workload).and_then(|ports| ports.get(name)).cloned().unwrap_or_default());
+            let limits = [
+                ("allowClientsOn", old_paths.clients, new_paths.clients),
+                ("auth.only", old_paths.auth, new_paths.auth),
+            ];
+            let limits = limits
+                .into_iter()
+                .filter(|(_, old, new)| old != new)
+                .map(|(key, _, paths)| format!("has `{key}` {}", serde_json::json!(paths)));
             changes.extend(
                 route_changes(&old, &new)
                     .chain(http)
+                    .chain(limits)
                     .map(|change| format!("{workload}: port {name} {change}")),
             );
         }
@@ -220,10 +239,7 @@ fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
         let old = state.data.protected.get(id).map_or(&none, |own| &own.settings);
         let new = flake.rollout.protection.get(workload).unwrap_or(&none);
         if old.backup != new.backup {
-            changes.insert(new.backup.as_ref().map_or_else(
-                || format!("warning: {workload} is no longer backed up"),
-                |backup| format!("{workload}: {}", describe(backup)),
-            ));
+            changes.extend(new.backup.as_ref().map(|backup| format!("{workload}: {}", describe(backup))));
         }
         if old.rollback_data != new.rollback_data {
             changes.insert(format!(
@@ -255,7 +271,7 @@ fn is_part_of(error: &DeployError, other: &Rejection, vms: &[ValidatedVm]) -> bo
         (DeployError::Invalid(errors), Rejection::Claimed { claim, owner, .. }) => {
             let mut claims = vms.iter().filter(|own| own.vm == *owner).flat_map(|own| own.spec.claims());
             claims
-                .find(|own| own.stored_text() == *claim)
+                .find(|held| held.stored_text() == *claim)
                 .is_some_and(|claim| errors.iter().any(|error| error.claim.as_ref() == Some(&claim)))
         }
         _ => other.to_string() == error.to_string(),

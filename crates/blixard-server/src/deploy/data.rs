@@ -8,7 +8,7 @@ use blixard_convert::encode_repository;
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, refusals, renames};
+use blixard_core::deploy::{dry_run, losses, references, refusals, renames};
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::data::{Backend, NameSpan};
 use blixard_core::model::pending::restore_hint;
@@ -50,10 +50,10 @@ impl Resolved {
             }
             let gone = self.gone(state, flake);
             let (renames, refused) = renames::plan(state, vms, &flake.rollout, gone.as_ref());
+            let gone = gone.unwrap_or_default();
+            flake.rollout.data.pruned =
+                if self.order.prune { gone } else { renames::surplus(state, &renames, &gone) };
             flake.rollout.data.renames = renames;
-            if self.order.prune {
-                flake.rollout.data.pruned = gone.unwrap_or_default();
-            }
             refused
         })
     }
@@ -66,12 +66,14 @@ impl Resolved {
     ) -> Result<Vec<Note>, DeployError> {
         let mut found = self.server.state.read(|state| {
             let then = state.before_checks(&refusals::specs(vms), &flake.rollout, flake.identity())?;
-            Ok::<_, Rejection>(notes::of(
-                &then,
-                vms,
-                &flake.rollout.data,
-                &self.gone(state, flake).unwrap_or_default(),
-            ))
+            let mut found =
+                notes::of(&then, vms, &flake.rollout.data, &self.gone(state, flake).unwrap_or_default());
+            let mut warnings = losses::warnings(&then, &flake.vms, &flake.rollout);
+            warnings.extend(references::dangling(&then, &refusals::specs(vms), &flake.rollout).warnings);
+            // A plan has them in its own output.
+            let list = if self.order.is_preview { &mut flake.warnings } else { &mut found.notes };
+            list.splice(..0, warnings);
+            Ok::<_, Rejection>(found)
         })?;
         if !self.server.state.read(|state| state.has(Feature::Handovers)) {
             return Ok(found.notes);

@@ -111,6 +111,7 @@ impl Resolved {
             .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         let notes = self.describe_data(&mut flake, &vms).await?;
+        flake.warnings.extend(notes.iter().filter(|note| note.is_warning).cloned());
         let is_cacheable = !is_adjusted && !counts_restarts && omissions.is_empty();
         if is_first_attempt {
             for message in omissions.into_iter().chain(notes.iter().map(ToString::to_string)) {
@@ -145,6 +146,7 @@ impl Resolved {
             vms: vms.iter().flat_map(replicas::member_ids).collect(),
             configurations,
             previewed,
+            warnings: features::ignored_keys(vms),
         })
     }
 

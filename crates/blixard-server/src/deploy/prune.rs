@@ -116,7 +116,10 @@ impl Resolved {
             return Vec::new();
         }
         let absent = self.not_in_flake(state, flake);
-        let decide = |(vm, absence)| match (absence == Absence::Gone, self.order.prune) {
+        let decide = |(vm, absence)| match (
+            absence == Absence::Gone,
+            self.order.prune || flake.rollout.data.pruned.contains(&vm),
+        ) {
             _ if is_renamed(state, flake, &vm) => None,
             (true, true) if state.has(Feature::Handovers) => {
                 Some(Unlisted { vm, fate: Fate::Surplus { is_deferred: true } })

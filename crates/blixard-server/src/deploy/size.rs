@@ -106,6 +106,7 @@ mod tests {
     fn flake() -> Flake {
         let location = "git+https://example.org/machines".parse().unwrap();
         Flake {
+            warnings: Vec::new(),
             location,
             named: None,
             rollout: DeployRollout::default(),

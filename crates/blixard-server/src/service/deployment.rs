@@ -15,11 +15,13 @@ use blixard_api::v1::{
     ScaleRequest,
 };
 use blixard_convert::{deployment_view, vm_id};
-use blixard_core::deploy::rollback::Undone;
-use blixard_core::deploy::waves;
+use blixard_core::deploy::rollback::{self, Undone};
+use blixard_core::deploy::{remainder, waves};
 use blixard_core::frozen::rollout;
 use blixard_core::frozen::rollout::Wait;
+use blixard_core::model::StepPhase;
 use blixard_core::model::access::TenantRole;
+use blixard_core::model::command::Note;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
 use blixard_core::model::{ClusterState, Deployment, Feature};
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
@@ -45,7 +47,17 @@ fn notes(state: &ClusterState, caller: &Caller, number: u64) -> Option<Deploymen
     let record = state.rollouts.deployments.get(&number)?;
     let kept =
         record.kept.iter().map(|vm| (vm, format!("{vm}: kept, because the deployment did not succeed")));
-    let notes = record.notes.iter().map(|note| (&note.vm, note.to_string())).chain(kept);
+    let remainder = remainder::notes(state, number, record);
+    // The notes of a VM that has gone back describe what did not happen.
+    let is_undone = |note: &Note| {
+        let step = record.steps.get(&note.vm).or_else(|| record.steps.get(&note.vm.replica(0).ok()?));
+        step.is_some_and(|step| step.reverts || step.phase == StepPhase::Skipped)
+    };
+    let planned = record
+        .notes
+        .iter()
+        .map(|note| (&note.vm, if is_undone(note) { format!("undone: {note}") } else { note.to_string() }));
+    let notes = planned.chain(kept).chain(remainder.iter().map(|note| (&note.vm, note.to_string())));
     let visible = notes.filter(|(vm, _)| caller.sees(vm.tenant()));
     Some(DeploymentNotes { lines: visible.map(|(_, line)| caller.redact(state, &line)).collect() })
 }
@@ -214,7 +226,11 @@ impl DeploymentApi {
         state_store.read(|state| require_deployer(state, &caller, number))?;
         let command = Command::Rollout(RolloutCommand::Control { deployment: number, control });
         self.server.ask_for(request, caller.principal(), command).await?;
-        self.respond(number, &caller)
+        let mut response = self.respond(number, &caller)?;
+        if control == Control::Abort {
+            response.get_mut().notes = self.server.state.read(|state| notes(state, &caller, number));
+        }
+        Ok(response)
     }
 
     fn respond(&self, number: u64, caller: &Caller) -> Result<Response<DeploymentRecord>, Status> {
@@ -256,7 +272,22 @@ impl DeploymentApi {
             let left = undone.into_iter().flat_map(|undone| preview::not_restored(state, &caller, undone));
             let left = left.map(|change| format!("warning: not restored: {change}"));
             let removed = created.into_iter().flat_map(|(_, record)| &record.removed);
-            let removed = removed.map(|vm| format!("{vm}: deleting; its files and volumes are kept"));
+            let removed = removed.map(|vm| {
+                match state
+                    .rollouts
+                    .handovers
+                    .get(vm)
+                    .and_then(|handover| handover.heir.as_ref())
+                    .or(state.renamed_to(vm))
+                {
+                    Some(heir) => format!("{vm}: renaming it back to {heir}"),
+                    None => format!("{vm}: deleting; its files and volumes are kept"),
+                }
+            });
+            let untouched = created
+                .filter(|(_, record)| record.kind.is_rollback())
+                .map(|(_, record)| rollback::untouched(state, record));
+            let left = left.chain(untouched.into_iter().flatten().map(|change| format!("note: {change}")));
             let scaling =
                 created.filter(|(_, record)| record.kind == blixard_core::model::DeploymentKind::Scale);
             let is_followed = scaling.is_some_and(|(_, record)| !state.repositories_of(record).is_empty());
@@ -376,6 +407,7 @@ mod tests {
     fn state() -> ClusterState {
         let record = |vms: &[&str], is_open: bool| Deployment {
             notes: Vec::new(),
+            is_resolved: false,
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),
             named: None,

@@ -198,7 +198,10 @@ fn roots_of(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> BTreeSet<
             generation.deployment == deployment && !old.contains(&(id.clone(), *other))
         };
         let shared = vm.generations.iter().any(stays);
-        let build = (!shared).then(|| build_root(deployment, id));
+        let name = vm.generations.get(number)?.built_as(id);
+        // Both sides of a rename have the generation, so only the sweep knows when its root may go.
+        let is_renaming = state.rollouts.handovers.contains_key(name);
+        let build = (!shared && !is_renaming).then(|| build_root(deployment, name));
         Some([Some(generation_root(id, *number)), build].into_iter().flatten().collect::<Vec<_>>())
     };
     old.iter().filter_map(of).flatten().collect()

@@ -16,6 +16,7 @@ use blixard_api::v1::{
     ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
 };
 use blixard_convert::{explanation_view, vm_id, vm_view_at};
+use blixard_core::deploy::references;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
 use blixard_core::model::{
@@ -162,7 +163,9 @@ impl VmService for VmApi {
         let vm = vm_id(&vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
         self.server.linearize_unless(stale).await?;
-        self.view(&vm, &caller).map(Response::new)
+        let deletion_warnings =
+            self.server.state.read(|state| references::to_workload(state, &vm)).into_iter().collect();
+        Ok(Response::new(Vm { deletion_warnings, ..self.view(&vm, &caller)? }))
     }
 
     async fn explain(
@@ -228,12 +231,19 @@ impl VmService for VmApi {
         let kept_on = self.server.state.read(|state| kept_on(state, &vm, files));
         let hosts = self.server.state.read(|state| kept_files::hosts(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
+        let (workload, warnings) = self
+            .server
+            .state
+            .read(|state| (state.workload_of(&vm).clone(), references::to_workload(state, &vm)));
         self.server.ask_for(id, caller.principal(), command).await?;
+        // The replicas of a group are deleted at the same time, so only the result shows whether any remains.
+        let is_last = self.server.state.read(|state| !state.holds_domains(&workload));
+        let warnings = if is_last { warnings.into_iter().collect() } else { Vec::new() };
         let deleted = self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm));
         let (deleted, state_dirs) = tokio::join!(deleted, self.state_dirs(&vm, hosts));
         deleted?;
         let gone = self.server.state.read(|state| !state.vms.contains_key(&vm));
-        Ok(Response::new(DeleteVmResponse { gone, kept_on, state_dirs }))
+        Ok(Response::new(DeleteVmResponse { gone, kept_on, state_dirs, warnings }))
     }
 
     type LogsStream = ResponseStream<LogLine>;

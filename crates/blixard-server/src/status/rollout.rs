@@ -10,6 +10,12 @@ pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
         Why::Unsupported => "upgrade all servers; `blixard cluster status` shows their versions".to_owned(),
         Why::Cycle { .. } => "remove one of these names from `update.after`".to_owned(),
         Why::UnknownPrerequisite { .. } => "correct the name, or deploy both VMs together".to_owned(),
+        Why::RenameInProgress { number, .. } => {
+            format!("undo it with `blixard deployment abort {number}`, or wait for its end")
+        }
+        Why::Dangling { vm, key, .. } => format!(
+            "change or remove `{key}` of {vm} in this deployment or an earlier one, or delete that VM"
+        ),
         Why::ReplicaAsPrerequisite { .. } => "name its group instead".to_owned(),
         Why::ScheduledPrerequisite { .. } => "name a service, or a task without `schedule`".to_owned(),
         Why::RenamesVolume { vm } => format!(

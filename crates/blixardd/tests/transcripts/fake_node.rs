@@ -107,7 +107,8 @@ impl FakeNode {
             entropy: Arc::new(KernelEntropy),
             builder: Some(builder),
         };
-        let (name, roles) = ("n1".parse().unwrap(), Roles::from(FIRST_ROLES));
+        let name = "n1".parse().unwrap();
+        let roles = Roles::from(FIRST_ROLES);
         // A hold applies only to an existing cluster.
         if let Some(machine_version) = hold_version {
             let proposer = server.proposer();

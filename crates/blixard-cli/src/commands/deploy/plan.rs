@@ -123,7 +123,7 @@ struct Vm {
     canary: bool,
     #[serde(flatten)]
     changes: Changes,
-    /// Why the new generation would not be rolled back if it failed.
+    /// What the VM loses, and why its new generation would not be rolled back if it failed.
     warnings: Vec<String>,
 }
 

@@ -70,7 +70,10 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     let mut failures = Vec::new();
     for (target, result) in targets.iter().zip(results) {
         match result.map(tonic::Response::into_inner) {
-            Ok(response) => deleted.push(outcome(&target.id, response, &kept)),
+            Ok(response) => {
+                warn_of_references(session, &target.id, &response.warnings);
+                deleted.push(outcome(&target.id, response, &kept));
+            }
             Err(status) => failures.push(status.into()),
         }
     }
@@ -92,6 +95,12 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     Failure::all(failures).and(written)
 }
 
+fn warn_of_references(session: &mut Session<'_>, vm: &VmId, warnings: &[String]) {
+    for warning in warnings {
+        session.reporter.warning(format_args!("{vm}: {}", one_line(warning)));
+    }
+}
+
 async fn warn_of_snapshots(session: &mut Session<'_>, args: &DeleteArgs, targets: &[Target]) -> Result {
     let snapshots =
         if args.volumes { crate::resources::copies::snapshots(session).await? } else { Vec::new() };
@@ -106,7 +115,7 @@ async fn warn_of_snapshots(session: &mut Session<'_>, args: &DeleteArgs, targets
 }
 
 fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted {
-    let DeleteVmResponse { gone, kept_on, state_dirs } = response;
+    let DeleteVmResponse { gone, kept_on, state_dirs, .. } = response;
     let file = |volume: &Volume| VolumeFile {
         volume: volume.volume.clone(),
         node: volume.node.clone(),
@@ -169,6 +178,7 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     warn_of_snapshots(session, args, &targets).await?;
     for target in targets {
         let vm = vm::get(session, &target.id, false).await?;
+        warn_of_references(session, &target.id, &vm.deletion_warnings);
         let prefix = format!("{}:", target.id);
         vms.push((
             vm.into(),
@@ -272,14 +282,14 @@ fn write_preview(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) 
 }
 
 fn write_removed(out: &mut Out<'_>, vm: &str, removed: &[Volume]) -> io::Result<()> {
-    let is_in_place = |volume: &Volume| volume.backing().is_in_place();
-    if removed.iter().any(is_in_place) {
+    let keeps_files = |volume: &Volume| volume.backing().is_in_place();
+    if removed.iter().any(keeps_files) {
         writeln!(out, "{vm}: its files would be deleted, except for the volumes at absolute paths")?;
     } else {
         writeln!(out, "{vm}: its volumes would be deleted, with all other files of the VM")?;
     }
     for volume in removed {
-        let detail = if is_in_place(volume) {
+        let detail = if keeps_files(volume) {
             format!("would be released; {} stays", one_line(&volume.image))
         } else {
             volume.size_text()

@@ -25,6 +25,7 @@ fn overhead_with_cached_evaluation_is_under_1_kib() {
         key: EvaluationKey(Sha256Hash::of(b"key")),
         vms: vec![CachedVm {
             data: DataSettings::default(),
+            guarded_paths: [].into(),
             attribute: name,
             drv: one.drv.clone(),
             out: one.closure.root.clone(),

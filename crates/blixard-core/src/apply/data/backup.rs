@@ -1,5 +1,7 @@
 //! Stores the settings for backups, and the result of the latest one.
 
+use std::collections::BTreeMap;
+
 use blixard_types::VmId;
 use blixard_types::spec::Protection;
 
@@ -23,28 +25,39 @@ impl ClusterState {
         if deploy.rollout.protection.is_empty() && self.data.protected.is_empty() {
             return;
         }
-        for (id, workload) in
-            workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings)
+        let specs: BTreeMap<_, _> =
+            deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
+        for ((id, workload), spec) in
+            workloads_of(specs.keys().copied(), &deploy.rollout.settings).into_iter().zip(specs.values())
         {
-            let settings = deploy.rollout.protection.get(workload);
-            let before = self.data.protected.get(id);
-            if settings == before.map(|before| &before.settings) {
-                continue;
+            let mut settings = deploy.rollout.protection.get(workload).cloned().unwrap_or_default();
+            if self.has(Feature::SettingsHistory) {
+                settings = self.safe_protection(id, settings, spec);
             }
-            let repository = |settings: &Protection| settings.backup.as_ref().map(|backup| backup.to.clone());
-            let same = before.filter(|before| Some(repository(&before.settings)) == settings.map(repository));
-            let backups = BackupStatus {
-                since: context.at,
-                ..same.map(|same| same.backups.clone()).unwrap_or_default()
-            };
-            match settings {
-                Some(settings) => {
-                    self.data.protected.insert(id.clone(), Protected { settings: settings.clone(), backups })
-                }
-                None => self.data.protected.remove(id),
-            };
-            self.note(context, EventKind::Data { vm: id.clone(), change: DataChange::ProtectionSet });
+            self.set_protection(id, settings, context);
         }
+    }
+
+    pub(in crate::apply) fn set_protection(
+        &mut self,
+        id: &VmId,
+        settings: Protection,
+        context: ApplyContext,
+    ) {
+        let before = self.data.protected.get(id);
+        if before.map_or(settings.is_default(), |before| before.settings == settings) {
+            return;
+        }
+        let repository = |settings: &Protection| settings.backup.as_ref().map(|backup| backup.to.clone());
+        let same = before.filter(|before| repository(&before.settings) == repository(&settings));
+        let backups =
+            BackupStatus { since: context.at, ..same.map(|same| same.backups.clone()).unwrap_or_default() };
+        if settings.is_default() {
+            self.data.protected.remove(id);
+        } else {
+            self.data.protected.insert(id.clone(), Protected { settings, backups });
+        }
+        self.note(context, EventKind::Data { vm: id.clone(), change: DataChange::ProtectionSet });
     }
 
     pub(in crate::apply) fn set_backup_policy(&mut self, policy: BackupPolicy, context: ApplyContext) {

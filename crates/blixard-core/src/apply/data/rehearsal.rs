@@ -71,6 +71,8 @@ impl ClusterState {
             revision: context.revision,
             health_history: HealthHistory::None,
             secrets_at: Revision::default(),
+            settings: None,
+            former: None,
         };
         let vm = Vm { generations: [(number, generation)].into(), ..new_vm(source, self.retired_epoch) };
         self.vms.insert(id.clone(), vm);

@@ -8,7 +8,7 @@ use crate::apply::ApplyContext;
 use crate::model::data::{
     CopySource, Image, Images, Operation, OperationKind, OperationPhase, OperationResult, Protected, Rename,
 };
-use crate::model::{ClusterState, DataChange, VolumeDisposition, managed};
+use crate::model::{ClusterState, DataChange, Feature, VolumeDisposition, managed};
 
 impl ClusterState {
     /// Renames the volumes that their VM's target generation knows by another name. Returns whether it took a step.
@@ -73,11 +73,24 @@ impl ClusterState {
             self.data.holds.remove(to);
             self.data.holds.extend(hold.map(|hold| (to.clone(), hold)));
         }
+        // A stopped VM's deployment may have succeeded before its data passes.
+        let is_confirmed = self.open_step(to).is_none()
+            && !self.has_gone_back(to)
+            && !self.rollouts.handovers.contains_key(to);
+        if self.has(Feature::SettingsHistory) && !is_confirmed {
+            self.pass_protection(from, to, context);
+        }
         self.pass_backup_status(from, to);
         self.rename_volumes(from, to, context);
         for id in [from, to] {
             self.note_data(id, DataChange::Renamed { from: from.clone(), to: to.clone() }, context);
         }
+    }
+
+    pub(in crate::apply) fn pass_protection(&mut self, from: &VmId, to: &VmId, context: ApplyContext) {
+        let Some(spec) = self.vms.get(to).and_then(|vm| self.target_spec(vm)) else { return };
+        let protection = self.safe_protection(from, self.settings_in_force(to).rollout.protection, spec);
+        self.set_protection(to, protection, context);
     }
 
     fn pass_backup_status(&mut self, from: &VmId, to: &VmId) {

@@ -10,6 +10,7 @@ mod restore;
 mod schedule;
 mod shares;
 mod trial;
+mod undo;
 mod upkeep;
 
 use blixard_types::spec::{Hypervisor, VolumeKind};

@@ -4,7 +4,7 @@ use blixard_types::{GenerationNumber, VmId};
 
 use crate::apply::ApplyContext;
 use crate::model::data::{Trial, TrialStage};
-use crate::model::{ClusterState, Handover, HandoverStage, RolloutChange, StepPhase};
+use crate::model::{ClusterState, Deletion, Feature, Handover, HandoverStage, RolloutChange, StepPhase};
 
 impl ClusterState {
     /// Records that an outgoing VM must stop before `successor` runs.
@@ -123,7 +123,11 @@ impl ClusterState {
             vm.rollout.held = false;
         }
         self.rollouts.pruned.remove(old);
-        self.record_kept(old, context);
+        if !self.has(Feature::SettingsHistory)
+            || self.vms.get(old).is_some_and(|vm| vm.deletion == Deletion::Keep)
+        {
+            self.record_kept(old, context);
+        }
         // A host that was told to stop the VM may already have done so.
         if self.blocker(old).is_some() {
             self.stop_for_operation(old, context);

@@ -10,7 +10,8 @@ use crate::apply::ApplyContext;
 use crate::model::command::{Deploy, DeployData, DeployRollout};
 use crate::model::rejection::{Rejection, RenameObstacle};
 use crate::model::{
-    ClusterState, Deletion, Desired, Files, FlakeIdentity, Handover, HandoverStage, HealthHistory, Vm,
+    ClusterState, Deletion, Desired, Feature, Files, FlakeIdentity, Handover, HandoverStage, HealthHistory,
+    Vm,
 };
 use crate::rules::groups::workloads_of;
 use crate::rules::refuse_first;
@@ -99,16 +100,7 @@ impl ClusterState {
                 refused.push(reason);
                 continue;
             }
-            let spec = self.vms.get(old).and_then(|vm| self.target_spec(vm));
-            let is_exclusive = self.volumes.contains_key(old)
-                || spec.is_some_and(|spec| {
-                    spec.surge_obstacle().is_some() || self.data_shares(old, spec).next().is_some()
-                });
-            self.rollouts.pruned.remove(old);
-            let own = self.rollouts.handovers.entry(old.clone()).or_default();
-            own.successors.insert(new.clone());
-            own.is_exclusive |= is_exclusive;
-            (own.heir, own.stage) = (Some(new.clone()), HandoverStage::Waiting);
+            self.begin_rename(old, new);
         }
         let number = self.next_deployment();
         for old in data.pruned.iter().filter(|id| !defined.contains_key(id)) {
@@ -116,8 +108,18 @@ impl ClusterState {
                 .vms
                 .get(old)
                 .is_some_and(|vm| vm.deletion == Deletion::Keep && flake.matches(vm.flake()));
-            if is_own && self.rollouts.handovers.get(old).is_none_or(|own| own.heir.is_none()) {
-                self.rollouts.pruned.entry(old.clone()).or_insert(number);
+            // Pruning only the new VM of a rename in progress would bring the old one back.
+            let heir = self.rollouts.handovers.get(old).and_then(|handover| handover.heir.as_ref());
+            if is_own
+                && heir.is_none_or(|heir| self.has(Feature::SettingsHistory) && data.pruned.contains(heir))
+            {
+                let pruner = self.rollouts.pruned.entry(old.clone()).or_insert(number);
+                // An earlier deployment that has failed will not prune the VM.
+                let has_failed =
+                    self.rollouts.deployments.get(pruner).is_some_and(|record| record.failure.is_some());
+                if has_failed && self.machine_version.has(Feature::SettingsHistory) {
+                    *pruner = number;
+                }
             }
         }
         for old in data.pruned.iter().chain(data.renames.values()) {
@@ -142,6 +144,20 @@ impl ClusterState {
         refused
     }
 
+    pub(super) fn begin_rename(&mut self, old: &VmId, new: &VmId) {
+        let spec = self.vms.get(old).and_then(|vm| self.target_spec(vm));
+        let is_exclusive = self.volumes.contains_key(old)
+            || spec.is_some_and(|spec| {
+                spec.surge_obstacle().is_some() || self.data_shares(old, spec).next().is_some()
+            });
+        self.rollouts.pruned.remove(old);
+        let handover = self.rollouts.handovers.entry(old.clone()).or_default();
+        handover.successors.insert(new.clone());
+        handover.is_exclusive |= is_exclusive;
+        handover.heir = Some(new.clone());
+        handover.stage = HandoverStage::Waiting;
+    }
+
     /// Adapts an earlier deployment's handover to a deployment that names one of its VMs.
     fn review_handover(
         &mut self,
@@ -163,7 +179,7 @@ impl ClusterState {
             for id in own.successors.iter().filter(|id| !defined.contains_key(id)) {
                 let would_start_empty =
                     own.heir.as_ref() == Some(id) && own.is_exclusive && !self.has_data(id);
-                if self.vms.get(id).is_some_and(|vm| would_start_empty || vm.last_healthy().is_none()) {
+                if self.vms.get(id).is_some_and(|vm| would_start_empty || !vm.has_been_healthy()) {
                     self.delete_vm(id, Files::Keep, context)?;
                 }
             }

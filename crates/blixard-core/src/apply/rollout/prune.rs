@@ -54,7 +54,7 @@ impl ClusterState {
     pub(super) fn has_failed_step(&self, id: &VmId) -> bool {
         self.vms.get(id).is_none_or(|vm| vm.deletion == Deletion::Requested)
             || self.latest_step(id).is_some_and(|(_, record, step)| {
-                record.kind.is_rollback()
+                record.kind.is_rollback() && step.renamed.is_none()
                     || step.reverts
                     || step.is_finished() && step.phase != StepPhase::Done
             })

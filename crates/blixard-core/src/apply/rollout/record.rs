@@ -11,7 +11,7 @@ use super::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, VmChange};
 use crate::model::{
     ClusterState, DEPLOYMENTS_KEPT, DataChange, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult,
-    Failure, FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
+    Failure, Feature, FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
 };
 use crate::rules::order;
 
@@ -20,7 +20,17 @@ pub(super) const fn new_step(
     after: GenerationNumber,
     phase: StepPhase,
 ) -> Step {
-    Step { before, after, phase, reverts: false, deleted: false, cause: None }
+    Step {
+        before,
+        after,
+        phase,
+        reverts: false,
+        deleted: false,
+        cause: None,
+        is_settings_only: false,
+        renamed: None,
+        released: None,
+    }
 }
 
 pub(super) fn new_record(
@@ -45,6 +55,7 @@ pub(super) fn new_record(
         removed: Vec::new(),
         kept: Vec::new(),
         notes: Vec::new(),
+        is_resolved: false,
     }
 }
 
@@ -90,10 +101,15 @@ impl ClusterState {
         let (needed, unfinished) = (order::prerequisites(self), self.unfinished_workloads());
         let outgoing = self.newly_outgoing(&deploy.rollout.data);
         let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty() || !outgoing.is_empty());
-        for (DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
+        for (entry @ DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
             let open = self.open_step(id).filter(|_| unfinished.contains(self.workload_of(id)));
             let same = open.filter(|step| step.after == *generation && !step.reverts);
             let same = same.filter(|step| !matches!(step.phase, StepPhase::Failed | StepPhase::Skipped));
+            // A deployment that has failed or goes back confirms no settings, so joining it would not do.
+            let starts_anew = self.has(Feature::SettingsHistory)
+                && *change != VmChange::Unchanged
+                && self.has_gone_back(id);
+            let same = if starts_anew { None } else { same };
             let is_held = self.vms.get(id).is_some_and(|vm| vm.rollout.held);
             let cancels = open.is_some_and(|step| self.is_pending(id, step));
             let is_rolled = self.is_rolled(id);
@@ -108,12 +124,7 @@ impl ClusterState {
                     || !outgoing.is_empty() && self.must_prove(id) =>
                 {
                     changes = true;
-                    let started = StepPhase::Started { at: context.at, stuck: false };
-                    new_step(
-                        before,
-                        *generation,
-                        if is_rolled || is_held { StepPhase::Waiting } else { started },
-                    )
+                    self.first_step(entry, before, context)
                 }
                 _ => continue,
             };
@@ -134,6 +145,53 @@ impl ClusterState {
             let (commit, on_failure) = (deploy.rollout.commit.clone(), deploy.rollout.on_failure);
             let record = new_record(DeploymentKind::Deploy, self.flake_of(deploy), context);
             self.open_deployment(Deployment { commit, on_failure, steps, removed, notes, ..record }, context);
+        } else if self.has(Feature::SettingsHistory) {
+            self.resolve_failure(deploy);
+        }
+    }
+
+    fn first_step(
+        &self,
+        deployed: &DeployedVm,
+        before: Option<GenerationNumber>,
+        context: ApplyContext,
+    ) -> Step {
+        let DeployedVm { vm: id, generation, change } = deployed;
+        let renamed = self.rename_in_progress(id);
+        // Until a rename has ended, the way back leads to the old VM.
+        let before = if renamed.is_some() { None } else { before };
+        let mut step = Step { renamed, ..new_step(before, *generation, StepPhase::Waiting) };
+        let Some(vm) = self.vms.get(id) else { return step };
+        step.is_settings_only = *change == VmChange::Changed
+            && before.is_some_and(|before| self.is_same_guest(vm, before, *generation));
+
+        if vm.target == *generation && !vm.rollout.held && (step.is_settings_only || !self.is_rolled(id)) {
+            step.phase = StepPhase::Started { at: context.at, stuck: false };
+        }
+        step
+    }
+
+    /// A deployment that changes nothing has no record. It still ends the problem of its flake's last failure, if it defines
+    /// the failed VMs as they have worked before.
+    fn resolve_failure(&mut self, deploy: &Deploy) {
+        let defined: BTreeSet<_> = deploy.vms.iter().map(|definition| &definition.vm).collect();
+        let is_fixed = |(id, step): (&VmId, &Step)| {
+            let is_well = |vm: &Vm| {
+                defined.contains(id) && vm.failure().is_none() && (!vm.wanted() || !self.must_prove(id))
+            };
+            step.cause.is_none()
+                || step.deleted
+                || self.vms.get(id).is_none_or(|vm| vm.rollout.held || is_well(vm))
+        };
+        let scope = self.flake_scope(defined.iter().copied());
+        let latest = self.rollouts.deployments.iter().rfind(|(_, record)| {
+            record.flake().matches(self.flake_of(deploy)) && record.vms().any(|id| scope.contains(id))
+        });
+        let fixed = latest
+            .filter(|(_, record)| record.failure.is_some() && record.steps.iter().all(is_fixed))
+            .map(|(number, _)| *number);
+        if let Some(record) = fixed.and_then(|number| self.rollouts.deployments.get_mut(&number)) {
+            record.is_resolved = true;
         }
     }
 
@@ -170,6 +228,7 @@ impl ClusterState {
                 self.note_rollout(id, RolloutChange::Queued, context);
             }
         }
+        self.unsettled.extend(deployment.vms().cloned());
         self.pause_after_rollback(number, &deployment, context);
         self.rollouts.deployments.insert(number, deployment);
         self.drop_old_deployments();
@@ -195,7 +254,9 @@ impl ClusterState {
     /// Whether a step has left no service on its new generation.
     pub(super) fn is_undone(&self, id: &VmId, step: &Step) -> bool {
         let expected = if step.reverts { StepPhase::Done } else { StepPhase::Skipped };
-        step.phase == expected || self.vms.get(id).is_none_or(|vm| self.runs_once(vm))
+        step.phase == expected
+            || step.is_settings_only && step.before == Some(step.after)
+            || self.vms.get(id).is_none_or(|vm| self.runs_once(vm))
     }
 
     pub(super) fn end_deployment(&mut self, number: u64, context: ApplyContext) {
@@ -215,6 +276,10 @@ impl ClusterState {
         };
         if let Some(deployment) = self.rollouts.deployments.get_mut(&number) {
             (deployment.end, deployment.paused) = (Some(DeploymentEnd { at: context.at, result }), false);
+            self.unsettled.extend(deployment.vms().cloned());
+        }
+        if self.has(Feature::SettingsHistory) {
+            self.confirm_settings(number, context);
         }
         self.settle_retiring(number, context);
         self.settle_attempts(context);

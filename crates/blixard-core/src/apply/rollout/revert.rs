@@ -1,8 +1,11 @@
 //! What a failure or an abort does to the other steps of a deployment.
 
+use std::collections::BTreeSet;
+
 use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 
+use crate::model::ingress::Cover;
 use crate::model::{Cause, ClusterState, Failure, HealthHistory, Step, StepPhase, Vm};
 
 /// The VMs that are reverted.
@@ -23,8 +26,10 @@ impl ClusterState {
 
     /// Fails the VM's step, if it is in progress.
     pub(in crate::apply) fn fail_open_step(&mut self, id: &VmId, reason: String) {
-        let is_current =
-            |step: &Step| !step.is_finished() && step.goal() == self.vms.get(id).map(|vm| vm.target);
+        let is_current = |step: &Step| {
+            !step.is_finished()
+                && (step.renamed.is_some() || step.goal() == self.vms.get(id).map(|vm| vm.target))
+        };
         if let Some((number, ..)) = self.latest_step(id).filter(|(_, _, step)| is_current(step)) {
             self.fail_step(number, id, Cause::Reported(reason));
         }
@@ -34,6 +39,7 @@ impl ClusterState {
         let workload =
             self.members_of(self.workload_of(id)).into_iter().map(|(id, _)| id.clone()).collect::<Vec<_>>();
         let Some(deployment) = self.rollouts.deployments.get_mut(&number) else { return };
+        self.unsettled.extend(workload.iter().cloned());
         let Some(step) = deployment.steps.get_mut(id) else { return };
         deployment.failure.get_or_insert_with(|| Failure::Vm { vm: id.clone(), cause: cause.clone() });
         let (was_reverting, has_run) = (step.reverts, step.phase != StepPhase::Waiting);
@@ -62,6 +68,7 @@ impl ClusterState {
         deployment.failure.get_or_insert(Failure::Aborted);
         let is_reverting = deployment.steps.values().all(|step| step.is_finished() || step.reverts);
         let all: Vec<VmId> = deployment.steps.keys().cloned().collect();
+        self.unsettled.extend(all.iter().cloned());
         if !is_reverting {
             self.revert(number, &all, Scope::Deployment);
         }
@@ -74,18 +81,27 @@ impl ClusterState {
         for step in steps.filter(|step| !step.is_finished() && (is_reverting || !step.reverts)) {
             step.phase = if step.phase == StepPhase::Waiting { StepPhase::Skipped } else { StepPhase::Done };
         }
+        // A VM that cannot go back would otherwise lose its earlier guards when the deployment ends.
+        let staying = all.iter().filter(|id| {
+            self.open_step(id).is_some_and(|step| !step.reverts && step.phase == StepPhase::Done)
+        });
+        let staying: BTreeSet<_> = staying.map(|id| self.workload_of(id)).collect();
+        let mut exposures = self.ingress.exposures(&self.ingress, Cover::AnyGuard);
+        exposures.retain(|exposure| staying.contains(&exposure.to));
+        self.keep_guards(exposures);
     }
 
     /// Skips those of `vms` that have not been updated, and sends the others back where that is possible.
     fn revert(&mut self, number: u64, vms: &[VmId], scope: Scope) {
         let own =
             |id: &VmId| self.latest_step(id).filter(|(latest, _, step)| *latest == number && !step.reverts);
-        let is_update = vms.iter().filter_map(own).any(|(_, _, step)| step.before.is_some());
+        let is_update = vms.iter().filter_map(own).any(|(_, _, step)| step.is_update());
         let changed = |id: &VmId| {
             let (vm, step) = (self.vms.get(id)?, own(id)?.2.clone());
             let back = Step { phase: StepPhase::Waiting, reverts: true, ..step.clone() };
             // An earlier deployment, which this one took over, may have updated the VM already.
-            let is_displaced = step.before.is_some_and(|before| before != vm.target);
+            let is_displaced = step.before.is_some_and(|before| before != vm.target)
+                || step.renamed.is_some() && !vm.rollout.held;
             let step = match step.phase {
                 StepPhase::Waiting | StepPhase::Skipped
                     if is_displaced && self.may_revert(id, vm, &step, scope, is_update) =>
@@ -95,7 +111,9 @@ impl ClusterState {
                 StepPhase::Waiting => Step { phase: StepPhase::Skipped, ..step },
                 StepPhase::Skipped | StepPhase::Superseded => return None,
                 // The VM's automatic rollback has already chosen a generation.
-                _ if vm.target != step.after => Step { before: Some(vm.target), ..back },
+                _ if vm.target != step.after && step.renamed.is_none() => {
+                    Step { before: Some(vm.target), ..back }
+                }
                 _ if self.may_revert(id, vm, &step, scope, is_update) => back,
                 _ => return None,
             };
@@ -105,7 +123,11 @@ impl ClusterState {
         for (id, step) in changed {
             // A generation that was healthy only briefly must not become the target of a later rollback.
             let generations = self.vms.get_mut(&id).into_iter().flat_map(|vm| &mut vm.generations);
-            let is_undone = |number| step.reverts && step.before < Some(number) && number <= step.after;
+            let is_undone = |number| {
+                step.reverts
+                    && step.before.or(step.renamed.as_ref().map(|renamed| renamed.generation)) < Some(number)
+                    && number <= step.after
+            };
             for (_, generation) in generations.filter(|(number, _)| is_undone(**number)) {
                 generation.health_history = HealthHistory::None;
             }

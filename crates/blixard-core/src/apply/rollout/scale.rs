@@ -109,6 +109,7 @@ impl ClusterState {
                 at: context.at,
                 revision: context.revision,
                 health_history: HealthHistory::None,
+                former: None,
                 ..target.clone()
             };
             let vm = Vm {

@@ -8,7 +8,7 @@ use super::ApplyContext;
 use crate::frozen;
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};
-use crate::model::{ClusterState, Generation, RolloutChange};
+use crate::model::{ClusterState, Feature, Generation, RolloutChange, Run, Unplaced};
 
 impl ClusterState {
     /// Starts a step. Without a goal, the VM is stopped.
@@ -89,6 +89,16 @@ impl ClusterState {
         number: GenerationNumber,
         context: ApplyContext,
     ) {
+        if self.has(Feature::SettingsHistory)
+            && self.open_step(id).is_some_and(|step| step.goal() == Some(number))
+        {
+            // The rules below read the settings in force.
+            self.settle_data_settings(id, context);
+        }
+        if self.vms.get(id).is_some_and(|vm| vm.target != number && self.is_same_guest(vm, vm.target, number))
+        {
+            return self.set_equivalent_target(id, number);
+        }
         let schedule = self.schedule_of(id);
         let spec = self.generation(id, number).ok().and_then(|generation| self.specs.get(&generation.spec));
         let Some(spec) = spec.cloned() else { return };
@@ -106,6 +116,35 @@ impl ClusterState {
             self.begin_trial(id, before, number);
         }
         self.track_generation(id, schedule.as_ref(), context);
+    }
+
+    /// Only the settings change, so the VM keeps its run, its result, its failures and a copy in progress.
+    fn set_equivalent_target(&mut self, id: &VmId, number: GenerationNumber) {
+        let Some(vm) = self.vms.get_mut(id) else { return };
+        let before = std::mem::replace(&mut vm.target, number);
+        vm.rollback = None;
+        // A move has prepared its destination for one generation, so it is cancelled.
+        let operation = self
+            .data
+            .operations
+            .get_mut(id)
+            .filter(|operation| operation.as_move().is_none() && !operation.is_trial);
+        let tried = self.data.trials.get_mut(id).map(|trial| &mut trial.tried);
+        for generation in operation.map(|operation| &mut operation.generation).into_iter().chain(tried) {
+            if *generation == Some(before) {
+                *generation = Some(number);
+            }
+        }
+        if let Some(run) = vm.task.current_mut().filter(|run| run.generation == before) {
+            run.generation = number;
+        }
+        if let Run::Unplaced {
+            why: Unplaced::Succeeded { generation, .. } | Unplaced::Failed { generation, .. },
+        } = &mut vm.run
+            && *generation == before
+        {
+            *generation = number;
+        }
     }
 
     /// Gives these VMs the goals of their steps at once. Only for the copy of the state on which a dry run works.

@@ -1,6 +1,6 @@
 //! Manual rollbacks. They use only the generations in the state, so they need neither the flake nor a builder.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{GenerationNumber, VmId};
 
@@ -9,8 +9,8 @@ use super::record::{new_record, new_step};
 use crate::model::command::{DeployedVm, Outcome, VmChange};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
-    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Generation, HealthHistory, Step,
-    StepPhase, Vm,
+    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Feature, Generation, HealthHistory,
+    Released, Step, StepPhase, Vm,
 };
 
 /// For each VM, the generation to return to. That may be one of another replica of its group, because a replica that
@@ -21,7 +21,44 @@ fn has_succeeded(deployment: &Deployment) -> bool {
     deployment.end.is_some_and(|end| end.result == DeploymentResult::Succeeded)
 }
 
+/// Where a VM was before some deployments. It has no generation if one of them added it.
+struct Start {
+    generation: Option<GenerationNumber>,
+}
+
 impl ClusterState {
+    /// Follows a VM through its earlier names. `None` if no rename affects its starting point.
+    fn start_before_renames(&self, id: &VmId, undone: &[&Deployment]) -> Option<Start> {
+        let generations = &self.vms.get(id)?.generations;
+
+        let mut name = id;
+        let mut start = None;
+        for record in undone.iter().rev() {
+            let Some(step) = record.steps.get(name) else { continue };
+            match &step.renamed {
+                _ if step.deleted && start.is_none() => break,
+                Some(renamed) => {
+                    name = &renamed.from;
+                    // A VM that ran under its new name before the rename has only its own generations.
+                    let is_inherited =
+                        generations.get(&renamed.generation).is_none_or(|known| known.former.is_some());
+                    start = Some(Start { generation: is_inherited.then_some(renamed.generation) });
+                    if !is_inherited {
+                        break;
+                    }
+                }
+                None if start.is_none() => {}
+                None => {
+                    start = Some(Start { generation: step.before });
+                    if step.before.is_none() && record.kind != DeploymentKind::Scale {
+                        break;
+                    }
+                }
+            }
+        }
+        start
+    }
+
     pub(super) fn undo_deployments(
         &mut self,
         to: Option<u64>,
@@ -39,6 +76,13 @@ impl ClusterState {
                 points.entry(id).or_insert(step.before);
             }
         }
+        let undone: Vec<_> = deployments.range(from..).map(|(_, record)| record).filter(is_related).collect();
+        for id in undone.iter().flat_map(|record| record.steps.keys()).collect::<BTreeSet<_>>() {
+            if self.check_deployer([id], context.by).is_ok() {
+                self.check_no_open_rename(id)?;
+            }
+            points.extend(self.start_before_renames(id, &undone).map(|start| (id, start.generation)));
+        }
         let is_included = |id: &VmId, vm: &Vm| {
             let is_own = vm.flake().matches(anchor.flake()) && self.check_deployer([id], context.by).is_ok();
             is_own && vm.deletion == Deletion::Keep && !vm.rollout.held && !self.runs_once(vm)
@@ -52,7 +96,7 @@ impl ClusterState {
                 .or_else(|| siblings().into_iter().find_map(|(id, vm)| Some((id.clone(), point(id, vm)?))));
             Some((id.clone(), goal?))
         };
-        let goals = points.keys().copied().filter_map(goal).collect();
+        let goals: Goals = points.keys().copied().filter_map(goal).collect();
         let mut earlier = deployments.range(..from).rev().map(|(_, record)| record).filter(is_related);
         let commit = earlier
             .find(|record| has_succeeded(record) && record.kind.is_of_flake())
@@ -65,7 +109,11 @@ impl ClusterState {
         let nothing = to.map_or(RolloutRejection::NothingToUndo { number: from }, |number| {
             RolloutRejection::AlreadyThere { number }
         });
-        self.begin_rollback(record, &goals, context)?.ok_or_else(|| nothing.into())
+        let first_step =
+            |id: &VmId| undone.iter().find_map(|record| record.steps.get(id).filter(|step| !step.deleted));
+        let released =
+            goals.keys().filter_map(|id| Some((id.clone(), *first_step(id)?.released.clone()?))).collect();
+        self.begin_rollback(record, &goals, &released, context)?.ok_or_else(|| nothing.into())
     }
 
     /// Keeps the deployments that a rollback undoes from starting further VMs, such as a migration task.
@@ -132,17 +180,19 @@ impl ClusterState {
             let exists = self.vms.contains_key(name);
             return Err(if exists { Rejection::BeingDeleted { vm } } else { Rejection::UnknownVm { vm } });
         };
+        self.check_no_open_rename(first)?;
         // After an earlier rollback, the generation before the latest deployment is not the next lower one.
         let step = self.latest_step(first).filter(|(_, record, _)| record.kind == DeploymentKind::Deploy);
         let step = step.map(|(_, _, step)| step).filter(|step| step.after == vm.target);
-        let before = step.and_then(|step| step.before).filter(|before| *before < vm.target);
+        let before = step
+            .and_then(|step| step.renamed.as_ref().map(|renamed| renamed.generation).or(step.before))
+            .filter(|before| *before < vm.target);
         let before = before.and_then(|before| vm.generations.get_key_value(&before));
         let mut earlier = before.into_iter().chain(vm.generations.range(..vm.target).rev());
         // A generation that differs only in its secrets would start with the current values.
         let is_copy = |generation: &Generation| {
             vm.target_generation().is_some_and(|target| {
-                (&target.closure, target.spec) == (&generation.closure, generation.spec)
-                    && target.secrets_at != generation.secrets_at
+                target.has_same_definition(generation) && target.secrets_at != generation.secrets_at
             })
         };
         let previous =
@@ -155,7 +205,7 @@ impl ClusterState {
         let goals = members.iter().map(|&(id, _)| (id.clone(), (first.clone(), generation))).collect();
         let record = new_record(DeploymentKind::VmRollback, vm.flake(), context);
         let nothing = RolloutRejection::AlreadyAt { vm: name.clone(), generation };
-        self.begin_rollback(record, &goals, context)?.ok_or_else(|| nothing.into())
+        self.begin_rollback(record, &goals, &BTreeMap::new(), context)?.ok_or_else(|| nothing.into())
     }
 
     /// Checks and starts a rollback. Returns `None` if it would change nothing.
@@ -163,19 +213,20 @@ impl ClusterState {
         &mut self,
         mut record: Deployment,
         goals: &Goals,
+        released: &BTreeMap<VmId, Released>,
         context: ApplyContext,
     ) -> Result<Option<Outcome>, Rejection> {
         let (mut definitions, mut copies) = (Vec::new(), Vec::new());
         for (id, (owner, number)) in goals {
             let (Some(vm), wanted) = (self.vms.get(id), self.generation(owner, *number)?) else { continue };
-            let is_same = |generation: &Generation| {
-                generation.closure == wanted.closure && generation.spec == wanted.spec
-            };
+            let is_same = |generation: &Generation| generation.has_same_definition(wanted);
             let own = [vm.target, *number].into_iter().chain(vm.generations.keys().rev().copied());
             let own = own
                 .filter(|own| id != owner || own == number)
                 .find(|own| vm.generations.get(own).is_some_and(is_same));
-            if own == Some(vm.target) && self.open_step(id).is_none_or(|step| !self.is_pending(id, step)) {
+            let is_there =
+                own == Some(vm.target) && self.open_step(id).is_none_or(|step| !self.is_pending(id, step));
+            if is_there && !released.contains_key(id) {
                 continue;
             }
             let next = vm.generations.keys().next_back().map_or(GenerationNumber(1), |last| last.next());
@@ -183,19 +234,29 @@ impl ClusterState {
                 copies.push((id, next, Generation { revision: context.revision, ..wanted.clone() }));
             }
             definitions.push(self.definition_of(id, wanted)?);
-            record
-                .steps
-                .insert(id.clone(), new_step(Some(vm.target), own.unwrap_or(next), StepPhase::Waiting));
+            let mut step = new_step(Some(vm.target), own.unwrap_or(next), StepPhase::Waiting);
+            step.is_settings_only =
+                is_there || vm.target != step.after && self.is_same_guest(vm, vm.target, step.after);
+            record.steps.insert(id.clone(), step);
         }
         if record.steps.is_empty() {
             return Ok(None);
         }
         self.check_definitions(&definitions)?;
+        let mut next = self.clone();
         for (id, number, generation) in copies {
-            if let Some(vm) = self.vms.get_mut(id) {
+            if let Some(vm) = next.vms.get_mut(id) {
                 vm.generations.insert(number, generation);
             }
         }
+        if self.has(Feature::SettingsHistory) {
+            for (id, released) in released {
+                next.keep_again(id, released, context);
+            }
+            next.restore_aliases(&record, context);
+            next.restore_names(&mut record, context)?;
+        }
+        *self = next;
         let changed = |(id, step): (&VmId, &Step)| DeployedVm {
             vm: id.clone(),
             generation: step.after,

@@ -17,6 +17,7 @@ fn key(name: &str) -> EvaluationKey {
 fn remember(name: &str, memory_mib: u64) -> Command {
     let vm = CachedVm {
         data: DataSettings::default(),
+        guarded_paths: [].into(),
         attribute: "web".to_owned(),
         drv: store_path("web.drv"),
         out: store_path("web"),

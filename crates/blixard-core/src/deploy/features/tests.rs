@@ -20,13 +20,13 @@ const ABBREVIATIONS: [(&str, &str); 5] = [
     ("$SHARE", r#""tag": "a", "source": "/srv", "protocol": "9p""#),
 ];
 
-struct Example {
+pub(crate) struct Example {
     since: u32,
     name: String,
-    written: Value,
+    pub(crate) written: Value,
 }
 
-fn examples() -> Vec<Example> {
+pub(crate) fn examples() -> Vec<Example> {
     let text = ABBREVIATIONS
         .iter()
         .fold(include_str!("keys.txt").replace("\n ", ""), |text, (name, keys)| text.replace(name, keys));
@@ -64,12 +64,8 @@ fn deployed(state: &ClusterState, written: &Value) -> Result<(Value, BTreeSet<St
     keep_former_default(state, &mut vms);
 
     let ValidatedVm { vm, spec, .. } = &vms[0];
-    let settings = Rollout {
-        protection: rollout.protection.get(vm).cloned().unwrap_or_default(),
-        routes: rollout.routes.get(vm).cloned().unwrap_or_default(),
-        ..rollout.settings.get(vm).cloned().unwrap_or_default()
-    };
-    let stored = codec::decode(spec, &settings, &rollout.data.settings.get(vm).cloned().unwrap_or_default());
+    let mut stored = rollout.settings_of(vm).definition(spec);
+    stored.replicas = rollout.settings.get(vm).and_then(|settings| settings.replicas);
     let Command::Deploy(empty) = deploy(Vec::new()) else { panic!() };
     let mut needed = Feature::of_spec(spec).chain(Command::Deploy(Deploy { rollout, ..empty }).feature());
     assert!(needed.all(|feature| state.has(feature)), "older servers cannot read {written}");

@@ -306,7 +306,7 @@ fn replica_name_must_not_match_another_attribute() {
 #[test]
 fn name_that_only_resembles_a_replica_is_accepted() {
     let admitted = admit(vec![group("web", 2), group("web-01", 1), group("web-2", 1)]).unwrap();
-    let replicas: Vec<_> = admitted.iter().map(|one| one.definition.replicas).collect();
+    let replicas: Vec<_> = admitted.iter().map(|vm| vm.definition.replicas).collect();
     assert_eq!(replicas, [Some(2), Some(1), Some(1)]);
 }
 

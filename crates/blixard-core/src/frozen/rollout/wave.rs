@@ -6,7 +6,7 @@ use blixard_types::VmId;
 use blixard_types::spec::Promote;
 
 use super::judge::STUCK_MS;
-use super::{Action, Planner, WITHDRAW_MS, Wait};
+use super::{Action, GUARD_LEAD_MS, Planner, WITHDRAW_MS, Wait};
 use crate::model::{
     Budget, Cause, Deployment, DeploymentKind, Desired, HealthHistory, HealthStatus, Phase, Run, StepPhase,
 };
@@ -74,12 +74,26 @@ impl<'a> Planner<'a> {
                     self.plan.actions.push(Action::Fail(number, first.id.clone(), cause));
                 }
                 Some((other, _)) => self.hold(&workload, &Wait::Order(other.clone())),
+                None if self.needs_guard(first) && !self.has_passed(deployment.started, GUARD_LEAD_MS) => {
+                    self.hold(&workload, &Wait::Guard);
+                }
                 None if first.vm.rollout.group.is_none() => {
                     self.start(number, first, None);
                 }
                 None => self.roll(&workload),
             }
         }
+    }
+
+    /// No log before version 12 has a generation with settings. A revert finds its guards still in force.
+    fn needs_guard(&self, &Member { id, vm, step }: &Member<'_>) -> bool {
+        let state = self.state;
+        !step.reverts
+            && !step.is_settings_only
+            && vm
+                .generations
+                .get(&step.after)
+                .is_some_and(|next| state.gains_guard(id, vm, state.settings_of(next)))
     }
 
     /// Starts a step, unless it has to `wait`, or needs a second instance that cannot start yet.
@@ -242,7 +256,9 @@ impl<'a> Planner<'a> {
         };
         let mut queue: Vec<_> = workload.waiting().collect();
         queue.sort_by_key(|member| {
-            (state.runs_healthy(member.vm), !state.rollouts.withdrawn.contains_key(member.id))
+            // The start of such a VM may stop a replica that still serves under its old name.
+            let displaces = member.step.renamed.is_some() && member.vm.rollout.held;
+            (displaces, state.runs_healthy(member.vm), !state.rollouts.withdrawn.contains_key(member.id))
         });
         let mut waits = BTreeMap::new();
         for member in queue {
@@ -251,6 +267,10 @@ impl<'a> Planner<'a> {
                 Some(wait) if is_absent(member) || active + done >= canaries => Some(wait.clone()),
                 _ if is_absent(member) => None,
                 _ if is_recovering(member) => Some(Wait::Budget),
+                // No log before version 12 has a renamed step. Its start may stop the old VM.
+                _ if member.step.renamed.is_some() && !member.step.reverts && active >= budget.limit => {
+                    Some(Wait::Turn)
+                }
                 _ if is_harmless => None,
                 _ if active >= budget.limit => Some(Wait::Turn),
                 _ if self.keeps_serving(member) => None,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::{GuardedPorts, Settings};
 use blixard_types::spec::{DataSettings, OnFailure, Protection, Rollout, Routes};
 use blixard_types::{GenerationNumber, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,25 @@ pub struct DeployRollout {
     pub gitops: Option<super::GitopsRound>,
     #[serde(skip_serializing_if = "DeployData::is_empty")]
     pub data: Box<DeployData>,
+    /// By the name of the flake's attribute. Needs state machine version 12.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub guarded_paths: BTreeMap<VmId, GuardedPorts>,
+}
+
+impl DeployRollout {
+    /// The settings that the generations of a VM or group get.
+    pub fn settings_of(&self, workload: &VmId) -> Settings {
+        Settings {
+            rollout: Rollout {
+                replicas: None,
+                protection: self.protection.get(workload).cloned().unwrap_or_default(),
+                routes: self.routes.get(workload).cloned().unwrap_or_default(),
+                ..self.settings.get(workload).cloned().unwrap_or_default()
+            },
+            data: self.data.settings.get(workload).cloned().unwrap_or_default(),
+            guarded_paths: self.guarded_paths.get(workload).cloned().unwrap_or_default(),
+        }
+    }
 }
 
 /// What a deployment does with data, and with the VMs that its flake no longer defines. Needs state machine version 11.

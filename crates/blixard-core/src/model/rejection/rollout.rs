@@ -71,6 +71,12 @@ pub enum RolloutRejection {
     ReplicaNameTaken { vm: VmId },
     #[error("cannot scale {group} while deployment {number} updates it")]
     ScalesDuringRollout { group: VmId, number: u64 },
+    #[error("deployment {number} is still renaming VM {vm}")]
+    RenameInProgress { vm: VmId, number: u64 },
+    #[error(
+        "`{key}` of VM {vm} names {target}, which this deployment renames, removes or makes unusable for that"
+    )]
+    Dangling { vm: VmId, key: String, target: Box<VmId> },
 }
 
 /// Maximum number of names that the message of a cycle shows.

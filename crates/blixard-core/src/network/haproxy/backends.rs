@@ -6,9 +6,11 @@ use blixard_types::spec::{Auth, HeaderName, PathPrefix, Speaks};
 use blixard_types::{Domain, TenantName, VmId};
 use data_encoding::BASE64;
 
+use super::scope::{self, ADMITTED};
 use super::{SOCKET_DIR, acl, digest};
+use crate::model::ingress::GuardRule;
 use crate::network::map::{MapVm, NetworkMap};
-use crate::network::sites::MapRoute;
+use crate::network::sites::{MapGuard, MapRoute};
 
 /// The listener through which `sign-in.lua` reaches the replicas of a sign-in.
 pub(super) const SIGN_IN_SOCKET: &str = "sign-in.sock";
@@ -20,9 +22,6 @@ const ONE_PATH: &str = r"  http-request deny status 400 if { path_reg -i '([/\\]
   http-request del-header x-rewrite-url
   http-request del-header upgrade if { req.hdr(upgrade) -i h2c h2 }
 ";
-
-/// A path that some server may decode to another one is never an exception.
-const AMBIGUOUS: &str = r"{ path_reg -i '[^!-~]|[\\;]|[.][.]|%(?![2-9a-f][0-9a-f])|%(25|2e|2f|3b|5c|c0|c1|e0%80|f0%80|e2%80%a[456]|ef%b[89c])' }";
 
 type Replica<'a> = (&'a VmId, &'a MapVm);
 
@@ -43,7 +42,7 @@ pub(super) struct Backends<'a> {
 /// The port behind a backend, and the tenant for which the proxy connects to it.
 #[derive(Clone, Copy)]
 struct Target<'a> {
-    workload: &'a VmId,
+    workloads: &'a [VmId],
     port: &'a str,
     speaks: Speaks,
     user: &'a TenantName,
@@ -75,7 +74,7 @@ impl<'a> Backends<'a> {
 
     /// Returns the name of the route's backend.
     fn add(&mut self, route: &MapRoute) -> Option<String> {
-        let MapRoute { workload, port, clients, http, .. } = route;
+        let MapRoute { workload, port, http, .. } = route;
         if let Some(target) = &route.redirect {
             let name = format!("redirect_{}", digest(target.as_str()));
             let location = format!("%[req.fhdr(x-forwarded-proto)]://{target}%[pathq]");
@@ -90,47 +89,66 @@ impl<'a> Backends<'a> {
         if self.sections.contains_key(&name) {
             return Some(name);
         }
-        let mut rules = acl("allowed", "src", clients);
-        if !clients.is_empty() {
-            rules += "  http-request deny unless allowed\n";
-        }
-        if !http.paths.is_empty() || http.auth.is_some() {
-            rules += ONE_PATH;
-        }
-        if let Some(auth) = &http.auth {
-            rules += &self.guard(route, auth);
-        }
+        let mut rules = self.guards(route);
         for (header, value) in &http.response_headers {
             let value = BASE64.encode(value.as_str().as_bytes());
             rules += &format!("  http-after-response set-header {header} %[str({value}),b64dec]\n");
         }
+        let workloads: Vec<_> = [workload].into_iter().chain(&route.partner).cloned().collect();
         self.add_section(
             &name,
             &rules,
-            Target { workload, port, speaks: http.speaks, user: workload.tenant() },
+            Target { workloads: &workloads, port, speaks: http.speaks, user: workload.tenant() },
         );
         Some(name)
     }
 
-    /// Only an exception or the script's last step admits a request, so no failure opens anything.
-    fn guard(&mut self, route: &MapRoute, auth: &Auth) -> String {
-        const UNLESS_ADMITTED: &str = "unless { var(txn.admitted) -m found }";
-        let user = route.workload.tenant();
-        let headers: Vec<_> = auth.headers.iter().map(HeaderName::as_str).collect();
-        let mut rules =
-            "  http-request del-header remote- -m beg\n  http-request del-header x-auth-request- -m beg\n"
-                .to_owned();
+    /// A request must pass each guard. Addresses are checked first, because that costs nothing.
+    fn guards(&mut self, route: &MapRoute) -> String {
+        let mut guards = route.all_guards();
+        guards.sort_by_key(|entry| entry.guard.auth().is_some());
+        let sign_ins: Vec<_> = guards.iter().filter_map(|entry| entry.guard.auth()).collect();
+        let mut rules = String::new();
+        if !route.http.paths.is_empty()
+            || !sign_ins.is_empty()
+            || !guards.iter().all(|entry| scope::is_total(&entry.guard))
+        {
+            rules += ONE_PATH;
+        }
+        if !sign_ins.is_empty() {
+            rules += "  http-request del-header remote- -m beg\n  http-request del-header x-auth-request- -m beg\n";
+        }
         // The sign-in needs the client's own `Authorization`, and the script replaces it afterwards.
-        for header in headers.iter().filter(|header| **header != "authorization") {
+        for header in
+            sign_ins.iter().flat_map(|auth| &auth.headers).filter(|header| header.as_str() != "authorization")
+        {
             rules += &format!("  http-request del-header {header}\n");
         }
-        for path in &auth.except {
-            rules += &format!("  acl excepted path,concat(/) -m beg {path}/\n");
+        for (index, entry) in guards.iter().enumerate() {
+            match &entry.guard.rule {
+                GuardRule::Clients(clients) if index == 0 && scope::is_total(&entry.guard) => {
+                    rules += &acl("allowed", "src", clients);
+                    rules += "  http-request deny unless allowed\n";
+                }
+                GuardRule::Clients(clients) => {
+                    rules += &scope::exemptions(&entry.guard, index);
+                    rules += &acl(&format!("allowed{index}"), "src", clients);
+                    rules += &format!("  http-request deny unless allowed{index} or {ADMITTED}\n");
+                }
+                GuardRule::Auth(auth) => {
+                    rules += &scope::exemptions(&entry.guard, index);
+                    rules += &self.sign_in(route.workload.tenant(), auth, entry);
+                }
+            }
         }
-        if !auth.except.is_empty() {
-            rules += &format!("  http-request set-var(txn.admitted) bool(1) if excepted !{AMBIGUOUS}\n");
-        }
-        if let Some((workload, (domain, speaks))) = auth.workload(user).zip(route.sign_in.as_ref()) {
+        rules
+    }
+
+    /// Only an exemption or the script's last step admits a request, so no failure opens anything.
+    fn sign_in(&mut self, user: &TenantName, auth: &Auth, entry: &MapGuard) -> String {
+        let headers: Vec<_> = auth.headers.iter().map(HeaderName::as_str).collect();
+        let mut rules = String::new();
+        if let Some((workload, (domain, speaks))) = auth.workload(user).zip(entry.sign_in.as_ref()) {
             let name = format!("ask-{}", digest(&format!("{user} {workload} {}", auth.port)));
             let own = format!(
                 "  timeout server 5s\n  http-request set-uri %[pathq]\n  http-request set-header host {domain}\n"
@@ -138,11 +156,11 @@ impl<'a> Backends<'a> {
             self.add_section(
                 &name,
                 &own,
-                Target { workload: &workload, port: &auth.port, speaks: *speaks, user },
+                Target { workloads: &entry.servers, port: &auth.port, speaks: *speaks, user },
             );
             self.has_sign_in = true;
             rules += &format!(
-                "  http-request lua.ask unix@{SOCKET_DIR}/{SIGN_IN_SOCKET} http://{name}{} ,{} {UNLESS_ADMITTED}
+                "  http-request lua.ask unix@{SOCKET_DIR}/{SIGN_IN_SOCKET} http://{name}{} ,{} unless {ADMITTED}
   http-response lua.pass-cookies if {{ var(txn.cookies) -m found }}
 ",
                 auth.path,
@@ -150,15 +168,15 @@ impl<'a> Backends<'a> {
             );
         }
         format!(
-            "{rules}  http-request set-var(txn.cause) str(sign-in) {UNLESS_ADMITTED}
-  http-request return status 503 content-type text/plain string \"the sign-in is not available\\n\" {UNLESS_ADMITTED}
+            "{rules}  http-request set-var(txn.cause) str(sign-in) unless {ADMITTED}
+  http-request return status 503 content-type text/plain string \"the sign-in is not available\\n\" unless {ADMITTED}
 "
         )
     }
 
     /// Every replica is listed, healthy or not.
     fn add_section(&mut self, name: &str, rules: &str, target: Target<'_>) {
-        let options = match target.speaks {
+        let options = |speaks| match speaks {
             Speaks::Http => "",
             Speaks::H2c => " proto h2",
             // The cluster network has already authenticated the address.
@@ -169,10 +187,11 @@ impl<'a> Backends<'a> {
             // This includes the handshake.
             text += "  timeout connect 5s\n";
         }
-        for (id, vm) in self.replicas.get(target.workload).into_iter().flatten() {
+        for (id, vm) in target.workloads.iter().filter_map(|workload| self.replicas.get(workload)).flatten() {
             let Some(port) = vm.served.get(target.port).filter(|_| vm.admits(id, target.user)) else {
                 continue;
             };
+            let options = options(vm.details.speaks.get(target.port).copied().unwrap_or(target.speaks));
             let state = if vm.healthy { "" } else { " disabled" };
             text += &format!("  server {} {}:{port}{options}{state}\n", id.name(), vm.address);
             self.servers.insert(format!("{name}/{}", id.name()), vm.healthy);

@@ -41,19 +41,19 @@ fn compare_specs(
         with_hint(Status::not_found(format!("VM {id} has no generation {which}")), &hint)
     };
     let generation = |number: GenerationNumber| {
-        let found = vm
-            .generations
-            .get(&number)
-            .and_then(|generation| Some((&generation.closure, state.specs.get(&generation.spec)?)));
+        let found = vm.generations.get(&number).and_then(|generation| {
+            Some((&generation.closure, (state.specs.get(&generation.spec)?, state.settings_of(generation))))
+        });
         found.ok_or_else(|| absent(number.to_string()))
     };
     let to = request.to.map_or(vm.target, GenerationNumber);
-    let (after, new_spec) = generation(to)?;
+    let (after, new_definition) = generation(to)?;
     let previous = history::replaced_by(state, id, vm, to);
     let from =
         request.from.map(GenerationNumber).or(previous).ok_or_else(|| absent(format!("before {to}")))?;
-    let (before, old_spec) = generation(from)?;
-    let spec_changes = blixard_convert::spec_changes(&spec_diff::compare(old_spec, new_spec));
+    let (before, old_definition) = generation(from)?;
+    let spec_changes =
+        blixard_convert::spec_changes(&spec_diff::compare_definitions(old_definition, new_definition));
     let response = DiffResponse { vm: id.to_string(), from: from.0, to: to.0, spec_changes, closure: None };
     Ok((response, ClosurePair { before: Some(before.clone()), after: after.clone() }))
 }

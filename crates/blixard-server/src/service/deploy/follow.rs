@@ -6,6 +6,7 @@ use std::time::Duration;
 use blixard_api::v1::deploy_event::{Addresses, Event, Finished};
 use blixard_api::v1::{DeployEvent, UnlistedVm};
 use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
+use blixard_core::deploy::remainder;
 use blixard_core::model::command::{DeployedVm, VmChange};
 use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, Vm};
@@ -92,6 +93,7 @@ async fn until_final(
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
             emit_unlisted(events, server.state.read(|state| kept_after_failure(state, vms))).await;
+            emit_messages(events, server.state.read(|state| remaining_differences(state, vms))).await;
             if good {
                 super::domains::report(server, vms, events).await;
             }
@@ -142,7 +144,10 @@ fn current(
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
         let instance =
             |id: &VmId| state.successor(id).map(|(_, second)| second).or_else(|| state.vms.get(id));
-        let some_wait = vms.iter().any(|deployed| instance(&deployed.vm).is_some_and(is_unplaced));
+        let returning = |id: &VmId| state.returning_vm(id).map(|(_, old)| old);
+        let some_wait = vms.iter().any(|deployed| {
+            instance(&deployed.vm).into_iter().chain(returning(&deployed.vm)).any(is_unplaced)
+        });
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
         // A VM that is stopping or being replaced may free capacity.
         let goes = |vm: &Vm| {
@@ -199,6 +204,18 @@ fn fail_on_timeout(
         Some(waiting) if now.since(since) >= wait_limit => Stage::Failed(waiting.to_string()),
         waiting => Stage::Placing(waiting),
     }
+}
+
+/// What the VMs have kept or not got back, if their latest deployment has failed or is a rollback.
+fn remaining_differences(state: &ClusterState, vms: &[DeployedVm]) -> Vec<String> {
+    let changed = vms.iter().filter(|deployed| deployed.change != VmChange::Unchanged);
+    let latest =
+        changed.filter_map(|deployed| state.latest_step(&deployed.vm)).max_by_key(|(number, ..)| *number);
+    let notes = latest.into_iter().flat_map(|(number, record, _)| remainder::notes(state, number, record));
+    notes
+        .filter(|note| vms.iter().any(|deployed| deployed.vm.tenant() == note.vm.tenant()))
+        .map(|note| note.to_string())
+        .collect()
 }
 
 /// The reports for the VMs that the latest deployments of `vms` would have deleted if they had succeeded.

@@ -14,7 +14,7 @@ use tonic::Status;
 use super::diff::{ClosurePair, compare_closures};
 use super::events::{Call, emit, emit_messages, emit_unlisted, unlisted_view, volume_warnings};
 use crate::deploy::prune::{self, Unlisted};
-use crate::deploy::{Evaluated, Flake, Resolved, setting_changes};
+use crate::deploy::{Evaluated, Flake, Resolved};
 use crate::status;
 
 /// What a preview reports.
@@ -47,8 +47,7 @@ impl Call {
         let now = self.server.clock.wall();
         let preview = self.server.state.read(|state| {
             let unlisted = resolved.preview_unlisted(state, &flake);
-            let mut warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
-            warnings.extend(setting_changes(state, &flake));
+            let warnings = volume_warnings(state, vms.iter().map(|vm| (&vm.vm, &vm.spec)));
             let removed = &prune::removed(&unlisted);
             let options =
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
@@ -57,7 +56,7 @@ impl Call {
                 Planned { vms: blixard_convert::planned_vms(state, &vms, &unbuilt), id: String::new() };
             Ok(Preview { planned, warnings, unlisted })
         });
-        self.finish(or_refusals(preview, resolved, &flake).await?).await;
+        self.finish(or_refusals(preview, resolved, &flake).await?, &flake).await;
         Ok(())
     }
 
@@ -78,7 +77,8 @@ impl Call {
             let removed = &prune::removed(&unlisted);
             let id = plan_id(state, &vms, removed, &flake.rollout);
             let pair = |new: &VmDefinition| {
-                let before = state.vms.get(&new.vm).and_then(Vm::target_generation);
+                let renamed = flake.rollout.data.renames.get(&new.vm).and_then(|old| state.vms.get(old));
+                let before = renamed.or(state.vms.get(&new.vm)).and_then(Vm::target_generation);
                 ClosurePair {
                     before: before.map(|before| before.closure.clone()),
                     after: new.closure.clone(),
@@ -95,11 +95,21 @@ impl Call {
         for (vm, diff) in preview.planned.vms.iter_mut().zip(compare_closures(server, &closures).await?) {
             vm.closure = Some(diff);
         }
-        self.finish(preview).await;
+        self.finish(preview, flake).await;
         Ok(())
     }
 
-    async fn finish(&self, Preview { planned, warnings, unlisted }: Preview) {
+    async fn finish(&self, Preview { mut planned, warnings, unlisted }: Preview, flake: &Flake) {
+        for note in &flake.warnings {
+            // A group's warning goes to its first replica, and one about a VM outside the plan to the first VM.
+            let names = [note.vm.to_string(), format!("{}-0", note.vm)];
+            let position = planned.vms.iter().position(|vm| names.contains(&vm.vm));
+            let text =
+                if position.is_some() { note.text.clone() } else { format!("{}: {}", note.vm, note.text) };
+            if let Some(vm) = planned.vms.get_mut(position.unwrap_or_default()) {
+                vm.warnings.push(text);
+            }
+        }
         emit(&self.events, Event::Planned(planned)).await;
         emit_messages(&self.events, warnings).await;
         emit_unlisted(&self.events, unlisted.into_iter().map(unlisted_view).collect()).await;

@@ -41,11 +41,16 @@ fn describe(
     let (number, waiting) = (undone.named(), BTreeMap::new());
     let named = view(state, caller, number, find(state, number)?, &waiting);
     let visible = undone.records(state).filter(|(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())));
+    let mut left = not_restored(state, caller, undone);
+    left.extend(rollback::untouched(state, record).iter().map(ToString::to_string));
+    let kept = record.notes.iter().filter(|note| caller.sees(note.vm.tenant()));
+    left.extend(kept.map(|note| caller.redact(state, &format!("{}: {}", note.vm, note.text))));
     Ok(RollbackPreview {
         deployment: Some(DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..named }),
         undone: visible.map(|(number, _)| number).collect(),
         steps: view(state, caller, 0, record, &waiting).steps,
-        not_restored: not_restored(state, caller, undone),
+        not_restored: left,
+        changes: rollback::changes(state, record).into_iter().collect(),
     })
 }
 

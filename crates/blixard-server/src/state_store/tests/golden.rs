@@ -173,6 +173,7 @@ fn instances() -> Vec<Command> {
             key: EvaluationKey(Sha256Hash::of(b"key")),
             vms: vec![CachedVm {
                 data: DataSettings::default(),
+                guarded_paths: [].into(),
                 attribute: "web".to_owned(),
                 drv: store_path("web-1.drv"),
                 out: store_path("web-1"),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::deploy::validate::ValidatedVm;
-use crate::deploy::{notes, renames, replicas, validate};
+use crate::deploy::{dry_run, losses, notes, references, renames, replicas, validate};
 use crate::fixture::{SYSTEM, closure, store_path};
 use crate::model::command::{Deploy, RolloutCommand, VmDefinition};
 use crate::model::rejection::Rejection;
@@ -17,6 +17,25 @@ use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 /// A VM's name, its runner, and the keys of its spec.
 pub(super) type Written<'a> = (&'a str, &'a str, Value);
 
+fn evaluated((name, runner, mut spec): Written<'_>) -> EvaluatedVm {
+    spec["schema"] = json!(1);
+    if spec["resources"].is_null() {
+        spec["resources"] = json!({ "vcpus": 1, "memoryMib": 64 });
+    }
+    EvaluatedVm {
+        output: FlakeOutput::Microvms,
+        attribute: name.to_owned(),
+        drv: store_path(&format!("{runner}.drv")),
+        out: store_path(runner),
+        system: SYSTEM.to_owned(),
+        spec,
+    }
+}
+
+pub(super) fn is_valid(vms: &[Written<'_>]) -> bool {
+    validate::admit(vms.iter().cloned().map(evaluated).collect()).is_ok()
+}
+
 impl Cluster {
     /// The command that a builder would propose for a whole flake, and the volumes that it says start empty.
     pub(super) fn plan_flake(
@@ -24,20 +43,7 @@ impl Cluster {
         vms: &[Written<'_>],
         prunes: bool,
     ) -> Result<(Deploy, Vec<VolumeId>), Rejection> {
-        let evaluated = vms.iter().cloned().map(|(name, runner, mut spec)| {
-            spec["schema"] = json!(1);
-            spec["resources"] = json!({ "vcpus": 1, "memoryMib": 64 });
-            let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
-            EvaluatedVm {
-                output: FlakeOutput::Microvms,
-                attribute: name.to_owned(),
-                drv,
-                out,
-                system: SYSTEM.to_owned(),
-                spec,
-            }
-        });
-        let units = validate::admit(evaluated.collect()).unwrap();
+        let units = validate::admit(vms.iter().cloned().map(evaluated).collect()).unwrap();
         let vms = replicas::expand(units.clone());
         let define = |own: &ValidatedVm| VmDefinition {
             closure: closure(own.out.as_str().split_once('-').unwrap().1),
@@ -45,27 +51,29 @@ impl Cluster {
         };
         let Command::Deploy(mut command) = deploy(vms.iter().map(define).collect()) else { panic!() };
         let (rollout, state) = (&mut command.rollout, &self.state);
-        (rollout.settings, rollout.protection, rollout.routes) =
-            (replicas::settings(&units), replicas::protection(&units), replicas::routes(&units));
+        *rollout = replicas::rollout(state, &units);
         let specs: BTreeMap<_, _> = vms.iter().map(|own| (&own.vm, &own.spec)).collect();
-        let absent = state
-            .vms
-            .iter()
-            .filter(|(id, vm)| !specs.contains_key(id) && vm.deletion == Deletion::Keep)
-            .map(|(id, _)| id.clone())
+        let surplus = state.surplus(specs.keys().copied(), &rollout.settings);
+        let listed = specs.keys().copied().cloned().chain(surplus).collect();
+        let absent = dry_run::unlisted(state, &command.source, None, &listed, None)
+            .into_iter()
+            .map(|(id, _)| id)
             .collect();
         if state.has(Feature::Handovers) {
             let (renames, refused) = renames::plan(state, &vms, rollout, Some(&absent));
             crate::rules::refuse_first(refused)?;
+            rollout.data.pruned = renames::surplus(state, &renames, &absent);
             rollout.data.renames = renames;
-            rollout.data.settings = units
-                .into_iter()
-                .map(|own| (own.vm, blixard_model::codec::encode_data_settings(&own.definition)))
-                .collect();
+
             rollout.data.pruned.extend(absent.iter().filter(|_| prunes).cloned());
         }
         let then = state.before_checks(&specs, rollout, (&command.source).into())?;
-        let found = notes::of(&then, &vms, &rollout.data, &absent);
+        crate::rules::refuse_first(state.sign_in_refusals(&specs, rollout))?;
+        let dangling = references::dangling(&then, &specs, rollout);
+        crate::rules::refuse_first(dangling.refusals)?;
+        let mut found = notes::of(&then, &vms, &rollout.data, &absent);
+        found.notes.extend(losses::warnings(&then, &specs.keys().copied().cloned().collect(), rollout));
+        found.notes.extend(dangling.warnings);
         (rollout.data.notes, rollout.data.displaced) = (found.notes, found.displaced);
         Ok((command, found.empty))
     }

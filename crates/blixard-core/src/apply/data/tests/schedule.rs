@@ -16,8 +16,17 @@ fn protected() -> Cluster {
     cluster.add_repository();
     let before = cluster.vm("db").clone();
     cluster.deploy_protected("one", HOURLY);
-    assert_eq!(*cluster.vm("db"), before);
+    assert_eq!(cluster.state.continued_generation(cluster.vm("db")), Some(before.target));
     cluster
+}
+
+#[test]
+fn change_of_settings_does_not_cancel_a_snapshot() {
+    let mut cluster = cluster();
+    cluster.add_repository();
+    cluster.ok(snapshot("a"));
+    cluster.deploy_protected("one", HOURLY);
+    assert!(cluster.state.data.operations.contains_key(&vm("db")));
 }
 
 impl Cluster {

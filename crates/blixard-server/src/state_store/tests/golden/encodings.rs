@@ -112,3 +112,18 @@ fn route_with_a_sign_in_matches_golden_digests() {
     ];
     insta::assert_snapshot!(digest_at(11, log), @"sha256-ua+S1VFSklhWDBBWaTP60/Bg/udzmIWxGNr6EvHrTbY=");
 }
+
+#[test]
+fn rollback_of_a_guard_and_a_name_matches_golden_digests() {
+    use blixard_core::model::command::RolloutCommand::{Advance, Rollback};
+
+    let site = |clients: &[&str]| json!({ "identity": {}, "network": {}, "ports": { "a": { "port": 80, "domains": ["a.test"], "allowClients": clients } } });
+    let mut renamed = written("pg", "b", site(&["10.0.0.0/8"]));
+    renamed.rollout.data.renames.insert("pg".parse().unwrap(), "db".parse().unwrap());
+    let healthy = VmReport::Running { generation: GenerationNumber(2), health: HealthStatus::Healthy };
+    let mut log = vec![Command::Network(NetworkCommand::Enable { range: "10.213.0.0/16".parse().unwrap() })];
+    log.extend(running(site(&[])));
+    log.extend([Command::Deploy(renamed), place("pg", 1, 1), report(1, 2, "pg", 1, healthy)]);
+    log.extend([Advance, Rollback { to: None }].map(Command::Rollout));
+    insta::assert_snapshot!(digest_at(12, log), @"sha256-rh0TFvwUY+jgI58nlqvaPP2m0+pNcNxGuIYmyjrRpO8=");
+}

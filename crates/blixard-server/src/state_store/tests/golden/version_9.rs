@@ -27,6 +27,7 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     };
     let settings = [("app".parse().unwrap(), settings)].into();
     all.rollout = DeployRollout {
+        guarded_paths: [].into(),
         data: Box::default(),
         gitops: None,
         protection: [].into(),

@@ -1,0 +1,387 @@
+//! One case for each behaviour that the random sequences do not judge.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::deploy::{references, remainder};
+use crate::fixture::{desired, register, vm};
+use crate::model::{Desired, Role};
+use crate::network::names::Resolved;
+use crate::problems::Kind;
+
+impl World {
+    /// `BLIXARD_MODEL_VERSION=11` shows how release 0.3.0 fails these tests.
+    fn with(flake: &[Written<'_>]) -> Self {
+        let mut world =
+            Self::new(std::env::var("BLIXARD_MODEL_VERSION").map_or(12, |version| version.parse().unwrap()));
+        world.deploy(flake);
+        world
+    }
+
+    /// Returns the notes.
+    #[track_caller]
+    pub(super) fn begin(&mut self, flake: &[Written<'_>]) -> String {
+        let (deploy, _) = self.plan(flake, true).unwrap();
+        let notes = deploy.rollout.data.notes.iter().map(ToString::to_string).collect();
+        self.submit(Command::Deploy(deploy)).unwrap();
+        notes
+    }
+
+    #[track_caller]
+    pub(super) fn deploy(&mut self, flake: &[Written<'_>]) -> String {
+        let notes = self.begin(flake);
+        self.finish();
+        notes
+    }
+
+    fn deploy_other_flake(&mut self, flake: &[Written<'_>]) {
+        // The fixture plans for the usual flake, whose renames must not count.
+        let mut elsewhere = self.cluster.clone();
+        elsewhere.state.data.lineages.clear();
+        let (deploy, _) = elsewhere.plan_flake(flake, false).unwrap();
+        self.oracle.remember(deploy.deployment, flake);
+
+        self.submit(Command::Deploy(Deploy { source: "path:/other".parse().unwrap(), ..deploy })).unwrap();
+        self.finish();
+    }
+
+    pub(super) fn changes(&mut self, flake: &[Written<'_>]) -> Vec<String> {
+        self.plan(flake, true)
+            .unwrap()
+            .1
+            .into_iter()
+            .flat_map(|entry| entry.spec_changes)
+            .map(|change| change.key)
+            .collect()
+    }
+
+    #[track_caller]
+    pub(super) fn roll_back(&mut self) -> String {
+        self.undo(RolloutCommand::Rollback { to: None })
+    }
+
+    /// Returns what the rollback has kept.
+    #[track_caller]
+    fn undo(&mut self, command: RolloutCommand) -> String {
+        self.submit(Command::Rollout(command)).unwrap();
+        self.finish();
+        let (number, record) = self.latest();
+        remainder::notes(self.state(), number, record).iter().map(ToString::to_string).collect()
+    }
+
+    /// The VM that gets an anonymous request for a path of `a.test`.
+    fn reached(&self, path: &str) -> Option<String> {
+        let route = oracle::admitting_route(
+            self.tracker.map(),
+            &"a.test".parse().unwrap(),
+            "192.0.2.1".parse().unwrap(),
+            path,
+        );
+        Some(route?.workload.name().to_string())
+    }
+
+    fn running(&self) -> String {
+        let healthy = self.state().vms.iter().filter(|(_, vm)| self.state().runs_healthy(vm));
+        healthy.map(|(id, vm)| format!("{}:{}", id.name(), vm.target)).collect::<Vec<_>>().join(" ")
+    }
+
+    fn resolves(&self, name: &str) -> bool {
+        matches!(self.tracker.map().resolve(&vm("client"), &[name]), Resolved::Addresses(_))
+    }
+}
+
+/// A VM on `a.test` with further keys for its port, and for itself.
+fn site(port: &str, keys: &str) -> Value {
+    let text = format!(
+        r#"{{ {keys} "identity": {{}}, "network": {{}}, "ports": {{ "http": {{ "port": 80, "domains": ["a.test"] {port} }} }} }}"#
+    );
+    serde_json::from_str(&text).unwrap()
+}
+
+const AUTH: &str = r#", "auth": { "vm": "sso", "path": "/" }"#;
+const CANARY: &str = r#""replicas": 3, "update": { "canary": 1, "promote": "manual" },"#;
+const DISK: &str = r#""volumes": [{ "name": "data", "image": "data.img", "sizeMib": 8 }],"#;
+const FROM_WEB: &str = r#""renamedFrom": "web","#;
+
+fn sso() -> Written<'static> {
+    ("sso", "first", site(r#", "domains": ["sso.test"]"#, ""))
+}
+
+#[test]
+fn change_of_settings_needs_no_restart_and_no_promotion() {
+    let mut world = World::with(&[sso(), ("web", "first", site(AUTH, CANARY))]);
+    let notes = world.deploy(&[sso(), ("web", "first", site("", CANARY))]);
+    assert_eq!(notes, "warning: default/web: port http loses its guard `auth` (VM sso)");
+    assert_eq!(world.reached("/").unwrap(), "web");
+    assert_eq!(world.roll_back(), "");
+    assert_eq!((world.reached("/"), world.boots), (None, 4));
+}
+
+#[test]
+fn change_of_settings_never_runs_a_task_again() {
+    for ticks in 0..6 {
+        let mut world = World::with(&[sso()]);
+        world.begin(&[sso(), ("job", "first", json!({ "kind": "task" }))]);
+        (0..ticks).for_each(|_| world.tick());
+        world.deploy(&[sso(), ("job", "first", json!({ "kind": "task", "update": { "after": ["sso"] } }))]);
+        assert!(world.cluster.vm("job").is_done(), "{ticks}");
+        assert_eq!((world.cluster.vm("job").target.0, world.boots), (2, 2), "{ticks}");
+    }
+}
+
+#[test]
+fn returning_guard_precedes_its_generation() {
+    let mut world = World::with(&[sso(), ("web", "first", site(AUTH, ""))]);
+    world.deploy(&[sso(), ("web", "second", site("", ""))]);
+    world.submit(Command::Rollout(RolloutCommand::Rollback { to: None })).unwrap();
+    assert_eq!((world.reached("/"), world.running().as_str()), (None, "sso:1 web:2"));
+    world.finish();
+    assert_eq!(world.running(), "sso:1 web:1");
+}
+
+#[test]
+fn kept_guard_closes_its_published_port_until_the_next_deployment() {
+    let open = [sso(), ("web", "first", site(r#", "publish": 8080"#, ""))];
+    let mut world = World::with(&open);
+    world.deploy(&[sso(), ("web", "second", site(AUTH, ""))]);
+    assert!(world.roll_back().contains("keeps the guard `auth` (VM sso) on a.test, and stays unpublished"));
+    assert!(world.reached("/").is_none() && world.tracker.map().published_ports().is_empty());
+    world.cluster.ok(desired("sso", Desired::Stopped));
+    assert!(world.cluster.problems(Kind::Ingress).concat().contains("deploy the flake without `auth`"));
+    assert_eq!(world.changes(&open), ["kept.ports.http.auth"]);
+    world.deploy(&open);
+    assert!(world.reached("/").is_some() && !world.tracker.map().published_ports().is_empty());
+    world.roll_back();
+    assert_eq!(world.reached("/"), None);
+}
+
+#[test]
+fn rollback_keeps_backups_and_says_so() {
+    let mut world = World::with(&[("web", "first", site("", DISK))]);
+    world.deploy(&[("web", "second", site("", &format!(r#"{DISK} "backup": {{ "to": "a" }},"#)))]);
+    assert!(world.roll_back().contains("it keeps its backups to a"));
+    assert!(world.deploy(&[("web", "first", site("", DISK))]).contains("no longer backed up"));
+    assert!(world.state().data.protected.is_empty());
+    assert!(world.roll_back().contains("it keeps its backups to a"));
+}
+
+#[test]
+fn new_path_waits_for_a_healthy_vm() {
+    let flake =
+        |runner| [("web", "first", site("", "")), ("api", runner, site(r#", "paths": ["/api"]"#, ""))];
+    let mut world = World::with(&flake("broken"));
+    assert_eq!(world.reached("/api").unwrap(), "web");
+    world.deploy(&flake("good"));
+    assert_eq!(world.reached("/api").unwrap(), "api");
+}
+
+#[test]
+fn canary_leaves_other_replicas_their_protocol() {
+    let mut world = World::with(&[("web", "first", site("", CANARY))]);
+    world.deploy(&[("web", "second", site(r#", "speaks": "https""#, CANARY))]);
+    let overrides: Vec<_> =
+        world.tracker.map().vms.values().map(|entry| json!(entry.details.speaks)).collect();
+    assert_eq!(json!(overrides), json!([{}, { "http": "http" }, { "http": "http" }]));
+}
+
+#[test]
+fn rollback_takes_no_domain_and_no_name_from_another_flake() {
+    let mut world = World::with(&[("web", "first", site("", ""))]);
+    world.deploy(&[("shop", "second", site(r#", "domains": ["b.test"]"#, FROM_WEB))]);
+    world.deploy_other_flake(&[("web", "other", site("", ""))]);
+    let notes = world.undo(RolloutCommand::Rollback { to: Some(1) });
+    assert!(
+        notes.contains("does not serve a.test, which VM default/web holds")
+            && notes.contains("it keeps its name"),
+        "{notes}"
+    );
+    assert_eq!((world.running().as_str(), world.reached("/").unwrap().as_str()), ("shop:1 web:1", "web"));
+}
+
+#[test]
+fn rollbacks_return_through_a_rename() {
+    let mut world = World::with(&[("web", "first", site("", DISK))]);
+    world.deploy(&[("web", "second", site("", DISK))]);
+    world.deploy(&[("shop", "third", site("", &format!("{DISK}{FROM_WEB}")))]);
+    let last = [("shop", "fourth", site("", DISK))];
+    world.deploy(&last);
+    for expected in ["shop:3", "web:2", "web:1"] {
+        world.roll_back();
+        assert_eq!(world.running(), expected);
+        assert!(expected.starts_with(&world.reached("/").unwrap()) && world.resolves("web"));
+    }
+    assert_eq!(world.state().volumes.keys().collect::<Vec<_>>(), [&vm("web")]);
+    world.deploy(&last);
+    assert_eq!(world.state().volumes.keys().collect::<Vec<_>>(), [&vm("shop")]);
+}
+
+#[test]
+fn renamed_group_has_a_canary() {
+    let mut world = World::with(&[("web", "first", site("", CANARY))]);
+    world.deploy(&[("shop", "second", site("", &format!("{CANARY}{FROM_WEB}")))]);
+    assert_eq!(world.running(), "shop-0:2 web-0:1 web-1:1 web-2:1");
+    assert_eq!(world.reached("/").unwrap(), "web");
+    world.control(Control::Promote).unwrap();
+    world.finish();
+    assert_eq!(world.running(), "shop-0:2 shop-1:2 shop-2:2");
+    assert!(world.resolves("web-2"));
+    world.undo(RolloutCommand::RollbackVm { vm: vm("shop"), generation: None });
+    assert_eq!(world.running(), "web-0:1 web-1:1 web-2:1");
+}
+
+#[test]
+fn old_name_returns_for_a_client_that_is_rolled_back() {
+    let flake = |name, keys, runner| [(name, "first", site("", keys)), ("app", runner, json!({}))];
+    let mut world = World::with(&flake("web", "", "first"));
+    world.deploy(&flake("shop", FROM_WEB, "second"));
+    world.deploy(&flake("shop", "", "second"));
+    assert!(!world.resolves("web"));
+    world.undo(RolloutCommand::RollbackVm { vm: vm("app"), generation: None });
+    assert!(world.resolves("web"));
+}
+
+#[test]
+fn dangling_references_are_refused() {
+    for (keys, key) in
+        [(site(AUTH, ""), "auth.vm"), (json!({ "update": { "after": ["sso"] } }), "update.after")]
+    {
+        let user = ("web", "first", keys);
+        let mut world = World::with(&[sso(), user.clone()]);
+        let renamed = ("login", "first", site(r#", "domains": ["sso.test"]"#, r#""renamedFrom": "sso","#));
+        for flake in [vec![user.clone()], vec![user, renamed]] {
+            assert!(world.plan(&flake, true).unwrap_err().to_string().contains(key));
+        }
+        assert!(references::to_workload(world.state(), &vm("sso")).first().unwrap().contains(key));
+    }
+}
+
+#[test]
+fn other_tenants_reference_follows_a_rename_and_never_blocks() {
+    let mut keys = sso().2;
+    keys["network"]["allowFrom"] = json!(["shop"]);
+    let mut world = World::with(&[("sso", "first", keys.clone())]);
+    world.deploy_other_flake(&[(
+        "web",
+        "first",
+        site(&AUTH.replace("sso", "default/sso"), r#""tenant": "shop","#),
+    )]);
+    let plain = keys.clone();
+    keys["renamedFrom"] = json!("sso");
+    assert!(!world.deploy(&[("login", "first", keys)]).contains("another tenant"));
+    assert!(!world.cluster.problems(Kind::Ingress).concat().contains("sign in"));
+    assert!(world.deploy(&[("login", "first", plain)]).contains("a VM of another tenant names it"));
+    assert!(world.cluster.problems(Kind::Ingress).concat().contains("VM sso of the tenant default"));
+}
+
+#[test]
+fn stored_generations_inherit_the_settings_in_force() {
+    let mut world = World::new(11);
+    let guarded = [sso(), ("web", "second", site(AUTH, ""))];
+    let open = [sso(), ("web", "third", site("", ""))];
+    world.deploy(&[sso(), ("web", "first", site("", ""))]);
+    world.deploy(&guarded);
+    assert!(world.plan(&open, true).unwrap().0.rollout.data.notes[0].text.contains("will not come back"));
+    world.cluster.ok(register(2, &[Role::Server]));
+    world.cluster.ok(Command::AnnounceVersion { node: NodeId(2), newest: StateMachineVersion(12) });
+    assert_eq!(world.changes(&guarded), [""; 0]);
+    world.deploy(&open);
+    assert_eq!(world.undo(RolloutCommand::Rollback { to: Some(1) }), "");
+    assert_eq!((world.reached("/"), world.running().as_str()), (None, "sso:1 web:1"));
+}
+
+#[test]
+fn unchanged_deployment_ends_the_problem_of_a_reverted_one() {
+    let mut world = World::with(&[("web", "first", json!({}))]);
+    world.deploy(&[("web", "broken", json!({}))]);
+    let (fix, _) = world.plan(&[("web", "first", json!({}))], false).unwrap();
+    world.cluster.clears(Kind::Deployment, "was reverted", Command::Deploy(fix));
+}
+
+#[test]
+fn leftover_renamed_from_does_not_start_a_vm() {
+    assert_eq!(
+        World::with(&[("shop", "first", json!({ "autostart": false, "renamedFrom": "web" }))]).boots,
+        0
+    );
+}
+
+#[test]
+fn guarded_path_that_guards_nothing_is_refused() {
+    for port in [
+        r#", "allowClientsOn": ["/a"]"#,
+        r#", "paths": ["/b"], "allowClients": ["10.0.0.0/8"], "allowClientsOn": ["/a"]"#,
+        r#", "auth": { "vm": "sso", "path": "/", "only": ["/a/b"], "except": ["/a"] }"#,
+    ] {
+        assert!(oracle::parse(&site(port, "")).is_none(), "{port}");
+    }
+}
+
+#[test]
+fn flake_finds_its_data_and_its_sign_in_after_a_rollback_across_two_renames() {
+    let flake = |name, keys: &str| {
+        [
+            (name, "first", site(r#", "domains": ["sso.test"]"#, &format!("{DISK}{keys}"))),
+            ("web", "first", site(&AUTH.replace("sso", name), "")),
+        ]
+    };
+    let mut world = World::with(&flake("sso", ""));
+    world.deploy(&flake("login", r#""renamedFrom": "sso","#));
+    let last = flake("id", r#""renamedFrom": "login","#);
+    world.deploy(&last);
+    world.undo(RolloutCommand::Rollback { to: Some(1) });
+    assert_eq!(world.running(), "sso:1 web:1");
+    world.deploy(&last);
+    assert_eq!(world.state().volumes.keys().collect::<Vec<_>>(), [&vm("id")]);
+}
+
+#[test]
+fn plan_does_not_warn_about_the_rename_of_another_deployment() {
+    let guarded = [sso(), ("web", "first", site(AUTH, CANARY))];
+    let mut world = World::with(&guarded);
+    world.deploy(&[sso(), ("shop", "second", site("", &format!("{CANARY}{FROM_WEB}")))]);
+    assert_eq!(world.plan(&[sso()], false).unwrap().0.rollout.data.notes, []);
+    world.control(Control::Abort).unwrap();
+    world.finish();
+    assert!(
+        world
+            .plan(&guarded, false)
+            .unwrap()
+            .0
+            .rollout
+            .data
+            .notes
+            .iter()
+            .all(|note| !note.text.contains("guard"))
+    );
+}
+
+#[test]
+fn second_deployment_during_a_rename_replaces_only_the_canary() {
+    let renamed = |runner| [("shop", runner, site("", &format!("{CANARY}{DISK}{FROM_WEB}")))];
+    for runner in ["third", "broken"] {
+        let mut world = World::with(&[("web", "first", site("", &format!("{CANARY}{DISK}")))]);
+        world.deploy(&renamed("second"));
+        world.deploy(&renamed(runner));
+        if runner == "third" {
+            assert_eq!(world.running(), "shop-0:3 web-1:1 web-2:1");
+            world.control(Control::Abort).unwrap();
+            world.finish();
+        }
+        assert_eq!(world.running(), "web-0:1 web-1:1 web-2:1");
+        assert_eq!(world.reached("/").unwrap(), "web");
+    }
+}
+
+#[test]
+fn renamed_task_does_not_run_again() {
+    let mut world = World::with(&[("web", "first", json!({ "kind": "task" }))]);
+    world.deploy(&[("job", "first", json!({ "kind": "task", "renamedFrom": "web" }))]);
+    assert_eq!((world.boots, world.state().vms.len()), (1, 1));
+}
+
+#[test]
+fn rollback_warns_of_a_weaker_earlier_guard() {
+    let mut world = World::with(&[sso(), ("web", "first", site(r#", "allowClients": ["10.0.0.0/8"]"#, ""))]);
+    world.deploy(&[sso(), ("web", "first", site(AUTH, ""))]);
+    assert!(world.roll_back().contains("its earlier guard replaces `auth`"));
+}

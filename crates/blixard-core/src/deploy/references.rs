@@ -1,0 +1,133 @@
+//! The `auth.vm` and `update.after` that a deployment or a deletion would leave without their target.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::{Spec, VmId};
+
+use crate::model::command::{DeployRollout, Note};
+use crate::model::ingress::Guard;
+use crate::model::rejection::{Rejection, RolloutRejection};
+use crate::model::{ClusterState, Feature};
+use crate::rules::groups::workloads_of;
+
+const AUTH: &str = "auth.vm";
+const AFTER: &str = "update.after";
+/// It reveals neither the tenant nor the VM.
+const OTHER_TENANT: &str =
+    "a VM of another tenant names it in `auth.vm`, and its users can then no longer sign in";
+
+#[derive(Debug, Default)]
+pub struct Dangling {
+    pub refusals: Vec<Rejection>,
+    /// Another tenant's reference never blocks the owner.
+    pub warnings: Vec<Note>,
+}
+
+impl Dangling {
+    fn refuse(&mut self, vm: &VmId, key: &str, target: &VmId) {
+        self.refusals.push(
+            RolloutRejection::Dangling {
+                vm: vm.clone(),
+                key: key.to_owned(),
+                target: Box::new(target.clone()),
+            }
+            .into(),
+        );
+    }
+}
+
+/// `state` is the result of [`ClusterState::before_checks`].
+pub fn dangling(state: &ClusterState, specs: &BTreeMap<&VmId, &Spec>, rollout: &DeployRollout) -> Dangling {
+    let mut found = Dangling::default();
+    let deployed: BTreeMap<_, _> =
+        workloads_of(specs.keys().copied(), &rollout.settings).into_values().zip(specs.values()).collect();
+    let removed: BTreeSet<_> = rollout
+        .data
+        .pruned
+        .iter()
+        .chain(rollout.data.renames.values())
+        .map(|id| state.workload_of(id))
+        .collect();
+    let leaves = |workload: &VmId| {
+        !deployed.contains_key(workload)
+            && (state.is_workload_outgoing(workload) || !state.holds_domains(workload))
+    };
+    let is_removed = |workload: &VmId| removed.contains(workload) && leaves(workload);
+
+    let others = state.rollouts.settings.iter().filter(|(vm, _)| !deployed.contains_key(vm) && !leaves(vm));
+    for (vm, rules) in others.chain(&rollout.settings) {
+        for target in rules.after.iter().filter(|target| {
+            is_removed(target) || deployed.contains_key(vm) && leaves(target) && state.holds_domains(target)
+        }) {
+            found.refuse(vm, AFTER, target);
+        }
+    }
+
+    let mut after = state.routes_after(specs.keys().copied(), rollout);
+    after.routes.retain(|workload, _| !leaves(workload));
+    after.aliases.extend(state.ingress.aliases.clone().into_iter().filter(|(workload, _)| !leaves(workload)));
+    if state.has(Feature::SettingsHistory) {
+        after.aliases.extend(deployed.keys().map(|&workload| {
+            (workload.clone(), rollout.settings_of(workload).data.renamed_from.into_iter().collect())
+        }));
+    }
+    for (vm, routes) in after.http.iter().filter(|(vm, _)| !leaves(vm)) {
+        for auth in routes.values().filter_map(|route| route.auth.as_ref()) {
+            let Some((present, _)) = state.ingress.sign_in(vm, auth) else { continue };
+            let next = after.sign_in(vm, auth).map(|(workload, _)| workload);
+            let admits = |spec: &Spec| {
+                spec.tenant == *vm.tenant()
+                    || spec.network.as_ref().is_some_and(|network| network.allow_from.contains(vm.tenant()))
+            };
+            let works = next.is_some_and(|next| deployed.get(next).is_none_or(|spec| admits(spec)));
+            if deployed.contains_key(vm) {
+                // The flake must also work in a new cluster, which has no VM of the old name.
+                if next.is_none_or(|next| {
+                    auth.workload(vm.tenant()).as_ref() != Some(next) && deployed.contains_key(next)
+                }) {
+                    found.refuse(vm, AUTH, present);
+                }
+            } else if !works && (deployed.contains_key(present) || is_removed(present)) {
+                if vm.tenant() == present.tenant() {
+                    found.refuse(vm, AUTH, present);
+                } else {
+                    found.warnings.push(Note {
+                        vm: present.clone(),
+                        text: OTHER_TENANT.to_owned(),
+                        is_warning: true,
+                    });
+                }
+            }
+        }
+    }
+    found.warnings.dedup();
+    found
+}
+
+/// Warnings for the deletion of a VM, or of its whole group.
+pub fn to_workload(state: &ClusterState, id: &VmId) -> BTreeSet<String> {
+    let workload = state.workload_of(id);
+    let mut warnings = BTreeSet::new();
+
+    for site in state.ingress.claims().filter(|site| site.workload != workload) {
+        let guards = state.ingress.guards_of(site);
+        let mut names =
+            guards.iter().filter_map(Guard::auth).filter_map(|auth| auth.workload(site.workload.tenant()));
+        if names.any(|name| state.ingress.named(&name) == [workload]) && state.holds_domains(site.workload) {
+            warnings.insert(if site.workload.tenant() == id.tenant() {
+                format!("{} names it in `{AUTH}`, and its users can then no longer sign in", site.workload)
+            } else {
+                OTHER_TENANT.to_owned()
+            });
+        }
+    }
+    let later = state
+        .rollouts
+        .settings
+        .iter()
+        .filter(|(vm, rules)| rules.after.contains(workload) && state.holds_domains(vm));
+    warnings.extend(
+        later.map(|(vm, _)| format!("{vm} names it in `{AFTER}`, and cannot be deployed without it")),
+    );
+    warnings
+}
