@@ -16,6 +16,7 @@ let
   route = {
     domains = [ "wiki.example.org" ];
     allowClients = [ "10.0.0.0/8" ];
+    allowClientsOn = [ "/wiki/admin" ];
     paths = [ "/wiki" ];
     redirectFrom = [ "www.example.org" ];
     responseHeaders.X-Frame-Options = "DENY";
@@ -59,6 +60,9 @@ in
 lib.runTests {
   testDomainsKeepTheRunner = is plain.outPath routed.outPath;
   testDomainsReachTheSpec = is (plain.blixard.ports.http // route) routed.blixard.ports.http;
+  testGuardedPathsReachTheSpec =
+    is [ "/wiki/admin" ]
+      (runner { ports.http = lib.recursiveUpdate route { auth.only = [ "/wiki/admin" ]; }; }).blixard.ports.http.auth.only;
   testEgressReachesTheSpec = is "none" limited.blixard.network.egress;
   # Older builders and servers refuse these keys.
   testUnusedKeysOfAGuestAreOmitted = is [ ] (

@@ -4,6 +4,8 @@ blixard: {
     port = 80;
     domains = [ "Wiki.example.test" ];
     responseHeaders.X-Frame-Options = "DENY";
+    allowClients = [ "192.0.2.0/24" ];
+    allowClientsOn = [ "/admin" ];
   };
   # A second site, for which the first is the sign-in.
   blixard.vm.ports.private = {

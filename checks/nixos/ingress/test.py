@@ -42,6 +42,16 @@ with subtest("a path has its own port and sign-in, and its requests are logged")
     assert machine.succeed(f"{CURL}/private/ping?secret").endswith("private")
     assert "/private/ping 200" in machine.succeed("blixard ingress logs wiki.example.test")
 
+with subtest("a guard covers only its paths, and a rollback brings it back"):
+    assert "403 Forbidden" in machine.succeed(f"{CURL}//Admin")
+    WIDER = r'web = { imports = [ (\1) ]; blixard.vm.ports.http.allowClients = [ "0.0.0.0/0" ]; };'
+    machine.succeed(f"sed -i -E 's|web = (import [^;]*);|{WIDER}|' /root/infra/flake.nix")
+    assert "may admit more clients" in machine.succeed("blixard plan /root/infra", timeout=1200)
+    machine.succeed("blixard deploy /root/infra", timeout=1200)
+    machine.wait_until_succeeds(f"{CURL}/admin | grep '404 Not Found'", timeout=60)
+    machine.succeed("blixard rollback --yes")
+    machine.wait_until_succeeds(f"{CURL}/admin | grep '403 Forbidden'", timeout=60)
+
 with subtest("a guest without egress resolves only the cluster's names"):
     machine.succeed("blixard vm exec web -- getent ahostsv4 web.default.internal")
     machine.fail("blixard vm exec web -- getent ahostsv4 wiki.example.test")

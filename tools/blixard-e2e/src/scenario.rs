@@ -141,6 +141,7 @@ const UNGROUPED: &[Scenario] = &[
     network_repair::SCENARIO,
     ingress::SCENARIO,
     ingress::routes::SCENARIO,
+    ingress::guarded_rollback::SCENARIO,
     ingress::single::SCENARIO,
     ingress::egress::SCENARIO,
     cluster_network::SCENARIO,

@@ -2,6 +2,7 @@
 
 mod certificates;
 pub(super) mod egress;
+pub(super) mod guarded_rollback;
 mod requests;
 pub(super) mod routes;
 pub(super) mod single;

@@ -18,6 +18,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const VOLUME: &str = r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ];"#;
+const GUARD: &str = r#"allowClients = [ "192.0.2.0/24" ];"#;
 const REPOSITORY: &str =
     r#"backupRepositories.default.local = { url = "/srv/backups"; secret = "restic"; };"#;
 /// A command of state machine version 11. It fails in any case, because the VM's data is not in doubt.
@@ -53,16 +54,22 @@ fn hold_and_roll_back(context: &mut Context, release: &Release) -> anyhow::Resul
     host.place_guest_agent(&binaries)?;
     release.install(host, settings)?;
     host.shell("echo password | blixard secret set restic")?;
-    ingress::apply(host, &format!("{REPOSITORY}{policy}"))?;
+    ingress::apply(
+        host,
+        &format!(r#"{REPOSITORY}{policy} tenants.default.allow.domains = [ "wiki.test" ];"#),
+    )?;
     runners::deploy(host, &[Runner::sleeper("old").with_spec(VOLUME)])?;
     if has_version_11 {
         version_11::set_up(host)?;
     }
+    runners::deploy(host, &[Runner::sleeper("wiki").with_spec(&site(GUARD))])?;
     let original_pid = guest_pid()?;
 
     upgrade(&format!("{settings}[cluster]\nhold_version = {version}\n"))?;
     host.await_success(&format!("journalctl --unit blixardd | grep 'the upgrade is held.*{version}'"))?;
     runners::deploy(host, &[Runner::sleeper("new").with_spec(VOLUME)])?;
+    let unguarded = runners::write(host, &[Runner::sleeper("wiki").with_spec(&site(""))])?;
+    host.shell(&format!("blixard plan {unguarded} | grep 'loses its guard.*will not come back'"))?;
     host.shell("blixard vm stop new; blixard snapshot create new first")?;
     host.shell("blixard snapshot restore new first --confirm")?;
     if has_version_11 {
@@ -87,8 +94,22 @@ fn hold_and_roll_back(context: &mut Context, release: &Release) -> anyhow::Resul
     if has_version_11 {
         version_11::use_after_upgrade(host)?;
     }
+    check_guard_is_inherited(host)?;
     ensure!(guest_pid()? == original_pid, "the guest was restarted");
     Ok(())
+}
+
+fn site(port: &str) -> String {
+    format!(
+        r#"identity = {{ }}; network = {{ }}; ports.http = {{ port = 80; domains = [ "wiki.test" ]; {port} }};"#
+    )
+}
+
+/// The release has stored the guard beside the generation, and a rollback to that generation restores it.
+fn check_guard_is_inherited(host: &Host) -> anyhow::Result<()> {
+    runners::deploy(host, &[Runner::sleeper("wiki").with_spec(&site(""))])?;
+    host.await_success("blixard ingress list | grep 'wiki.test.* all'")?;
+    host.shell("blixard rollback --yes; blixard ingress list | grep 'wiki.test.* listed'").map(drop)
 }
 
 fn check_version_11_is_refused(host: &Host) -> anyhow::Result<()> {
