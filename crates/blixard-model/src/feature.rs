@@ -138,6 +138,7 @@ features! {
     12 => {
         ApiFields: "the API's fields that replace separate calls and metadata",
         SettingsHistory: "the rollback of routes, backups, update rules and names",
+        GradualSecrets: "a rolling change of secrets for VMs that serve an unproven generation",
         GuardedPaths: "`auth.only` and `allowClientsOn`",
     }
 }

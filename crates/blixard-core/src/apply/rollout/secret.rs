@@ -9,7 +9,7 @@ use super::ApplyContext;
 use super::record::{new_record, new_step};
 use crate::apply::deploy::add_generation;
 use crate::model::{
-    ClusterState, Deletion, Deployment, DeploymentKind, EventKind, FlakeIdentity, GENERATIONS_KEPT,
+    ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Feature, FlakeIdentity, GENERATIONS_KEPT,
     Generation, HealthHistory, Secret, SecretChange, SourceId, StepPhase,
 };
 
@@ -63,8 +63,11 @@ impl ClusterState {
         let point = |id: &VmId| {
             let vm = self.vms.get(id).filter(|vm| !self.is_task(vm) && vm.failure().is_none())?;
             let point = self.starting_point(id, &unfinished).filter(|_| self.owner_of(id) == id)?;
-            (vm.generations.get(&point)?.health_history == HealthHistory::EverHealthy)
-                .then(|| (id.clone(), point))
+            if vm.generations.get(&point)?.health_history == HealthHistory::EverHealthy {
+                return Some((id.clone(), point));
+            }
+            // An unfinished deployment may have left no proven generation. A VM that serves must still wait for its turn.
+            (self.has(Feature::GradualSecrets) && self.is_up(vm)).then(|| (id.clone(), vm.target))
         };
         vms.filter_map(point).collect()
     }

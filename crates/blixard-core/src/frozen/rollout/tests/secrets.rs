@@ -85,6 +85,20 @@ fn failed_vm_gets_the_value_at_once_and_reverts_nothing() {
 }
 
 #[test]
+fn serving_replicas_without_a_proven_starting_point_take_turns() {
+    let slow = |runner| using(web(runner, |rollout| rollout.min_healthy_ms = Some(20_000)));
+    let mut world = World::with(&[plain("db", "a", &[])]);
+    world.deploy(&[slow("bad")]);
+    world.deploy(&[slow("b")]);
+    world.pass(5000);
+    assert_eq!((world.cluster.state.budget(&vm("web")).serving, world.result(3)), (3, None));
+    world.least_backends = usize::MAX;
+    world.cluster.ok(set("key", "second"));
+    world.pass(90_000);
+    assert_eq!((world.secrets(), world.current(), world.least_backends), (["second"; 3], "second", 2));
+}
+
+#[test]
 fn second_change_reverts_to_the_value_that_worked() {
     let mut world = World::with(&[group("a")]);
     world.cluster.ok(set("key", "second"));
