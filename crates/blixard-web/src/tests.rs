@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use axum::body::Bytes;
 use axum::http::{HeaderMap, Request, Response, StatusCode};
+use blixard_api::v1::WhoAmIResponse;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message;
 use tonic::Status;
@@ -78,6 +79,14 @@ impl Client {
     async fn signed_in() -> Self {
         let mut client = Self::new(Login::Token, URL);
         assert_eq!(client.post("/login", "token=+blx1.secret%0A").await.status(), StatusCode::SEE_OTHER);
+        client
+    }
+
+    async fn admin() -> Self {
+        let client = Self::signed_in().await;
+        client
+            .api
+            .returns("AccessService/WhoAmI", &WhoAmIResponse { admin: true, ..WhoAmIResponse::default() });
         client
     }
 

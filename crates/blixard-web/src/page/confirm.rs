@@ -15,6 +15,7 @@ use crate::{error, login};
 
 pub(super) async fn ask(visit: Context, Path(path): Path<String>) -> PageResult {
     let action = Action::parse(&path).ok_or_else(no_such_page)?;
+    visit.check_allowed(&action).await?;
     Ok(form(&visit, &action, &warnings(&visit, &action).await.unwrap_or_default(), None))
 }
 

@@ -2,9 +2,11 @@
 
 use std::fmt::Display;
 
-use blixard_api::v1::DeploymentRecord;
+use blixard_api::hint::with_hint;
+use blixard_api::v1::{DeploymentRecord, GetDeploymentRequest, ListGitopsRequest};
 use blixard_types::VmId;
 use maud::{Markup, html};
+use tonic::Status;
 
 use super::Visit;
 use crate::action::Action;
@@ -27,6 +29,36 @@ impl Visit {
                     (label)
                 }
             }
+        }
+    }
+
+    /// Refuses the confirmation of an action that no page would link to, because its address can be typed or shared.
+    pub(super) async fn check_allowed(&self, action: &Action) -> Result<(), Status> {
+        if self.may_run(action) && self.may_control_subject(action).await? {
+            return Ok(());
+        }
+        let refusal = Status::permission_denied(format!("your roles do not allow `{}`", action.command()));
+        Err(with_hint(refusal, "`blixard whoami` lists your roles; an admin can change them"))
+    }
+
+    async fn may_control_subject(&self, action: &Action) -> Result<bool, Status> {
+        match *action {
+            Action::Promote(number)
+            | Action::Pause(number)
+            | Action::Resume(number)
+            | Action::Abort(number)
+            | Action::RollBackTo(number) => {
+                let record =
+                    self.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?;
+                Ok(self.may_control(record.get_ref()))
+            }
+            Action::Sync(ref name) | Action::ResumeGitops(ref name) => {
+                let listed = self.api().gitops().list(ListGitopsRequest { stale: true }).await?.into_inner();
+                let repository =
+                    listed.repositories.iter().find(|repository| repository.name == name.as_str());
+                Ok(repository.is_none_or(|repository| !repository.control_denied))
+            }
+            _ => Ok(true),
         }
     }
 

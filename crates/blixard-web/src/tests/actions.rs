@@ -6,7 +6,7 @@ use super::{Client, Message, Status};
 
 /// Confirms an action, and returns the request that `method` received.
 async fn confirm<T: Message + Default>(action: &str, command: &str, method: &str) -> T {
-    let (mut client, path) = (Client::signed_in().await, format!("/actions/{action}"));
+    let (mut client, path) = (Client::admin().await, format!("/actions/{action}"));
     client.shows(&path, &format!("<code>blixard {command}</code>")).await;
     let form = client.own_form().await;
     client.post(&path, &form).await;

@@ -224,7 +224,7 @@ async fn console_lines_are_a_block_without_formatting() {
 
 #[tokio::test]
 async fn failed_generation_is_marked_and_warned_of() {
-    let mut client = Client::signed_in().await;
+    let mut client = Client::admin().await;
     let failed =
         message!(Generation { number: 2_u64, outcome: GenerationOutcome::Failed, deployment_number: 9_u64 });
     client
@@ -237,7 +237,7 @@ async fn failed_generation_is_marked_and_warned_of() {
 
 #[tokio::test]
 async fn rollback_dialog_names_what_is_not_restored() {
-    let mut client = Client::signed_in().await;
+    let mut client = Client::admin().await;
     let preview = message!(RollbackPreview { not_restored: ["a/b was deleted".to_owned()] });
     client.api.returns("DeploymentService/PreviewRollback", &preview);
     client.shows("/actions/rollback/7", "Not restored: a/b was deleted.").await;
@@ -362,6 +362,24 @@ async fn links_need_the_role_of_their_call() {
             let page = client.get(path).await.into_body();
             assert_eq!(page.contains(link), roles[..=rank].contains(&needed), "{link} for {role}: {page}");
         }
+    }
+}
+
+#[tokio::test]
+async fn forbidden_action_has_no_confirmation() {
+    for (role, is_denied, action) in
+        [("viewer", false, "stop/a/b"), ("deployer", true, "abort/1"), ("deployer", true, "sync/infra")]
+    {
+        let path = format!("/actions/{action}");
+        assert_eq!(with_role("deployer").await.get(&path).await.status(), 200, "{action}");
+        let mut client = with_role(role).await;
+        set_denied(&client.api, is_denied);
+        let page = client.get(&path).await;
+        assert_eq!(page.status(), 403, "{action}");
+        assert!(
+            page.body().contains("your roles do not allow") && !page.body().contains("primary"),
+            "{page:?}"
+        );
     }
 }
 

@@ -344,8 +344,11 @@ impl Test<'_> {
     fn tokens_have_their_roles(&self) -> anyhow::Result<()> {
         self.sign_in("viewer")?;
         self.browser.await_true("!document.querySelector('[data-action], a[href$=terminal]')")?;
-        self.visit("actions/stop/shop/api", "blixard vm stop shop/api")?;
-        self.browser.click("main form .primary")?;
+        self.visit("actions/stop/shop/api", "your roles do not allow")?;
+        // The server refuses the request too. The form for signing out has this session's token.
+        self.browser.evaluate(
+            "Object.assign(document.querySelector('form.account'), { action: 'actions/stop/shop/api' }).submit()",
+        )?;
         self.browser.await_text("main [role=alert]", "viewer is not allowed to do this")?;
         self.capture("refused")?;
         self.server.await_success("blixard audit --user viewer | grep shop/api | grep refused")?;
