@@ -70,9 +70,7 @@ impl Resolved {
                 notes::of(&then, vms, &flake.rollout.data, &self.gone(state, flake).unwrap_or_default());
             let mut warnings = losses::warnings(&then, &flake.vms, &flake.rollout);
             warnings.extend(references::dangling(&then, &refusals::specs(vms), &flake.rollout).warnings);
-            // A plan has them in its own output.
-            let list = if self.order.is_preview { &mut flake.warnings } else { &mut found.notes };
-            list.splice(..0, warnings);
+            found.notes.splice(..0, warnings);
             Ok::<_, Rejection>(found)
         })?;
         if !self.server.state.read(|state| state.has(Feature::Handovers)) {

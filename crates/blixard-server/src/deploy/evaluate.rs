@@ -114,7 +114,11 @@ impl Resolved {
         flake.warnings.extend(notes.iter().filter(|note| note.is_warning).cloned());
         let is_cacheable = !is_adjusted && !counts_restarts && omissions.is_empty();
         if is_first_attempt {
-            for message in omissions.into_iter().chain(notes.iter().map(ToString::to_string)) {
+            // A preview reports its warnings with its result.
+            let deferred: BTreeSet<_> =
+                flake.warnings.iter().filter(|_| self.order.is_preview).map(ToString::to_string).collect();
+            let messages = omissions.into_iter().chain(notes.iter().map(ToString::to_string));
+            for message in messages.filter(|message| !deferred.contains(message)) {
                 self.observer.progress(DeployProgress::Message(message)).await;
             }
         }

@@ -10,7 +10,7 @@ use blixard_types::{DeploymentId, NodeId, OperationId, VmId};
 use futures_util::TryStreamExt;
 use tonic::Status;
 
-use super::events::{Call, emit};
+use super::events::{Call, emit, emit_messages};
 use crate::deploy::Resolved;
 use crate::roots::BuildsInFlight;
 use crate::service::data::CancelOnDrop;
@@ -26,6 +26,7 @@ impl Call {
         // The GC roots of the build are removed when `built` is dropped, and no generation keeps them.
         let deployment = DeploymentId(server.entropy.id());
         let built = resolved.build(deployment).await.map_err(failed)?;
+        emit_messages(events, built.flake.warnings.iter().map(ToString::to_string).collect()).await;
         let mut good = true;
         for definition in resolved.rehearsed_vms(&built).await.map_err(failed)? {
             let outcome = resolved.rehearse(deployment, &built, definition).await.map_err(failed)?;
