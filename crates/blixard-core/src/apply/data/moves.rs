@@ -1,6 +1,6 @@
 //! The phases of a move, and its commit. [`crate::model::data::Move`] has a diagram.
 
-use blixard_types::{Epoch, NodeId, VmId, VolumeName};
+use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use super::{ApplyContext, cut};
 use crate::model::command::Outcome;
@@ -122,11 +122,17 @@ impl ClusterState {
         if let Some(host) = self.data.share_hosts.get_mut(id) {
             *host = moved.to;
         }
-        self.place_on_target(id, &moved, context);
+        self.place_on_target(id, &moved, operation.generation, context);
     }
 
     /// If the target cannot take the VM now, the scheduler places it later, and it boots.
-    fn place_on_target(&mut self, id: &VmId, moved: &Move, context: ApplyContext) {
+    fn place_on_target(
+        &mut self,
+        id: &VmId,
+        moved: &Move,
+        prepared: Option<GenerationNumber>,
+        context: ApplyContext,
+    ) {
         let Some(vm) = self.vms.get_mut(id) else { return };
         vm.record_placement(moved.to);
         vm.moves_from = None;
@@ -142,18 +148,15 @@ impl ClusterState {
             vm.in_partition = moved.in_partition;
             // The guest keeps its names and ports until the target's checks disagree.
             let health = if moved.was_healthy { HealthStatus::Healthy } else { HealthStatus::Pending };
-            vm.run = Run::Placed {
-                node: moved.to,
-                epoch,
-                phase: Phase::Running { generation: vm.target, health },
-            };
+            let generation = prepared.unwrap_or(vm.target);
+            vm.run = Run::Placed { node: moved.to, epoch, phase: Phase::Running { generation, health } };
         }
     }
 
     /// Ends a committed move once the target has judged the VM, or never will.
     fn await_arrival(&mut self, id: &VmId, context: ApplyContext) -> bool {
         let Some((operation, moved)) = self.move_of(id) else { return false };
-        let vm = self.vms.get(id).filter(|vm| vm.wanted() && Some(vm.target) == operation.generation);
+        let vm = self.vms.get(id).filter(|vm| vm.wanted() && self.moves_target_guest(vm, &operation));
         let result = match vm.map(|vm| (vm, vm.failure())) {
             Some((_, Some(reason))) => {
                 let reason =

@@ -123,7 +123,7 @@ impl ClusterState {
         let Some(vm) = self.vms.get_mut(id) else { return };
         let before = std::mem::replace(&mut vm.target, number);
         vm.rollback = None;
-        // A move has prepared its destination for one generation, so it is cancelled.
+        // A move keeps the generation for which its target host was prepared.
         let operation = self
             .data
             .operations

@@ -25,6 +25,8 @@ impl Index {
             return None;
         }
         let mut run = self.run_intent(state, id, host, moved.in_partition)?;
+        // The waiting hypervisor stays if a deployment changes only settings. It is updated in place after the commit.
+        run.generation = operation.generation.unwrap_or(run.generation);
         run.continues = None;
         run.volumes.values_mut().for_each(|volume| volume.epoch = moved.epoch);
         Some(Assignment { epoch: moved.epoch, intent: Intent::Receive(run) })

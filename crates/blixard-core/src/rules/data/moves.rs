@@ -204,6 +204,13 @@ impl ClusterState {
             .or_else(|| facts(from).zip(facts(to)).and_then(differs))
     }
 
+    /// Whether a move was prepared for the VM's target generation, or for one that differs only in its settings.
+    pub(crate) fn moves_target_guest(&self, vm: &Vm, operation: &Operation) -> bool {
+        operation
+            .generation
+            .is_some_and(|moved| moved == vm.target || self.is_same_guest(vm, moved, vm.target))
+    }
+
     /// The result of a move that cannot reach its commit.
     pub(super) fn move_conflict(&self, operation: &Operation, moved: &Move) -> Option<OperationResult> {
         let cancelled = |reason: &str| Some(OperationResult::Cancelled(reason.to_owned()));
@@ -222,7 +229,7 @@ impl ClusterState {
         }
         let vm = vm?;
         let has_switched = moved.method == MoveMethod::Live && vm.switch.is_some();
-        if Some(vm.target) != operation.generation
+        if !self.moves_target_guest(vm, operation)
             || has_switched
             || self.rollouts.surges.contains_key(&operation.vm)
         {

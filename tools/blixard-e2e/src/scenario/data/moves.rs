@@ -185,10 +185,25 @@ fn stall_migration(to: Ledger<'_>) -> anyhow::Result<u64> {
     Ok(id)
 }
 
+const ECHO_SERVER: &str = "nc -ll -p 7 -e cat &";
+
+/// Deploys another update rule while the guest's memory is copied.
+fn move_during_change_of_settings(to: Ledger<'_>) -> anyhow::Result<()> {
+    to.client.await_success("blixard network check")?;
+    let id = stall_migration(to)?;
+    let spec = json!({ "liveMigration": true, "update": { "maxParallel": 2 } });
+    deploy(to.client, &json!({ "pause": "0.01", "onStart": ECHO_SERVER, "spec": spec }))?;
+    to.host.shell(&signal_qemu("CONT"))?;
+    to.client.shell(&format!("blixard operation wait {id}"))?;
+    let shown = Guest { host: to.client, name: "ledger" }.shown()?;
+    ensure!(shown.get("generation") == Some(&json!(2)), "{shown}");
+    check_writes(to).map(drop)
+}
+
 fn live(context: &mut Context) -> anyhow::Result<()> {
     let [client, source, target] = &cluster(context)?;
     let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
-    deploy_on(from, json!({ "pause": "0.01", "onStart": "nc -ll -p 7 -e cat &" }))?;
+    deploy_on(from, json!({ "pause": "0.01", "onStart": ECHO_SERVER }))?;
     from.fill(100)?;
     let shown = Guest { host: client, name: "ledger" }.shown()?;
     let address =
@@ -213,7 +228,7 @@ fn live(context: &mut Context) -> anyhow::Result<()> {
     client.shell("systemctl kill --signal=CONT --kill-whom=main blixardd")?;
     check_aborted([from, to], id, "no quorum")?;
 
-    for [from, to] in [[from, to], [to, from], [from, to]] {
+    for [from, to] in [[from, to], [to, from]] {
         client.await_success("blixard network check")?;
         let moved = json(client, &command(to, "--live"))?;
         ensure!(moved.pointer("/hypervisorDowntimeMs").is_some_and(Value::is_u64), "{moved}");
@@ -221,6 +236,9 @@ fn live(context: &mut Context) -> anyhow::Result<()> {
         caller.next_number("echoed")?;
         await_gone(from)?;
     }
+    move_during_change_of_settings(to)?;
+    caller.next_number("echoed")?;
+    await_gone(from)?;
     let boots = Guest { host: target, name: "ledger" }.boots()?;
     ensure!(boots.is_empty(), "the guest has booted again: {boots:?}");
     let console = Guest { host: client, name: "caller" }.console()?;

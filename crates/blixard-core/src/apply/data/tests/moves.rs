@@ -2,7 +2,7 @@
 
 use blixard_model::codec::reason::MoveFailure;
 use blixard_types::Epoch;
-use blixard_types::spec::{MovePolicy, ShareProtocol};
+use blixard_types::spec::{MovePolicy, Rollout, ShareProtocol};
 
 use super::*;
 use crate::fencing::assignment::Intent;
@@ -234,6 +234,34 @@ fn stop_deployment_and_crash_end_a_move() {
         cluster.ok(command);
         cluster.check_aborted(words);
         cluster.refuses(late, "outdated");
+    }
+}
+
+#[test]
+fn change_of_settings_does_not_end_a_move() {
+    for phase in LIVE {
+        let mut cluster = in_phase(phase);
+        let Command::Deploy(mut command) = deploy(vec![definition("db", "one", movable())]) else { panic!() };
+        command.rollout.settings.insert(vm("db"), Rollout { max_parallel: 2, ..Rollout::default() });
+        cluster.ok(Command::Deploy(command));
+        assert_eq!(cluster.vm("db").target.0, 2, "{phase:?}");
+        cluster.move_until(Switching);
+        let on_target = |cluster: &Cluster| match assignments_of(&cluster.state, NodeId(2))
+            .assignments
+            .remove(&vm("db"))
+            .unwrap()
+            .intent
+        {
+            Intent::Receive(run) | Intent::Run(run) => {
+                (run.generation.0, run.continues.map(|number| number.0))
+            }
+            intent => panic!("{intent:?}"),
+        };
+        assert_eq!(on_target(&cluster), (1, None), "{phase:?}");
+        cluster.halt("db");
+        assert_eq!(on_target(&cluster), (2, Some(1)), "{phase:?}");
+        cluster.ok(report(2, "db", 2, running(2, HealthStatus::Healthy)));
+        assert_eq!((cluster.result(), cluster.deleted(1)), (OperationResult::Succeeded, vec![1, 1]));
     }
 }
 
