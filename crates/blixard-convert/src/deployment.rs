@@ -111,6 +111,7 @@ mod tests {
         Deployment {
             notes: Vec::new(),
             is_resolved: false,
+            guard_wait: None,
             kept: Vec::new(),
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),

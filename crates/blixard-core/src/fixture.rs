@@ -243,6 +243,8 @@ pub(crate) fn session(node: u64, start: u64, facts: NodeFacts) -> Command {
 pub(crate) struct Cluster {
     pub(crate) state: ClusterState,
     pub(crate) index: u64,
+    /// The number of elections since the first term.
+    pub(crate) elections: u64,
     /// The timestamp that the next test commands get.
     pub(crate) at: UnixMillis,
     /// The caller that the next test commands are attributed to.
@@ -284,7 +286,7 @@ impl Cluster {
 
     pub(crate) fn apply_as(&mut self, request: RequestId, command: Command) -> Result<Outcome, Rejection> {
         self.index += 1;
-        let position = LogPosition { term: 1, index: self.index };
+        let position = LogPosition { term: 1 + self.elections, index: self.index };
         let envelope = Envelope { request, at: self.at, by: self.by, command };
         self.state.apply(&envelope, position)
     }

@@ -65,8 +65,8 @@ use crate::model::version::StateMachineVersion;
 
 pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
 pub use deployment::{
-    Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, Released,
-    Renamed, STEPS_KEPT, Step, StepPhase,
+    Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, GuardWait,
+    Released, Renamed, STEPS_KEPT, Step, StepPhase,
 };
 pub use device::{NoDevice, offers};
 pub use diagnosis::{Diagnosis, PORTS_CHECKED_MAX, RunDiagnosis};

@@ -121,6 +121,7 @@ impl ClusterState {
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.reset_for_new_daemon(id);
             self.restart_health_periods(id, context);
+            self.restart_guard_waits(id);
         }
         // Emit this event even when the same daemon only updates the node's facts, because the scheduler learns of
         // changes through events.

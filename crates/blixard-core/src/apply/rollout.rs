@@ -24,7 +24,7 @@ use crate::frozen::rollout::{Action, Wait};
 use crate::model::command::{Control, Outcome, RolloutCommand};
 use crate::model::rejection::Rejection;
 use crate::model::{
-    Budgets, Cause, ClusterState, Eligibility, EventKind, Feature, RolloutChange, Step, StepPhase,
+    Budgets, Cause, ClusterState, Eligibility, EventKind, Feature, GuardWait, RolloutChange, Step, StepPhase,
 };
 
 /// Maximum number of plans that one command executes. The leader proposes another command for the rest.
@@ -106,6 +106,11 @@ impl ClusterState {
                 }
                 self.set_phase(number, &id, StepPhase::Started { at: context.at, stuck: false });
             }
+            Action::BeginGuardWait(number) => {
+                if let Some(deployment) = self.rollouts.deployments.get_mut(&number) {
+                    deployment.guard_wait = Some(GuardWait { term: context.term, since: context.at });
+                }
+            }
             Action::SetPhase(number, id, phase) => self.set_phase(number, &id, phase),
             Action::Fail(number, id, cause) => return Err((number, id, cause)),
             Action::End(number) => self.end_deployment(number, context),
@@ -154,6 +159,16 @@ impl ClusterState {
             let is_there = self.vms.get(id).is_some_and(|vm| vm.run.host() == Some(node));
             if is_there && matches!(step.phase, StepPhase::Healthy { .. }) {
                 step.phase = StepPhase::Started { at: context.at, stuck: false };
+            }
+        }
+    }
+
+    /// Restarts the wait for the new guards of a host's VMs, because its proxy got none while its daemon was down.
+    pub(super) fn restart_guard_waits(&mut self, node: NodeId) {
+        let is_on_host = |id: &VmId| self.vms.get(id).is_some_and(|vm| vm.run.host() == Some(node));
+        for record in self.rollouts.deployments.values_mut().filter(|record| record.guard_wait.is_some()) {
+            if record.steps.iter().any(|(id, step)| step.phase == StepPhase::Waiting && is_on_host(id)) {
+                record.guard_wait = None;
             }
         }
     }

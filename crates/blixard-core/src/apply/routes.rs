@@ -185,9 +185,14 @@ impl ClusterState {
             let is_free = |site: &Site<'_>| {
                 !ingress.is_waiting(site) && !ingress.contested.contains_key(&site.location())
             };
+            // An added VM keeps its domains. Those that a rename has added belong to an update that was undone.
+            let is_undone_rename = self.vms_of_workload(workload).any(|(id, _)| {
+                self.predecessors(id)
+                    .any(|(_, handover)| handover.heir.as_ref() == Some(id) && handover.is_reverted())
+            });
             let returned: Vec<_> = ingress
                 .claims_of(workload)
-                .filter(|site| is_free(site) && ingress.has_fallback(site))
+                .filter(|site| is_free(site) && (is_undone_rename || ingress.has_fallback(site)))
                 .map(|site| site.location())
                 .collect();
             if returned.is_empty() {

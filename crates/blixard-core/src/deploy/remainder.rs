@@ -1,6 +1,6 @@
 //! Says where a VM differs from its generation after a revert, an abort or a rollback. It is derived, and is not stored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::VmId;
 
@@ -33,6 +33,36 @@ pub fn notes(state: &ClusterState, number: u64, record: &Deployment) -> Vec<Note
         if is_current && !state.is_workload_outgoing(workload) {
             let texts = differences(state, workload).unwrap_or_default();
             notes.extend(texts.into_iter().map(|text| Note { vm: workload.clone(), text, is_warning: true }));
+        }
+    }
+    notes.extend(stale_orders(state, record));
+    notes
+}
+
+/// Warnings for the VMs that a rollback leaves alone, if their `update.after` has a name that it takes back.
+fn stale_orders(state: &ClusterState, record: &Deployment) -> Vec<Note> {
+    let renames: BTreeMap<_, _> = record
+        .steps
+        .iter()
+        .filter(|(_, step)| record.kind.is_rollback() && !step.reverts)
+        .filter_map(|(id, step)| {
+            // The VM with the later name may be gone, but the generations that it has passed on have that name.
+            let generation = state.vms.get(id)?.generations.get(&step.renamed.as_ref()?.generation)?;
+            Some((&generation.former.as_ref()?.workload, state.workload_of(id)))
+        })
+        .filter(|(left, _)| state.is_workload_outgoing(left) || !state.holds_domains(left))
+        .collect();
+    let rolled_back: BTreeSet<_> = record.vms().map(|id| state.workload_of(id)).collect();
+    let mut notes = Vec::new();
+    for (vm, rules) in &state.rollouts.settings {
+        if rolled_back.contains(vm) || !state.holds_domains(vm) {
+            continue;
+        }
+        for (left, restored) in rules.after.iter().filter_map(|name| renames.get_key_value(name)) {
+            let text = format!(
+                "`update.after` names {left}, which is {restored} again; deploy the flake before you scale this VM"
+            );
+            notes.push(Note { vm: vm.clone(), text, is_warning: true });
         }
     }
     notes

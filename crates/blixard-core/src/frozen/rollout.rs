@@ -41,6 +41,8 @@ pub enum Action {
     EndWithdrawal(VmId),
     /// Makes the goal of a step the VM's target.
     Start(u64, VmId),
+    /// Starts the time that the deployment's new guards get to reach the proxies.
+    BeginGuardWait(u64),
     SetPhase(u64, VmId, StepPhase),
     Fail(u64, VmId, Cause),
     End(u64),

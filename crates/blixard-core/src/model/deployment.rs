@@ -60,6 +60,17 @@ pub struct Deployment {
     /// Whether a later deployment, which changed nothing, has removed the cause of the failure. Set only from version 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_resolved: bool,
+    /// Set while VMs wait for their new guards to reach the proxies, and only from version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guard_wait: Option<GuardWait>,
+}
+
+/// The start of the wait for a new guard. It counts only within one term, because no proxy is updated without a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GuardWait {
+    pub term: u64,
+    pub since: UnixMillis,
 }
 
 /// What created a record.

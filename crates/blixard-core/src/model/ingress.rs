@@ -43,7 +43,7 @@ pub struct Ingress {
     /// The hash of the settings from which the routes come.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub routed: BTreeMap<VmId, Sha256Hash>,
-    /// The locations whose requests go to a shorter path or a wildcard until the workload is healthy.
+    /// The locations that are not served until the workload is healthy. A shorter path or a wildcard may get their requests.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub waiting: BTreeMap<VmId, BTreeSet<String>>,
     /// The guards of URLs that undoing would have opened. The workload's next successful deployment removes them.

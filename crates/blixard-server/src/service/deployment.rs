@@ -408,6 +408,7 @@ mod tests {
         let record = |vms: &[&str], is_open: bool| Deployment {
             notes: Vec::new(),
             is_resolved: false,
+            guard_wait: None,
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),
             named: None,

@@ -56,6 +56,7 @@ pub(super) fn new_record(
         kept: Vec::new(),
         notes: Vec::new(),
         is_resolved: false,
+        guard_wait: None,
     }
 }
 
@@ -276,6 +277,7 @@ impl ClusterState {
         };
         if let Some(deployment) = self.rollouts.deployments.get_mut(&number) {
             (deployment.end, deployment.paused) = (Some(DeploymentEnd { at: context.at, result }), false);
+            deployment.guard_wait = None;
             self.unsettled.extend(deployment.vms().cloned());
         }
         if self.has(Feature::SettingsHistory) {

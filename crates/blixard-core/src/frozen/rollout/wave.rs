@@ -67,6 +67,7 @@ impl<'a> Planner<'a> {
                 false if has_begun => None,
                 false => self.first_blocker(&workload, &workloads, &mut known),
             };
+            let awaits_guard = self.needs_guard(first) && !self.has_waited_for_guards(number, deployment);
             match blocker {
                 _ if deployment.paused && !first.step.reverts => self.hold(&workload, &Wait::Paused(number)),
                 Some((other, Readiness::Never)) => {
@@ -74,9 +75,7 @@ impl<'a> Planner<'a> {
                     self.plan.actions.push(Action::Fail(number, first.id.clone(), cause));
                 }
                 Some((other, _)) => self.hold(&workload, &Wait::Order(other.clone())),
-                None if self.needs_guard(first) && !self.has_passed(deployment.started, GUARD_LEAD_MS) => {
-                    self.hold(&workload, &Wait::Guard);
-                }
+                None if awaits_guard => self.hold(&workload, &Wait::Guard),
                 None if first.vm.rollout.group.is_none() => {
                     self.start(number, first, None);
                 }
@@ -94,6 +93,16 @@ impl<'a> Planner<'a> {
                 .generations
                 .get(&step.after)
                 .is_some_and(|next| state.gains_guard(id, vm, state.settings_of(next)))
+    }
+
+    fn has_waited_for_guards(&mut self, number: u64, deployment: &Deployment) -> bool {
+        match deployment.guard_wait {
+            Some(wait) if wait.term == self.state.applied.term => self.has_passed(wait.since, GUARD_LEAD_MS),
+            _ => {
+                self.plan.actions.push(Action::BeginGuardWait(number));
+                false
+            }
+        }
     }
 
     /// Starts a step, unless it has to `wait`, or needs a second instance that cannot start yet.

@@ -140,6 +140,26 @@ fn returning_guard_precedes_its_generation() {
 }
 
 #[test]
+fn wait_for_a_guard_restarts_after_an_outage() {
+    let new_leader: fn(&mut World) = |world| world.cluster.elections += 1;
+    let new_daemon: fn(&mut World) = |world| {
+        let facts = world.state().nodes[&NodeId(1)].session.clone().unwrap().facts;
+        world.cluster.ok(session(1, 2, facts));
+    };
+    for end_outage in [new_leader, new_daemon] {
+        let mut world = World::with(&[sso(), ("web", "first", site("", ""))]);
+        world.begin(&[sso(), ("web", "second", site(AUTH, ""))]);
+        world.cluster.at.0 += 60_000;
+        end_outage(&mut world);
+        for (elapsed_ms, generation) in [(0, 1), (12_000, 1), (500, 2)] {
+            world.cluster.at.0 += elapsed_ms;
+            world.cluster.ok(Command::Rollout(RolloutCommand::Advance));
+            assert_eq!(world.cluster.vm("web").target.0, generation);
+        }
+    }
+}
+
+#[test]
 fn kept_guard_closes_its_published_port_until_the_next_deployment() {
     let open = [sso(), ("web", "first", site(r#", "publish": 8080"#, ""))];
     let mut world = World::with(&open);
@@ -227,6 +247,43 @@ fn renamed_group_has_a_canary() {
     assert!(world.resolves("web-2"));
     world.undo(RolloutCommand::RollbackVm { vm: vm("shop"), generation: None });
     assert_eq!(world.running(), "web-0:1 web-1:1 web-2:1");
+}
+
+#[test]
+fn undone_rename_serves_no_added_domain() {
+    let domains =
+        |world: &World| world.tracker.map().sites.keys().map(ToString::to_string).collect::<Vec<_>>();
+    for keys in ["", DISK, CANARY] {
+        let renamed = |runner| {
+            [("shop", runner, site(r#", "domains": ["a.test", "b.test"]"#, &format!("{keys}{FROM_WEB}")))]
+        };
+        let mut world = World::with(&[("web", "first", site("", keys))]);
+        world.deploy(&renamed("broken"));
+        assert_eq!(domains(&world), ["a.test"], "{keys}");
+        world.begin(&renamed("second"));
+        assert_eq!(domains(&world), ["a.test", "b.test"], "{keys}");
+        world.control(Control::Abort).unwrap();
+        world.finish();
+        assert_eq!(domains(&world), ["a.test"], "{keys}");
+    }
+}
+
+#[test]
+fn rollback_of_a_rename_warns_of_other_vms_order() {
+    let flake = |name, keys| {
+        [(name, "first", site("", keys)), ("app", "first", json!({ "update": { "after": [name] } }))]
+    };
+    let mut world = World::with(&flake("web", ""));
+    world.deploy(&flake("shop", FROM_WEB));
+    let notes = world.undo(RolloutCommand::RollbackVm { vm: vm("shop"), generation: None });
+    assert!(
+        notes.contains("default/app: `update.after` names default/shop, which is default/web again"),
+        "{notes}"
+    );
+
+    let mut world = World::with(&flake("web", ""));
+    world.deploy(&flake("shop", FROM_WEB));
+    assert_eq!(world.roll_back(), "");
 }
 
 #[test]
