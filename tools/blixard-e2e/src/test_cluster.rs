@@ -76,7 +76,7 @@ impl TestCluster {
         let clusters_dir = workspace.worlds();
         fs::create_dir_all(&clusters_dir)
             .with_context(|| format!("cannot create {}", clusters_dir.display()))?;
-        let base = Cgroup::base(workspace.root())?;
+        let base = Cgroup::base(workspace.target())?;
         let test_cluster = {
             // Held until the supervisor has locked its own directory, so that a concurrent sweep cannot remove it.
             let lock = File::create(clusters_dir.join("lock"))

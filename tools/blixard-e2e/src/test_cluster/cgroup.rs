@@ -24,11 +24,11 @@ impl Cgroup {
         Self { path }
     }
 
-    /// The parent cgroup of this checkout's test clusters.
-    pub(super) fn base(workspace: &Path) -> anyhow::Result<Self> {
+    /// The parent cgroup of the test clusters in a target directory. Their names are unique only within it.
+    pub(super) fn base(target: &Path) -> anyhow::Result<Self> {
         let mounts = fs::read_to_string("/proc/self/mounts").context("cannot read /proc/self/mounts")?;
         let root = v2_root(&mounts).context("no cgroup v2 hierarchy is mounted")?;
-        let hash = data_encoding::HEXLOWER.encode(&Sha256::digest(workspace.as_os_str().as_encoded_bytes()));
+        let hash = data_encoding::HEXLOWER.encode(&Sha256::digest(target.as_os_str().as_encoded_bytes()));
         let short: String = hash.chars().take(8).collect();
         Ok(Self::at(Path::new(root).join(format!("blixard-testhost-{short}"))))
     }
