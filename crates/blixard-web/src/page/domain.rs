@@ -52,7 +52,7 @@ fn row(site: &IngressDomain) -> [Markup; 7] {
         url_link(&site.url),
         badge(tone, format!("{} of {}", site.healthy_replicas, site.replicas)),
         target,
-        domain_clients(site),
+        html! { (domain_clients(site)) @for note in &route.guard_notes { div.muted { (message(note)) } } },
         site.source().label(),
         optional((site.expires_at_ms > 0).then(|| time(site.expires_at_ms))),
         problems

@@ -56,7 +56,7 @@ impl Visit {
                 let listed = self.api().gitops().list(ListGitopsRequest { stale: true }).await?.into_inner();
                 let repository =
                     listed.repositories.iter().find(|repository| repository.name == name.as_str());
-                Ok(repository.is_none_or(|repository| !repository.control_denied))
+                Ok(repository.map_or(self.user.admin, |repository| !repository.control_denied))
             }
             _ => Ok(true),
         }

@@ -384,6 +384,20 @@ async fn forbidden_action_has_no_confirmation() {
 }
 
 #[tokio::test]
+async fn hidden_repository_has_no_confirmation() {
+    assert_eq!(with_role("deployer").await.get("/actions/sync/hidden").await.status(), 403);
+}
+
+#[tokio::test]
+async fn domains_name_the_limits_of_their_guards() {
+    let mut client = Client::signed_in().await;
+    let route = message!(IngressRoute { guard_notes: ["its other paths lack this guard".to_owned()] });
+    let domains = vec![message!(IngressDomain { domain: "a.test", route })];
+    client.api.returns("NetworkService/ListDomains", &message!(ListDomainsResponse { domains }));
+    client.shows("/domains", "its other paths lack this guard").await;
+}
+
+#[tokio::test]
 async fn role_in_another_tenant_offers_nothing() {
     let mut client = with_role("deployer").await;
     client.api.returns("VmService/Get", &message!(Vm { vm: "other/b" }));
