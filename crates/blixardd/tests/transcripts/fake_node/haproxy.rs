@@ -1,9 +1,11 @@
 //! The control sockets of HAProxy, without its traffic.
 //!
-//! Changes of health are appended to the file `haproxy.log`. A reload fails with the alert in `haproxy.alert`, once.
+//! Changes of health are appended to the file `haproxy.log`. A reload fails with the alert in `haproxy.alert`, while the
+//! certificate file that its last word names exists.
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::path::Path;
 
 use blixard_core::network::haproxy::{CONFIG_FILE, SOCKET_DIR};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,11 +31,12 @@ pub(super) async fn serve(files: &'static str) {
                 let description = config.lines().find_map(|line| line.trim().strip_prefix("description "));
                 format!("Pid: {pid}\ndescription: {}\n", description.unwrap())
             }
-            ("reload", Ok(alert)) => {
-                fs::remove_file("haproxy.alert").unwrap();
+            ("reload", Ok(alert))
+                if Path::new(files).join(alert.split_whitespace().last().unwrap()).exists() =>
+            {
                 format!("Success=0\n--\n[ALERT] ({pid}) : {alert}")
             }
-            ("reload", Err(_)) => {
+            ("reload", _) => {
                 (config, pid) = (load(), pid + 1);
                 "Success=1\n".to_owned()
             }
