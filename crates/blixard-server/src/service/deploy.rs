@@ -202,7 +202,7 @@ async fn run(
         Effect::Real => resolved.deploy(None).await,
         Effect::ApplyPlan(id) => resolved.deploy(Some(&id)).await,
     };
-    follow(&call.server, &*hosts, &deployed.map_err(failed)?, &call.events).await
+    follow(&call.server, &*hosts, call.caller.grants(), &deployed.map_err(failed)?, &call.events).await
 }
 
 fn order(

@@ -299,13 +299,14 @@ impl DeploymentApi {
         }
         let server = self.server.clone();
         let hosts = Arc::clone(&self.hosts);
+        let grants = caller.grants().clone();
         let events = answers(EVENTS_QUEUED, move |events| async move {
             // Ignore a failed send: a caller that disconnects also drops this future.
             let _ = events.send(accepted).await;
             for text in notes {
                 let _ = events.send(DeployEvent { event: Some(Event::Message(Message { text })) }).await;
             }
-            deploy::follow(&server, &*hosts, &vms, &events).await
+            deploy::follow(&server, &*hosts, &grants, &vms, &events).await
         });
         let server = self.server.clone();
         let redacted = events.map(move |event| event.map(|event| deploy::redact(&server, &caller, event)));

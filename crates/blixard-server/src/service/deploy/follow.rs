@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use blixard_api::v1::deploy_event::{Addresses, Event, Finished};
 use blixard_api::v1::{DeployEvent, UnlistedVm};
+use blixard_core::access::redact::redact;
 use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
 use blixard_core::deploy::remainder;
+use blixard_core::model::access::Grants;
 use blixard_core::model::command::{DeployedVm, VmChange};
 use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, Vm};
@@ -44,13 +46,26 @@ struct Waiting {
 pub(crate) async fn follow(
     server: &Server,
     access: &dyn ConsoleAccess,
+    grants: &Grants,
     vms: &[DeployedVm],
     events: &Events,
 ) -> Result<(), Status> {
     let hosts = UnresponsiveHosts::default();
+    let followed = async {
+        let good = until_final(server, vms, &hosts, events).await?;
+        emit_unlisted(events, server.state.read(|state| kept_after_failure(state, vms))).await;
+        emit_messages(events, server.state.read(|state| remaining_differences(state, grants, vms))).await;
+        if good {
+            super::domains::report(server, vms, events).await;
+        }
+        super::serving::report(server, access, vms, events).await;
+        emit_addresses(server, vms, events).await;
+        emit(events, Event::Finished(Finished { good })).await;
+        Ok(())
+    };
     tokio::select! {
         biased;
-        ended = until_final(server, access, vms, &hosts, events) => ended,
+        ended = followed => ended,
         error = server.quorum_lost() => Err(error),
         () = hosts.watch(server, vms, events) => Err(Status::cancelled("the caller disconnected")),
     }
@@ -65,13 +80,13 @@ async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
     }
 }
 
+/// Returns whether every VM has succeeded.
 async fn until_final(
     server: &Server,
-    access: &dyn ConsoleAccess,
     vms: &[DeployedVm],
     hosts: &UnresponsiveHosts,
     events: &Events,
-) -> Result<(), Status> {
+) -> Result<bool, Status> {
     let mut changes = server.state.changes();
     let mut sent: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
     let mut since = Waiting::default();
@@ -91,16 +106,7 @@ async fn until_final(
         final_since = final_since.or(Some(now.boot)).filter(|_| is_final);
         // The leader is about to record the result, which may start a revert.
         if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
-            let good = stages.iter().all(|(_, stage, _)| stage.is_good());
-            emit_unlisted(events, server.state.read(|state| kept_after_failure(state, vms))).await;
-            emit_messages(events, server.state.read(|state| remaining_differences(state, vms))).await;
-            if good {
-                super::domains::report(server, vms, events).await;
-            }
-            super::serving::report(server, access, vms, events).await;
-            emit_addresses(server, vms, events).await;
-            emit(events, Event::Finished(Finished { good })).await;
-            return Ok(());
+            return Ok(stages.iter().all(|(_, stage, _)| stage.is_good()));
         }
         if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await {
             return Err(Status::unavailable("this server has stopped"));
@@ -207,14 +213,14 @@ fn fail_on_timeout(
 }
 
 /// What the VMs have kept or not got back, if their latest deployment has failed or is a rollback.
-fn remaining_differences(state: &ClusterState, vms: &[DeployedVm]) -> Vec<String> {
+fn remaining_differences(state: &ClusterState, grants: &Grants, vms: &[DeployedVm]) -> Vec<String> {
     let changed = vms.iter().filter(|deployed| deployed.change != VmChange::Unchanged);
     let latest =
         changed.filter_map(|deployed| state.latest_step(&deployed.vm)).max_by_key(|(number, ..)| *number);
     let notes = latest.into_iter().flat_map(|(number, record, _)| remainder::notes(state, number, record));
     notes
         .filter(|note| vms.iter().any(|deployed| deployed.vm.tenant() == note.vm.tenant()))
-        .map(|note| note.to_string())
+        .map(|note| redact(state, grants, &note.to_string()))
         .collect()
 }
 
@@ -244,6 +250,8 @@ mod tests {
     use crate::gate::tests::NoHosts;
     use crate::leader::leases::tests::bench::{Bench, OPEN};
 
+    static ADMIN: Grants = Grants { admin: true, roles: BTreeMap::new() };
+
     /// Places a VM on a host that never reports on it.
     fn placed(bench: &Bench) -> DeployedVm {
         let vm = bench.deployed_on(OPEN);
@@ -265,7 +273,7 @@ mod tests {
             DeployedVm { vm, generation: GenerationNumber(1), change: VmChange::Added }
         });
         let (events, mut received) = mpsc::channel(8);
-        follow(&bench.server, &NoHosts, &vms, &events).await.unwrap();
+        follow(&bench.server, &NoHosts, &ADMIN, &vms, &events).await.unwrap();
         let sent: Vec<_> = std::iter::from_fn(|| received.try_recv().ok()?.event).collect();
         let [.., Event::Addresses(addresses), Event::Finished(_)] = &sent[..] else { panic!("{sent:?}") };
         let [web] = &addresses.vms[..] else { panic!("{addresses:?}") };
@@ -282,7 +290,7 @@ mod tests {
             bench.pass(20_000).await;
             bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
         };
-        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &vms, &events), quorum_lost);
+        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &ADMIN, &vms, &events), quorum_lost);
         assert_eq!(ended.unwrap_err().code(), tonic::Code::Unavailable);
     }
 
@@ -293,7 +301,8 @@ mod tests {
         let address = "n2:7440".parse().unwrap();
         bench.log.append(Command::Membership(MembershipCommand::SetAddress { node: NodeId(OPEN), address }));
         let (events, mut reached) = mpsc::channel(8);
-        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &vms, &events), bench.pass(150_000));
+        let (ended, ()) =
+            tokio::join!(follow(&bench.server, &NoHosts, &ADMIN, &vms, &events), bench.pass(150_000));
         ended.unwrap();
         drop(events);
         let mut heard = Vec::new();
@@ -327,7 +336,7 @@ mod tests {
             assert_eq!((waits.stage(), reached.is_empty()), (v1::Stage::Placing, true));
             bench.pass(30_000).await;
         };
-        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &vms, &events), later);
+        let (ended, ()) = tokio::join!(follow(&bench.server, &NoHosts, &ADMIN, &vms, &events), later);
         ended.unwrap();
     }
 
@@ -338,7 +347,7 @@ mod tests {
         let (events, mut reached) = mpsc::channel(8);
         let for_long = async {
             tokio::select! {
-                ended = follow(&bench.server, &NoHosts, &vms, &events) => panic!("{ended:?}"),
+                ended = follow(&bench.server, &NoHosts, &ADMIN, &vms, &events) => panic!("{ended:?}"),
                 () = bench.pass(150_000) => {}
             }
         };
