@@ -1,4 +1,4 @@
-//! Warns of the guards and backups that a deployment removes or weakens.
+//! Warns of the guards and backups that a deployment removes or weakens, and of the VMs that another flake loses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use blixard_types::spec::Backup;
 
 use crate::model::command::{DeployRollout, Note};
 use crate::model::ingress::{Cover, Guard, Ingress};
-use crate::model::{ClusterState, Feature};
+use crate::model::{ClusterState, Feature, FlakeIdentity};
 use crate::rules::groups::workloads_of;
 use crate::rules::settings::wider;
 
@@ -38,7 +38,7 @@ pub fn warnings(state: &ClusterState, vms: &BTreeSet<VmId>, rollout: &DeployRoll
     let caveat = if state.has(Feature::SettingsHistory) {
         ""
     } else {
-        "; it will not come back after a revert or a rollback until every server is upgraded"
+        "; it will not come back after a revert or a rollback, because state machine version 12 is not active yet"
     };
     for ((workload, port), guards) in lost_guards(state, &after, &successors, &rollout.data.pruned) {
         let defined = after.defined_guards(&workload, &port);
@@ -51,6 +51,19 @@ pub fn warnings(state: &ClusterState, vms: &BTreeSet<VmId>, rollout: &DeployRoll
         }
     }
     found.into_iter().map(|(vm, text)| Note { vm, text, is_warning: true }).collect()
+}
+
+/// Warns of each VM or group that passes to `flake` from another one.
+pub fn take_overs(state: &ClusterState, vms: &BTreeSet<VmId>, flake: FlakeIdentity<'_>) -> Vec<Note> {
+    let foreign = state.vms.iter().filter(|(id, vm)| vms.contains(id) && !flake.matches(vm.flake()));
+    let owners: BTreeMap<_, _> = foreign.map(|(id, vm)| (state.workload_of(id), vm)).collect();
+    let mut notes = Vec::new();
+    for (workload, vm) in owners {
+        let owner = vm.named.as_ref().map_or_else(|| vm.source.to_string(), |named| named.name.to_string());
+        let text = format!("it is taken over from the flake {owner}, and no rollback gives it back");
+        notes.push(Note { vm: workload.clone(), text, is_warning: true });
+    }
+    notes
 }
 
 fn backup_loss(before: &Backup, after: Option<&Backup>) -> Option<&'static str> {

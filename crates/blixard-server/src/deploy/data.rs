@@ -70,6 +70,9 @@ impl Resolved {
                 notes::of(&then, vms, &flake.rollout.data, &self.gone(state, flake).unwrap_or_default());
             let mut warnings = losses::warnings(&then, &flake.vms, &flake.rollout);
             warnings.extend(references::dangling(&then, &refusals::specs(vms), &flake.rollout).warnings);
+            if self.order.is_preview {
+                warnings.extend(losses::take_overs(state, &flake.vms, flake.identity()));
+            }
             found.notes.splice(..0, warnings);
             Ok::<_, Rejection>(found)
         })?;
