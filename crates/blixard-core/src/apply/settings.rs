@@ -118,9 +118,13 @@ impl ClusterState {
     /// Moves the kept guards of a VM to its step, with a copy of any kept backup.
     fn release_kept(&mut self, id: &VmId) {
         let workload = self.workload_of(id).clone();
-        let guards = self.ingress.kept.remove(&workload).unwrap_or_default();
+        // An outgoing VM has the guards of its successor, which a later deployment has added.
+        let released = if self.is_outgoing(id) { None } else { self.ingress.kept.remove(&workload) };
+        let mut guards = released.unwrap_or_default();
         let protection = self.settings_in_force(id).rollout.protection;
         let Some((number, _, step)) = self.latest_step(id) else { return };
+        let former = step.renamed.as_ref().map(|renamed| self.workload_of(&renamed.from));
+        guards.extend(former.and_then(|former| self.ingress.kept.get(former)).into_iter().flatten().cloned());
         let generations = step
             .before
             .into_iter()

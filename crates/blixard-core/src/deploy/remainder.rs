@@ -16,17 +16,16 @@ pub fn notes(state: &ClusterState, number: u64, record: &Deployment) -> Vec<Note
         return Vec::new();
     }
     let workloads: BTreeSet<_> = record.vms().map(|id| state.workload_of(id)).collect();
-    // A path that goes back may leave its guard with a VM that has no step.
+    // A URL that changes hands may leave its guard with a VM that has no step.
     let domains: BTreeSet<_> = workloads
         .iter()
         .flat_map(|workload| state.ingress.claims_of(workload))
         .map(|site| site.domain)
         .collect();
-    let neighbours = state
-        .ingress
-        .kept
-        .keys()
-        .filter(|workload| state.ingress.claims_of(workload).any(|site| domains.contains(site.domain)));
+    let neighbours = state.ingress.kept.keys().filter(|workload| {
+        state.vms_of_workload(workload).any(|(_, vm)| vm.flake().matches(record.flake()))
+            || state.ingress.claims_of(workload).any(|site| domains.contains(site.domain))
+    });
     let mut notes = Vec::new();
     for workload in neighbours.chain(workloads).collect::<BTreeSet<_>>() {
         let is_current = state.vms_of_workload(workload).all(|(_, vm)| vm.rollout.deployment <= Some(number));

@@ -11,7 +11,7 @@ use blixard_types::{RequestId, VmId};
 use super::spec_diff::{SpecChange, compare_definitions};
 use crate::model::command::{Command, Envelope, RolloutCommand};
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Principal};
+use crate::model::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Principal, Vm};
 use crate::time::UnixMillis;
 
 /// Returns the record that a rollback would create now, with what it would keep as its notes. `state` is a copy that is
@@ -197,6 +197,10 @@ impl Undone {
                 renamed.extend([from, to]);
             }
         }
+        let stays = |vm: &Vm| vm.deletion == Deletion::Keep && !vm.rollout.held && state.runs_once(vm);
+        let tasks =
+            renamed.iter().filter(|id| !state.is_outgoing(id) && state.vms.get(**id).is_some_and(stays));
+        left.extend(tasks.map(|&id| NotRestored::Task(id.clone())));
         for (id, existed) in existed.into_iter().filter(|(id, _)| !renamed.contains(id)) {
             let vm = state.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep);
             let (change, group) = match (existed, vm) {

@@ -1,10 +1,13 @@
 //! Compares two stored definitions in the terms of a flake, and finds the changes that restart the guest.
 
+use std::collections::BTreeSet;
+
 use blixard_model::definition::Difference;
 use blixard_model::{Settings, codec};
 use blixard_types::{Spec, VmId};
 use serde_json::{Value, json};
 
+use crate::model::ingress::Ingress;
 use crate::model::{ClusterState, Feature};
 use crate::rules::switch::boot_view;
 
@@ -73,7 +76,8 @@ pub(super) fn kept(state: &ClusterState, workload: &VmId, settings: &Settings) -
     if !aliases.is_empty() {
         changes.push(change("kept.dnsNames".to_owned(), json!(aliases), Value::Null));
     }
-    for site in state.ingress.claims_of(workload) {
+    let wanted: BTreeSet<_> = Ingress::of(workload, settings).claims().map(|site| site.location()).collect();
+    for site in state.ingress.claims_of(workload).filter(|site| wanted.contains(&site.location())) {
         changes.extend(
             state
                 .ingress

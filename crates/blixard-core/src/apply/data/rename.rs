@@ -61,7 +61,7 @@ impl ClusterState {
         self.data.key_names.retain(|id, name| id != name);
         for (name, mut snapshot) in self.data.snapshots.remove(from).unwrap_or_default() {
             snapshot.origin = snapshot.origin.or_else(|| Some(from.clone())).filter(|origin| origin != to);
-            // Each VM counts its own generations.
+            // No rollback renames a VM and restores its data in one step.
             snapshot.generation = None;
             self.add_snapshot(to, name, snapshot);
         }

@@ -1,5 +1,7 @@
 //! The stages of a [`Handover`].
 
+use std::collections::BTreeSet;
+
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::apply::ApplyContext;
@@ -122,11 +124,13 @@ impl ClusterState {
         {
             vm.rollout.held = false;
         }
-        self.rollouts.pruned.remove(old);
-        if !self.has(Feature::SettingsHistory)
-            || self.vms.get(old).is_some_and(|vm| vm.deletion == Deletion::Keep)
-        {
-            self.record_kept(old, context);
+        if !self.is_pruned_without(old, &successors) {
+            self.rollouts.pruned.remove(old);
+            if !self.has(Feature::SettingsHistory)
+                || self.vms.get(old).is_some_and(|vm| vm.deletion == Deletion::Keep)
+            {
+                self.record_kept(old, context);
+            }
         }
         // A host that was told to stop the VM may already have done so.
         if self.blocker(old).is_some() {
@@ -137,6 +141,13 @@ impl ClusterState {
                 self.fail_open_step(id, format!("{old} keeps its place"));
             }
         }
+    }
+
+    /// Whether a later deployment prunes the old VM and has none of its successors, so that their result does not matter.
+    fn is_pruned_without(&self, old: &VmId, successors: &BTreeSet<VmId>) -> bool {
+        let pruner = self.rollouts.pruned.get(old).and_then(|number| self.rollouts.deployments.get(number));
+        self.has(Feature::SettingsHistory)
+            && pruner.is_some_and(|record| !successors.iter().any(|id| record.steps.contains_key(id)))
     }
 
     /// Completes the handovers at once. Only for the copy of the state on which a dry run works.

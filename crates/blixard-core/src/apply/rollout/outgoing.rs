@@ -111,13 +111,14 @@ impl ClusterState {
             // Pruning only the new VM of a rename in progress would bring the old one back.
             let heir = self.rollouts.handovers.get(old).and_then(|handover| handover.heir.as_ref());
             if is_own
-                && heir.is_none_or(|heir| self.has(Feature::SettingsHistory) && data.pruned.contains(heir))
+                && heir.is_none_or(|heir| self.has(Feature::SettingsHistory) && !defined.contains_key(heir))
             {
                 let pruner = self.rollouts.pruned.entry(old.clone()).or_insert(number);
-                // An earlier deployment that has failed will not prune the VM.
-                let has_failed =
-                    self.rollouts.deployments.get(pruner).is_some_and(|record| record.failure.is_some());
-                if has_failed && self.machine_version.has(Feature::SettingsHistory) {
+                // An earlier deployment will not prune the VM if it has failed, or if it waits for a VM that is now removed.
+                let is_in_doubt = self.rollouts.deployments.get(pruner).is_some_and(|record| {
+                    record.failure.is_some() || record.steps.keys().any(|id| !defined.contains_key(id))
+                });
+                if is_in_doubt && self.machine_version.has(Feature::SettingsHistory) {
                     *pruner = number;
                 }
             }
@@ -175,6 +176,12 @@ impl ClusterState {
             self.check_not_renaming(old)?;
             self.revert_handover(old, context);
             self.rollouts.handovers.remove(old);
+            if let Some(heir) = &own.heir
+                && data.renames.get(heir) != Some(old)
+                && self.has(Feature::SettingsHistory)
+            {
+                self.drop_inherited_history(heir);
+            }
             // Nothing would keep them from starting beside the VM that they have failed to replace.
             for id in own.successors.iter().filter(|id| !defined.contains_key(id)) {
                 let would_start_empty =

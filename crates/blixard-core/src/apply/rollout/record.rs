@@ -73,8 +73,16 @@ impl ClusterState {
         id: &VmId,
         unfinished: &impl Deref<Target = BTreeSet<&'a VmId>>,
     ) -> Option<GenerationNumber> {
-        let vm = self.vms.get(id).filter(|vm| !vm.rollout.held)?;
+        let vm = self.vms.get(id).filter(|vm| !vm.rollout.held || self.is_scaled_to_zero(id))?;
         self.revert_point(id).filter(|_| unfinished.contains(self.workload_of(id))).or(Some(vm.target))
+    }
+
+    /// Whether a held VM is the replica that keeps its group's generations, which a revert or a rollback can return to.
+    fn is_scaled_to_zero(&self, id: &VmId) -> bool {
+        self.has(Feature::SettingsHistory)
+            && self
+                .latest_step(id)
+                .is_some_and(|(_, record, step)| record.kind == DeploymentKind::Scale && !step.reverts)
     }
 
     /// The workloads that a deployment in progress may still update or revert. The set is computed on first use, because

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Settings;
 use blixard_types::{GenerationNumber, VmId};
 
 use super::record::new_step;
@@ -11,7 +12,7 @@ use crate::model::ingress::{Cover, Ingress, store};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
     ClusterState, Deletion, Deployment, Feature, FormerName, Generation, HandoverStage, Renamed, Run, Step,
-    StepPhase, Unplaced, Vm,
+    StepPhase, TaskRun, Unplaced, Vm,
 };
 
 impl ClusterState {
@@ -35,10 +36,17 @@ impl ClusterState {
         generations
     }
 
+    /// The ended runs of a task. One in progress stays with the old name.
+    fn runs_to_pass(&self, old: &VmId) -> Vec<TaskRun> {
+        let runs = self.vms.get(old).into_iter().flat_map(|vm| &vm.task.runs);
+        runs.filter(|run| run.end.is_some()).cloned().collect()
+    }
+
     /// Gives a VM that is about to be defined the history of its old name. The numbers stay the same, so a VM that is left
     /// from a failed rename loses its own if the old VM has been updated since.
     pub(in crate::apply) fn inherit_generations(&mut self, old: &VmId, new: &VmId, context: ApplyContext) {
         let generations = self.generations_to_pass(old);
+        let runs = self.runs_to_pass(old);
         let Some((number, newest)) = generations.last_key_value() else { return };
         let is_outdated = |vm: &&mut Vm| {
             vm.generations.get(number).is_none_or(|known| known.revision != newest.revision)
@@ -46,9 +54,19 @@ impl ClusterState {
         };
         if let Some(vm) = self.vms.get_mut(new).filter(is_outdated) {
             vm.generations = generations;
+            vm.task.runs = runs;
             vm.target = GenerationNumber(0);
         }
         self.share_names(old, new, context);
+    }
+
+    /// A VM that is left from an undone rename must not be rolled back into the VM that it failed to replace.
+    pub(super) fn drop_inherited_history(&mut self, id: &VmId) {
+        let Some(vm) = self.vms.get_mut(id) else { return };
+        let in_use = [Some(vm.target), vm.run.generation(), vm.booted];
+        vm.generations
+            .retain(|number, generation| generation.former.is_none() || in_use.contains(&Some(*number)));
+        vm.task.runs.retain(|run| run.end.is_none() || vm.generations.contains_key(&run.generation));
     }
 
     /// A task that has succeeded does not run again if only its name changes.
@@ -115,15 +133,22 @@ impl ClusterState {
             let Some(names) = self.former_names(&workload, &former, record) else { continue };
             let rules = self.rollouts.settings.get(&workload).cloned().unwrap_or_default();
             store(&mut self.rollouts.settings, &former.workload, rules);
+            // The replicas share their ports and their quota, so all give way before any is checked.
+            for (current, restored) in &names {
+                self.begin_rename_back(current, restored)?;
+            }
+            let mut goal = None;
             for (current, restored) in names {
                 let Some(step) = record.steps.remove(&current) else { continue };
                 self.rename_back(&current, &restored, &former.workload, step.after, context)?;
+                goal = Some(self.settings_of(self.generation(&restored, step.after)?).clone());
                 let renamed = self.rename_in_progress(&restored);
                 record
                     .steps
                     .insert(restored, Step { renamed, ..new_step(None, step.after, StepPhase::Waiting) });
                 record.removed.push(current);
             }
+            self.share_guards(&workload, &former.workload, &goal.unwrap_or_default(), context);
         }
         Ok(())
     }
@@ -150,16 +175,37 @@ impl ClusterState {
         for (id, vm) in self.vms_of_workload(workload).filter(|(_, vm)| vm.deletion == Deletion::Keep) {
             let index = id.name().as_str().strip_prefix(workload.name().as_str())?;
             let restored: VmId = format!("{}{index}", former.workload).parse().ok()?;
-            // The old VM may still be shutting down.
+            // The old VM may still be shutting down, or be left from a rollback that has failed.
             let is_predecessor = self.predecessors(id).any(|(old, _)| *old == restored);
-            let is_free = !self.has_data(&restored) && (is_predecessor || !self.vms.contains_key(&restored));
+            let is_left = self.is_left_by_rename(id, &restored);
+            let is_free =
+                !self.has_data(&restored) && (is_predecessor || is_left || !self.vms.contains_key(&restored));
             let has_same_form = vm.rollout.group.is_some() == (former.vm != former.workload);
             if !is_free || !has_same_form || !record.steps.contains_key(id) {
                 return None;
             }
             names.insert(id.clone(), restored);
         }
-        (!self.holds_domains(&former.workload)).then_some(names)
+        let is_left = |holder: &VmId| names.keys().any(|id| self.is_left_by_rename(id, holder));
+        let is_held = self
+            .vms_of_workload(&former.workload)
+            .any(|(holder, vm)| vm.deletion == Deletion::Keep && !is_left(holder));
+        (!is_held).then_some(names)
+    }
+
+    /// Whether `heir` is the stopped VM that an undone rename of `id` has left.
+    fn is_left_by_rename(&self, id: &VmId, heir: &VmId) -> bool {
+        let handover = self.rollouts.handovers.get(id).filter(|handover| handover.is_reverted());
+        handover.is_some_and(|handover| handover.heir.as_ref() == Some(heir))
+            && self.vms.get(heir).is_some_and(|vm| vm.rollout.held && vm.run.host().is_none())
+    }
+
+    fn begin_rename_back(&mut self, current: &VmId, restored: &VmId) -> Result<(), Rejection> {
+        self.check_rename(current, restored, self.existing_vm(current)?.flake())?;
+        self.rollouts.handovers.remove(restored);
+        self.rollouts.handovers.remove(current);
+        self.begin_rename(current, restored);
+        Ok(())
     }
 
     fn rename_back(
@@ -171,10 +217,6 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), Rejection> {
         let present = self.existing_vm(current)?.clone();
-        self.check_rename(current, restored, present.flake())?;
-        self.rollouts.handovers.remove(restored);
-        self.rollouts.handovers.remove(current);
-        self.begin_rename(current, restored);
         let definition = self.definition_of(restored, self.generation(current, goal)?)?;
         if self.excludes(current, &definition.spec) {
             self.stop_for(current, restored);
@@ -183,6 +225,7 @@ impl ClusterState {
             self.vms.remove(restored).unwrap_or_else(|| new_vm(present.source.clone(), self.retired_epoch));
         self.check_definitions(&[definition])?;
         vm.generations = self.generations_to_pass(current);
+        vm.task.runs = self.runs_to_pass(current);
         vm.target = GenerationNumber(0);
         vm.named = present.named;
         vm.desired = present.desired;
@@ -194,14 +237,23 @@ impl ClusterState {
         self.settle_data_settings(restored, context);
         self.pass_protection(current, restored, context);
         self.share_names(current, restored, context);
-
-        self.ingress.routed.remove(workload);
-        self.ingress.set_routes(workload, &blixard_model::Settings::default());
-        self.ingress.revision = context.revision;
-        let routes = Ingress::of(workload, self.settings_of(self.generation(restored, goal)?));
-        let mut exposures = self.ingress.exposures(&routes, Cover::AnyGuard);
-        exposures.retain(|exposure| exposure.from == *self.workload_of(current));
-        self.keep_guards(exposures);
         Ok(())
+    }
+
+    /// Gives each workload of a rename that goes back the guards of the other. They stay if the rollback is aborted.
+    fn share_guards(&mut self, current: &VmId, restored: &VmId, goal: &Settings, context: ApplyContext) {
+        self.ingress.routed.remove(restored);
+        self.ingress.set_routes(restored, &Settings::default());
+        self.ingress.revision = context.revision;
+        // The guards that this rollback has just given back are not in force yet.
+        for guard in self.ingress.kept.get(current).cloned().unwrap_or_default() {
+            guard.add_to(self.ingress.kept.entry(restored.clone()).or_default());
+        }
+        let routes = Ingress::of(restored, goal);
+        let mut exposures = self.ingress.exposures(&routes, Cover::AnyGuard);
+        exposures.retain(|exposure| exposure.from == *current);
+        let returning = routes.exposures(&self.ingress, Cover::AnyGuard);
+        exposures.extend(returning.into_iter().filter(|exposure| exposure.to == *current));
+        self.keep_guards(exposures);
     }
 }

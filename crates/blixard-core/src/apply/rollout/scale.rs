@@ -12,8 +12,8 @@ use crate::model::command::{DeployedVm, Outcome, VmChange};
 use crate::model::data::{BackupStatus, Protected};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
-    ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Generation, HealthHistory, RolloutChange,
-    StepPhase, Vm, VmRollout,
+    ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Feature, Generation, HealthHistory,
+    RolloutChange, StepPhase, Vm, VmRollout,
 };
 
 impl ClusterState {
@@ -69,7 +69,14 @@ impl ClusterState {
     /// The replica whose target generation the new ones get: the first that has been healthy on it.
     fn scaling_model(&self, group: &VmId) -> Result<Vm, Rejection> {
         let replicas = self.replicas_of(group);
-        for (id, _) in &replicas {
+        for (id, vm) in &replicas {
+            // The deployment that renames or prunes the group would miss a replica that is added now.
+            if self.has(Feature::SettingsHistory) && self.is_outgoing(id) {
+                let mut open = self.rollouts.deployments.iter().filter(|(_, record)| record.is_open());
+                if let Some((&number, _)) = open.rfind(|(_, record)| record.flake().matches(vm.flake())) {
+                    return Err(RolloutRejection::ScalesDuringRollout { group: group.clone(), number }.into());
+                }
+            }
             if let Some((number, record, _)) = self.latest_step(id)
                 && record.is_open()
                 && record.kind != DeploymentKind::Scale

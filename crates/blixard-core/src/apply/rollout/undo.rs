@@ -21,6 +21,20 @@ fn has_succeeded(deployment: &Deployment) -> bool {
     deployment.end.is_some_and(|end| end.result == DeploymentResult::Succeeded)
 }
 
+/// The protection that a VM had kept until the first of these deployments succeeded for it, under any of its names.
+fn released_by<'a>(id: &VmId, undone: &[&'a Deployment]) -> Option<&'a Released> {
+    let mut name = id;
+    let mut released = None;
+    for record in undone.iter().rev() {
+        let Some(step) = record.steps.get(name).filter(|step| name != id || !step.deleted) else { continue };
+        if step.released.is_some() || record.kind == DeploymentKind::Deploy && has_succeeded(record) {
+            released = step.released.as_deref();
+        }
+        name = step.renamed.as_ref().filter(|_| !step.reverts).map_or(name, |renamed| &renamed.from);
+    }
+    released
+}
+
 /// Where a VM was before some deployments. It has no generation if one of them added it.
 struct Start {
     generation: Option<GenerationNumber>,
@@ -109,10 +123,8 @@ impl ClusterState {
         let nothing = to.map_or(RolloutRejection::NothingToUndo { number: from }, |number| {
             RolloutRejection::AlreadyThere { number }
         });
-        let first_step =
-            |id: &VmId| undone.iter().find_map(|record| record.steps.get(id).filter(|step| !step.deleted));
         let released =
-            goals.keys().filter_map(|id| Some((id.clone(), *first_step(id)?.released.clone()?))).collect();
+            goals.keys().filter_map(|id| Some((id.clone(), released_by(id, &undone)?.clone()))).collect();
         self.begin_rollback(record, &goals, &released, context)?.ok_or_else(|| nothing.into())
     }
 

@@ -125,5 +125,5 @@ fn rollback_of_a_guard_and_a_name_matches_golden_digests() {
     log.extend(running(site(&[])));
     log.extend([Command::Deploy(renamed), place("pg", 1, 1), report(1, 2, "pg", 1, healthy)]);
     log.extend([Advance, Rollback { to: None }].map(Command::Rollout));
-    insta::assert_snapshot!(digest_at(12, log), @"sha256-v+DihN2wZVErbm4dt0zPsK1EHsGkgDcHsyTsuaEmTJM=");
+    insta::assert_snapshot!(digest_at(12, log), @"sha256-LuIuk5w8SzMUPbGSB2j3Rge0b8t2x5GhjiQS4zcUj2k=");
 }

@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::deploy::rollback::{NotRestored, Undone};
 use crate::deploy::{references, remainder};
 use crate::fixture::{desired, register, vm};
-use crate::model::{Desired, Role};
+use crate::model::{Desired, Role, RunResult};
 use crate::network::names::Resolved;
 use crate::problems::Kind;
 
@@ -434,6 +435,112 @@ fn renamed_task_does_not_run_again() {
     let mut world = World::with(&[("web", "first", json!({ "kind": "task" }))]);
     world.deploy(&[("job", "first", json!({ "kind": "task", "renamedFrom": "web" }))]);
     assert_eq!((world.boots, world.state().vms.len()), (1, 1));
+    let results: Vec<_> =
+        world.cluster.vm("job").task.runs.iter().map(|run| run.end.clone().unwrap().result).collect();
+    assert_eq!(results, [RunResult::Succeeded]);
+    assert_eq!(Undone { from: 2, to: None }.not_restored(world.state()), [NotRestored::Task(vm("job"))]);
+}
+
+#[test]
+fn group_without_replicas_keeps_its_way_back() {
+    let group = |runner| [("web", runner, site("", r#""replicas": 2,"#))];
+    for runner in ["broken", "third"] {
+        let mut world = World::with(&group("first"));
+        world.deploy(&group("second"));
+        world.roll_back();
+        world.submit(Command::Rollout(RolloutCommand::Scale { group: vm("web"), replicas: 0 })).unwrap();
+        world.finish();
+        world.deploy(&group(runner));
+        if runner == "third" {
+            world.roll_back();
+        }
+        assert!(world.running().starts_with("web-0:1"), "{runner}: {}", world.running());
+    }
+}
+
+#[test]
+fn vm_left_from_a_failed_rename_loses_the_inherited_generations() {
+    let web = ("web", "first", site("", ""));
+    let mut world = World::with(std::slice::from_ref(&web));
+    world.deploy(&[("shop", "broken", site("", FROM_WEB))]);
+    let both = [web, ("shop", "other", site(r#", "domains": ["b.test"]"#, ""))];
+    assert!(world.changes(&both).iter().all(|key| !key.starts_with("servedBy")));
+    world.deploy(&both);
+    let rollback = Command::Rollout(RolloutCommand::RollbackVm { vm: vm("shop"), generation: None });
+    world.cluster.refuses(rollback, "no earlier generation");
+}
+
+#[test]
+fn released_guard_returns_across_a_rename_or_a_failure() {
+    let later: [&[Written<'_>]; 3] = [
+        &[("shop", "third", site("", FROM_WEB))],
+        &[("web", "broken", site("", "")), ("web", "third", site("", ""))],
+        &[("web", "third", site("", "")), ("shop", "third", site("", FROM_WEB))],
+    ];
+    for versions in later {
+        let mut world = World::with(&[sso(), ("web", "first", site("", ""))]);
+        world.deploy(&[sso(), ("web", "second", site(AUTH, ""))]);
+        world.roll_back();
+        for version in versions {
+            world.deploy(&[sso(), version.clone()]);
+        }
+        assert!(world.reached("/").is_some(), "{versions:?}");
+        let notes = world.undo(RolloutCommand::Rollback { to: Some(3) });
+        assert_eq!((world.reached("/"), world.running().as_str()), (None, "sso:1 web:1"), "{versions:?}");
+        assert!(notes.contains("keeps the guard"), "{notes}");
+    }
+}
+
+#[test]
+fn renamed_group_with_a_published_port_is_rolled_back() {
+    let group = |keys: &str| site(r#", "publish": 8080"#, &format!(r#"{keys} "replicas": 2,"#));
+    let mut world = World::with(&[("web", "first", group(""))]);
+    world.deploy(&[("shop", "second", group(FROM_WEB))]);
+    world.roll_back();
+    assert_eq!(world.running(), "web-0:1 web-1:1");
+}
+
+#[test]
+fn repeated_rollback_of_a_rename_restores_the_name() {
+    for keys in ["", DISK] {
+        let mut world = World::with(&[("web", "first", site("", keys))]);
+        world.deploy(&[("shop", "second", site("", &format!("{keys}{FROM_WEB}")))]);
+        world.submit(Command::Rollout(RolloutCommand::Rollback { to: None })).unwrap();
+        world.control(Control::Abort).unwrap();
+        world.finish();
+        assert_eq!(world.running(), "shop:2", "{keys}");
+        assert_eq!(world.roll_back(), "");
+        assert_eq!(
+            (world.running().as_str(), world.reached("/").unwrap().as_str()),
+            ("web:1", "web"),
+            "{keys}"
+        );
+    }
+}
+
+#[test]
+fn outgoing_group_cannot_be_scaled() {
+    for keys in [FROM_WEB, ""] {
+        let mut world = World::with(&[("web", "first", site("", CANARY))]);
+        world.begin(&[("shop", "second", site("", &format!("{CANARY}{keys}")))]);
+        let scale = Command::Rollout(RolloutCommand::Scale { group: vm("web"), replicas: 4 });
+        world.cluster.refuses(scale, "while deployment 2 updates it");
+    }
+}
+
+#[test]
+fn rollback_names_a_guard_that_passes_to_another_vm() {
+    let elsewhere = r#", "domains": ["b.test"]"#;
+    let guarded_elsewhere = format!("{AUTH}{elsewhere}");
+    let mut world = World::with(&[
+        sso(),
+        ("wiki", "first", site(&guarded_elsewhere, "")),
+        ("web", "first", site("", "")),
+    ]);
+    world.deploy(&[sso(), ("wiki", "first", site(AUTH, "")), ("web", "broken", site(elsewhere, ""))]);
+    let notes = world.roll_back();
+    assert_eq!(world.reached("/"), None);
+    assert!(notes.contains("default/web: port http keeps the guard `auth` (VM sso) on a.test"), "{notes}");
 }
 
 #[test]

@@ -90,6 +90,16 @@ pub(super) fn urls(map: &NetworkMap) -> BTreeMap<String, bool> {
         .collect()
 }
 
+/// The keys of [`urls`] that these workloads serve.
+pub(super) fn urls_of(map: &NetworkMap, workloads: &BTreeSet<VmId>) -> BTreeSet<String> {
+    let all = map.sites.keys().flat_map(|domain| PATHS.map(|path| (domain, path)));
+    all.filter(|(domain, path)| {
+        route_of(map, domain, path).is_some_and(|route| workloads.contains(&route.workload))
+    })
+    .map(|(domain, path)| format!("{domain}{path}"))
+    .collect()
+}
+
 /// Each VM's definition in force, with its further guards and names.
 pub(super) fn definitions(state: &ClusterState) -> BTreeMap<VmId, Value> {
     let kept = state.vms.iter().filter(|(id, vm)| vm.deletion == Deletion::Keep && state.owner_of(id) == *id);

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
 use serde_json::{Value, json};
 
@@ -21,11 +22,19 @@ use crate::network::map::NetworkMap;
 use crate::network::names::Resolved;
 
 const STEPS_PER_SEED: u64 = 20;
+/// For each kind of fault.
+const TRACES_SHOWN: usize = 5;
 /// Sequences with a rare combination.
-const RARE_SEEDS: [u64; 3] = [
-    36,  // an abort that cannot revert its VM
-    126, // pruning after a deployment that has failed to
-    161, // pruning during a rename
+const RARE_SEEDS: [u64; 9] = [
+    36,   // an abort that cannot revert its VM
+    126,  // pruning after a deployment that has failed to
+    161,  // pruning during a rename
+    244,  // an earlier deployment succeeds while a rename adds a guard
+    1060, // pruning while the new VM of a rename becomes surplus
+    1587, // pruning after a deployment whose VM becomes surplus
+    2754, // pruning a retiring VM
+    1075, // pruning during a rename that then fails
+    3564, // aborting the rollback of a rename
 ];
 const UNRECORDED: &str = "a change has no deployment";
 const UNGUARDED: &str = "undoing leaves a guarded URL without a guard";
@@ -164,18 +173,33 @@ impl User {
                 return;
             }
         };
-        let others_are_open =
-            self.world.state().rollouts.deployments.range(..latest).any(|(_, record)| record.is_open());
-        let only_undoes = self.world.is_at_rest()
-            || !others_are_open && matches!(command, RolloutCommand::Control { control: Control::Abort, .. });
+        let was_at_rest = self.world.is_at_rest();
+        let is_abort = matches!(command, RolloutCommand::Control { control: Control::Abort, .. });
+        let aborted = if is_abort { self.workloads_to_abort() } else { BTreeSet::new() };
+        let mut affected = oracle::urls_of(self.world.tracker.map(), &aborted);
         if self.world.submit(Command::Rollout(command.clone())).is_ok() {
             self.trace.push(format!("{command:?}"));
             self.wait();
-            let opened = urls(self.world.tracker.map())
-                .into_iter()
-                .find(|(url, is_open)| *is_open && before.get(url) == Some(&false));
-            self.world.oracle.require(!only_undoes || opened.is_none(), UNGUARDED, || format!("{opened:?}"));
+            affected.extend(oracle::urls_of(self.world.tracker.map(), &aborted));
+            let opened = urls(self.world.tracker.map()).into_iter().find(|(url, is_open)| {
+                *is_open && before.get(url) == Some(&false) && (was_at_rest || affected.contains(url))
+            });
+            self.world.oracle.require(opened.is_none(), UNGUARDED, || format!("{opened:?}"));
         }
+    }
+
+    /// The workloads that only an abort of the latest deployment would change. The guard of another workload may end with
+    /// a generation that is already stopping, and so may one that a revert in progress has put on an earlier domain.
+    fn workloads_to_abort(&self) -> BTreeSet<VmId> {
+        let state = self.world.state();
+        let (latest, record) = self.world.latest();
+        if record.failure.is_some()
+            || state.rollouts.deployments.range(..latest).any(|(_, earlier)| earlier.is_open())
+        {
+            return BTreeSet::new();
+        }
+        let renamed = record.steps.values().filter_map(|step| Some(&step.renamed.as_ref()?.from));
+        record.vms().chain(renamed).map(|id| state.workload_of(id).clone()).collect()
     }
 
     /// Many commands meet the work of the previous one.
@@ -290,8 +314,7 @@ impl User {
             oracle.require(state.vms[new].generations.len() > 1, NAME, || format!("{old} to {new}"));
         }
         for (workload, settings) in &deploy.rollout.data.settings {
-            let resolve =
-                |name: &blixard_types::VmId| tracker.map().resolve(workload, &[name.name().as_str()]);
+            let resolve = |name: &VmId| tracker.map().resolve(workload, &[name.name().as_str()]);
             if let (Some(old), found @ Resolved::Addresses(_)) = (&settings.renamed_from, resolve(workload)) {
                 oracle.require(state.holds_domains(old) || resolve(old) == found, NAME, || old.to_string());
             }
@@ -321,9 +344,9 @@ impl User {
     }
 }
 
-/// The shortest trace for each kind of fault.
-fn faults(version: u32, seeds: impl Iterator<Item = u64>) -> BTreeMap<&'static str, String> {
-    let mut found: BTreeMap<_, String> = BTreeMap::new();
+/// The traces for each kind of fault.
+fn faults(version: u32, seeds: impl Iterator<Item = u64>) -> BTreeMap<&'static str, Vec<String>> {
+    let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for seed in seeds {
         let mut user = User {
             world: World::new(version),
@@ -337,9 +360,7 @@ fn faults(version: u32, seeds: impl Iterator<Item = u64>) -> BTreeMap<&'static s
             user.act();
             let Some((fault, detail)) = user.world.oracle.fault.take() else { continue };
             let trace = format!("{fault}: {detail}\nseed {seed}\n{}\n\n", user.trace.join("\n"));
-            if found.get(fault).is_none_or(|known| trace.len() < known.len()) {
-                found.insert(fault, trace);
-            }
+            found.entry(fault).or_default().push(trace);
             // A released version has frequent faults, which must not hide the others.
             if version == SUPPORTED_VERSIONS.newest.0 {
                 break;
@@ -355,7 +376,11 @@ fn no_sequence_of_deployments_breaks_a_plan_or_a_rollback() {
     let first = setting("BLIXARD_MODEL_SEED", 0);
     let seeds = first..first + setting("BLIXARD_MODEL_STEPS", 600) / STEPS_PER_SEED;
     let found = faults(SUPPORTED_VERSIONS.newest.0, seeds.chain(RARE_SEEDS));
-    assert!(found.is_empty(), "{}", found.into_values().collect::<String>());
+    let shortest = |mut traces: Vec<String>| {
+        traces.sort_by_key(String::len);
+        traces.into_iter().take(TRACES_SHOWN)
+    };
+    assert!(found.is_empty(), "{}", found.into_values().flat_map(shortest).collect::<String>());
 }
 
 #[test]
