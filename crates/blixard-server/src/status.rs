@@ -184,7 +184,8 @@ const DAEMON_HINT: &str = "see `journalctl -u blixardd` for details";
 
 pub(crate) fn linearize(error: &LinearizeError) -> Status {
     let text = error.to_string();
-    let or_stale = |hint| format!("{hint}; a command that has `--stale` can read this server's last known state");
+    let or_stale =
+        |hint| format!("{hint}; a command that has `--stale` can read this server's last known state");
     match error {
         LinearizeError::NotLeader { .. } => Status::unavailable(text),
         LinearizeError::NoQuorum => with_hint(Status::unavailable(text), &or_stale(QUORUM_HINT)),

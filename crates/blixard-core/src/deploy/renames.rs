@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::VmId;
 
 use crate::deploy::validate::ValidatedVm;
-use crate::model::ClusterState;
 use crate::model::command::DeployRollout;
 use crate::model::rejection::{Rejection, RenameObstacle};
+use crate::model::{ClusterState, HandoverStage};
 use crate::rules::groups::workloads_of;
 
 /// The old name of each VM that is renamed now, and the refusals of the other renames. `absent` has the deployed VMs that the
@@ -83,6 +83,11 @@ fn former_member(state: &ClusterState, new: &VmId, workload: &VmId, from: &VmId)
 fn is_due(state: &ClusterState, old: &VmId, new: &VmId, absent: Option<&BTreeSet<VmId>>) -> bool {
     if let Some(own) = state.rollouts.handovers.get(old).filter(|own| own.heir.as_ref() == Some(new)) {
         return own.is_reverted();
+    }
+    // The opposite rename has not succeeded, so its revert returns the data. A second handover would stop both VMs.
+    let opposite = state.rollouts.handovers.get(new).filter(|handover| handover.heir.as_ref() == Some(old));
+    if opposite.is_some_and(|handover| handover.stage != HandoverStage::Done) {
+        return false;
     }
     if state.renamed_to(old) == Some(new) {
         let has_returned = state.has_data(old) || absent.is_some_and(|absent| absent.contains(old));

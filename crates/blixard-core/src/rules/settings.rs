@@ -9,7 +9,7 @@ use blixard_types::{Spec, VmId};
 
 use crate::model::access::HostResource;
 use crate::model::ingress::{Cover, Guard, Ingress, Site};
-use crate::model::{ClusterState, Deletion, DeploymentKind, Generation, StepPhase, Vm, second_name};
+use crate::model::{ClusterState, Deletion, DeploymentKind, Feature, Generation, StepPhase, Vm, second_name};
 
 /// A retention that keeps every backup that either keeps.
 pub(crate) fn wider(first: Keep, second: Keep) -> Keep {
@@ -182,14 +182,23 @@ impl ClusterState {
 
     /// Whether the VM needs a deployment before exactly these settings are in force, even if its generation has them.
     pub(crate) fn departs_from(&self, id: &VmId, settings: &Settings) -> bool {
-        let workload = self.workload_of(id);
         let is_under_way = self.latest_step(id).is_some_and(|(_, record, _)| {
             record.is_open() && record.kind == DeploymentKind::Deploy && record.failure.is_none()
         });
-        !is_under_way
-            && (self.settings_in_force(id) != *settings
-                || !self.ingress.kept_guards(workload).is_empty()
-                || !self.kept_aliases(workload, settings).is_empty()
-                || self.ingress.claims_of(workload).any(|site| self.ingress.rival(&site).is_some()))
+        !is_under_way && self.differs_from(id, settings)
+    }
+
+    /// Whether the VM keeps something that only the success of a deployment ends.
+    pub(crate) fn awaits_confirmation(&self, id: &VmId) -> bool {
+        self.has(Feature::SettingsHistory)
+            && self.next_generation(id).is_some_and(|next| self.differs_from(id, self.settings_of(next)))
+    }
+
+    fn differs_from(&self, id: &VmId, settings: &Settings) -> bool {
+        let workload = self.workload_of(id);
+        self.settings_in_force(id) != *settings
+            || !self.ingress.kept_guards(workload).is_empty()
+            || !self.kept_aliases(workload, settings).is_empty()
+            || self.ingress.claims_of(workload).any(|site| self.ingress.rival(&site).is_some())
     }
 }

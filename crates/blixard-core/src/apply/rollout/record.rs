@@ -124,7 +124,12 @@ impl ClusterState {
             let is_rolled = self.is_rolled(id);
             let step = match same {
                 // The deployment continues the unfinished one, so that both are one rollout with one result.
-                Some(step) if is_rolled || needed.contains(id) || step.phase == StepPhase::Waiting => {
+                Some(step)
+                    if is_rolled
+                        || needed.contains(id)
+                        || step.phase == StepPhase::Waiting
+                        || self.awaits_confirmation(id) =>
+                {
                     step.clone()
                 }
                 None if *change != VmChange::Unchanged

@@ -242,6 +242,9 @@ impl ClusterState {
 
     /// Gives each workload of a rename that goes back the guards of the other. They stay if the rollback is aborted.
     fn share_guards(&mut self, current: &VmId, restored: &VmId, goal: &Settings, context: ApplyContext) {
+        let routes = Ingress::of(restored, goal);
+        let mut exposures = self.ingress.exposures(&routes, Cover::AnyGuard);
+        exposures.retain(|exposure| exposure.from == *current || exposure.from == *restored);
         self.ingress.routed.remove(restored);
         self.ingress.set_routes(restored, &Settings::default());
         self.ingress.revision = context.revision;
@@ -249,9 +252,6 @@ impl ClusterState {
         for guard in self.ingress.kept.get(current).cloned().unwrap_or_default() {
             guard.add_to(self.ingress.kept.entry(restored.clone()).or_default());
         }
-        let routes = Ingress::of(restored, goal);
-        let mut exposures = self.ingress.exposures(&routes, Cover::AnyGuard);
-        exposures.retain(|exposure| exposure.from == *current);
         let returning = routes.exposures(&self.ingress, Cover::AnyGuard);
         exposures.extend(returning.into_iter().filter(|exposure| exposure.to == *current));
         self.keep_guards(exposures);

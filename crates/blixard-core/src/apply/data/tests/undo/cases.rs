@@ -519,6 +519,21 @@ fn repeated_rollback_of_a_rename_restores_the_name() {
 }
 
 #[test]
+fn opposite_of_an_unfinished_rename_keeps_the_vm() {
+    for (keys, ticks) in [("", 40), (DISK, 40), ("", 0), (DISK, 0), (DISK, 2)] {
+        let back = |runner| [("web", runner, site("", &format!(r#"{keys} "renamedFrom": "shop","#)))];
+        let mut world = World::with(&[("web", "first", site("", keys))]);
+        world.begin(&[("shop", "broken", site("", &format!("{keys}{FROM_WEB}")))]);
+        (0..ticks).for_each(|_| world.tick());
+        world.deploy(&back("broken-too"));
+        assert_eq!(world.running(), "web:1", "{keys} {ticks}");
+        world.deploy(&back("good"));
+        assert_eq!(world.running(), "web:3", "{keys} {ticks}");
+        assert!(world.state().volumes.keys().all(|id| *id == vm("web")));
+    }
+}
+
+#[test]
 fn outgoing_group_cannot_be_scaled() {
     for keys in [FROM_WEB, ""] {
         let mut world = World::with(&[("web", "first", site("", CANARY))]);

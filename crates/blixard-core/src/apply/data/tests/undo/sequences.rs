@@ -25,11 +25,12 @@ const STEPS_PER_SEED: u64 = 20;
 /// For each kind of fault.
 const TRACES_SHOWN: usize = 5;
 /// Sequences with a rare combination.
-const RARE_SEEDS: [u64; 9] = [
+const RARE_SEEDS: [u64; 10] = [
     36,   // an abort that cannot revert its VM
     126,  // pruning after a deployment that has failed to
     161,  // pruning during a rename
     244,  // an earlier deployment succeeds while a rename adds a guard
+    709,  // a deployment succeeds while an earlier one, which would release a guard, fails
     1060, // pruning while the new VM of a rename becomes surplus
     1587, // pruning after a deployment whose VM becomes surplus
     2754, // pruning a retiring VM
