@@ -56,13 +56,20 @@ pub(super) fn evaluate(host: &Host, expressions: &[String]) -> anyhow::Result<Ve
     Ok(evaluations)
 }
 
+/// The evaluators share one store, and Nix warns while it waits for the other's transaction.
+fn is_lock_notice(line: &str) -> bool {
+    line.starts_with("warning:") && line.contains("SQLite database") && line.ends_with("is busy")
+}
+
 fn parse(stderr: &str) -> anyhow::Result<Vec<Evaluation>> {
     let (start, value) = (format!("trace: {START}\n"), format!("trace: {VALUE}"));
     let parse_one = |part: &str| {
         let (log, json) = part.split_once(&value).map_or((part, None), |(log, json)| (log, Some(json)));
         let value = json.map(serde_json::from_str).transpose();
         let value = value.with_context(|| format!("nix repl printed invalid JSON: {part}"))?;
-        Ok(Evaluation { value, log: checkouts::without_colours(log).trim().to_owned() })
+        let log = checkouts::without_colours(log);
+        let lines: Vec<_> = log.lines().filter(|line| !is_lock_notice(line)).collect();
+        Ok(Evaluation { value, log: lines.join("\n").trim().to_owned() })
     };
     stderr.split(&start).skip(1).map(parse_one).collect()
 }
@@ -80,5 +87,12 @@ mod tests {
         let failed = Evaluation { value: None, log: "error: no".to_owned() };
         let warned = Evaluation { value: Some(json!([1])), log: "evaluation warning: old".to_owned() };
         assert_eq!(parse(stderr).unwrap(), [failed, warned]);
+    }
+
+    #[test]
+    fn busy_store_is_no_warning_of_the_expression() {
+        let stderr = "trace: <start>\nwarning: error: SQLite database '/nix/var/nix/db/db.sqlite' is busy\n\
+                      trace: <value>1\n";
+        assert_eq!(parse(stderr).unwrap(), [Evaluation { value: Some(json!(1)), log: String::new() }]);
     }
 }
