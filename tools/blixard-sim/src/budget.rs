@@ -68,7 +68,8 @@ impl BudgetCheck {
                 self.stopped.remove(id);
                 self.serving.insert(id.clone(), generation);
             } else if let Some(generation) = before {
-                let is_replaced = !is_like_target(vm, generation) && vm.rollback.is_none();
+                let is_replaced =
+                    !is_like_target(vm, generation) && vm.rollback.is_none() && !boots_again(vm, generation);
                 if is_withdrawn || is_replaced || vm.moves_from.is_some() {
                     self.stopped.insert(id.clone());
                     self.stops += 1;
@@ -89,6 +90,11 @@ fn serving(vm: &Vm) -> Option<GenerationNumber> {
         return None;
     };
     (vm.should_keep_placement() && is_like_target(vm, generation)).then_some(generation)
+}
+
+/// Whether the host has found the guest stopped. A rollout may then replace it before this check sees the next state.
+fn boots_again(vm: &Vm, served: GenerationNumber) -> bool {
+    matches!(vm.run, Run::Placed { phase: Phase::Starting { generation }, .. } if generation == served)
 }
 
 /// The workload's generations differ in their runner, their secret or a label.
