@@ -119,9 +119,8 @@ impl ClusterState {
         let Some(own) = self.rollouts.handovers.get_mut(old).filter(|own| !own.is_reverted()) else { return };
         own.stage = HandoverStage::Reverted;
         let successors = own.successors.clone();
-        if std::mem::take(&mut own.has_stopped)
-            && let Some(vm) = self.vms.get_mut(old)
-        {
+        let has_stopped = std::mem::take(&mut own.has_stopped);
+        if has_stopped && let Some(vm) = self.vms.get_mut(old) {
             vm.rollout.held = false;
         }
         if !self.is_pruned_without(old, &successors) {
@@ -131,6 +130,9 @@ impl ClusterState {
             {
                 self.record_kept(old, context);
             }
+        } else if has_stopped {
+            // It serves again until it is pruned, and the network map learns that only from an event.
+            self.note_rollout(old, RolloutChange::Kept, context);
         }
         // A host that was told to stop the VM may already have done so.
         if self.blocker(old).is_some() {

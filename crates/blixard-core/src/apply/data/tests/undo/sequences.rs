@@ -25,7 +25,7 @@ const STEPS_PER_SEED: u64 = 20;
 /// For each kind of fault.
 const TRACES_SHOWN: usize = 5;
 /// Sequences with a rare combination.
-const RARE_SEEDS: [u64; 10] = [
+const RARE_SEEDS: [u64; 11] = [
     36,   // an abort that cannot revert its VM
     126,  // pruning after a deployment that has failed to
     161,  // pruning during a rename
@@ -35,6 +35,7 @@ const RARE_SEEDS: [u64; 10] = [
     1587, // pruning after a deployment whose VM becomes surplus
     2754, // pruning a retiring VM
     1075, // pruning during a rename that then fails
+    3278, // a VM serves again while it waits to be pruned
     3564, // aborting the rollback of a rename
 ];
 const UNRECORDED: &str = "a change has no deployment";
