@@ -191,7 +191,7 @@ const ECHO_SERVER: &str = "nc -ll -p 7 -e cat &";
 fn move_during_change_of_settings(to: Ledger<'_>) -> anyhow::Result<()> {
     to.client.await_success("blixard network check")?;
     let id = stall_migration(to)?;
-    let spec = json!({ "liveMigration": true, "update": { "maxParallel": 2 } });
+    let spec = json!({ "liveMigration": true, "update": { "minHealthyMs": 1000 } });
     deploy(to.client, &json!({ "pause": "0.01", "onStart": ECHO_SERVER, "spec": spec }))?;
     to.host.shell(&signal_qemu("CONT"))?;
     to.client.shell(&format!("blixard operation wait {id}"))?;
