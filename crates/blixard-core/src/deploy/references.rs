@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Spec, VmId};
 
 use crate::model::command::{DeployRollout, Note};
-use crate::model::ingress::Guard;
+use crate::model::ingress::{Cover, Exposure, Guard};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{ClusterState, Feature};
 use crate::rules::groups::workloads_of;
@@ -121,6 +121,7 @@ pub fn to_workload(state: &ClusterState, id: &VmId) -> BTreeSet<String> {
             });
         }
     }
+    warnings.extend(opened_paths(state, workload));
     let later = state
         .rollouts
         .settings
@@ -130,4 +131,17 @@ pub fn to_workload(state: &ClusterState, id: &VmId) -> BTreeSet<String> {
         later.map(|(vm, _)| format!("{vm} names it in `{AFTER}`, and cannot be deployed without it")),
     );
     warnings
+}
+
+/// Warns of each guarded URL that another VM would serve without that guard.
+fn opened_paths(state: &ClusterState, workload: &VmId) -> Vec<String> {
+    let mut after = state.ingress.clone();
+    after.routes.remove(workload);
+    after.contested = after.find_contested(&state.ingress);
+    let mut exposures = state.ingress.exposures(&after, Cover::AsStrict);
+    exposures.retain(|exposure| exposure.from == *workload);
+    let warning = |exposure: Exposure| {
+        format!("{} then serves {} without the guard {}", exposure.to, exposure.location, exposure.guard)
+    };
+    exposures.into_iter().map(warning).collect()
 }

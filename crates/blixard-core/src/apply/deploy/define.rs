@@ -23,12 +23,12 @@ pub(super) struct Declaration<'a> {
     /// The defaults before version 12.
     settings: Rc<Settings>,
     settings_digest: Option<Sha256Hash>,
-    /// See [`ClusterState::departs_from`].
+    /// See [`ClusterState::departing_vms`].
     departs: bool,
 }
 
 impl ClusterState {
-    /// The VMs whose settings in force the deployment changes.
+    /// The VMs whose settings in force the deployment changes, or that it takes over from another flake.
     pub(super) fn departing_vms<'a>(&self, deploy: &'a Deploy) -> BTreeSet<&'a VmId> {
         if !self.has(Feature::SettingsHistory) {
             return BTreeSet::new();
@@ -36,7 +36,10 @@ impl ClusterState {
         let mut workloads =
             workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
         workloads.retain(|id, workload| {
-            self.vms.contains_key(id) && self.departs_from(id, &deploy.rollout.settings_of(workload))
+            self.vms.get(id).is_some_and(|vm| {
+                !self.flake_of(deploy).matches(vm.flake())
+                    || self.departs_from(id, &deploy.rollout.settings_of(workload))
+            })
         });
         workloads.into_keys().collect()
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::VmId;
 use blixard_types::spec::OnFailure;
+use blixard_types::{GenerationNumber, VmId};
 
+use super::undo::has_succeeded;
 use crate::model::ingress::Cover;
-use crate::model::{Cause, ClusterState, Failure, HealthHistory, Step, StepPhase, Vm};
+use crate::model::{Cause, ClusterState, Failure, Feature, HealthHistory, Step, StepPhase, Vm};
 
 /// The VMs that are reverted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,11 +123,13 @@ impl ClusterState {
         let changed: Vec<(VmId, Step)> = vms.iter().filter_map(changed).collect();
         for (id, step) in changed {
             // A generation that was healthy only briefly must not become the target of a later rollback.
+            let proven = self.confirmed_generations(&id, &step);
             let generations = self.vms.get_mut(&id).into_iter().flat_map(|vm| &mut vm.generations);
             let is_undone = |number| {
                 step.reverts
                     && step.before.or(step.renamed.as_ref().map(|renamed| renamed.generation)) < Some(number)
                     && number <= step.after
+                    && !proven.contains(&number)
             };
             for (_, generation) in generations.filter(|(number, _)| is_undone(**number)) {
                 generation.health_history = HealthHistory::None;
@@ -135,6 +138,17 @@ impl ClusterState {
                 *known = step;
             }
         }
+    }
+
+    /// The generations besides the step's own with which a deployment has succeeded. After a manual rollback, they lie
+    /// between the step's two generations.
+    fn confirmed_generations(&self, id: &VmId, reverted: &Step) -> BTreeSet<GenerationNumber> {
+        if !self.has(Feature::SettingsHistory) {
+            return BTreeSet::new();
+        }
+        let succeeded = self.rollouts.deployments.values().filter(|record| has_succeeded(record));
+        let steps = succeeded.filter_map(|record| record.steps.get(id)).filter(|step| !step.deleted);
+        steps.map(|step| step.after).filter(|&number| number != reverted.after).collect()
     }
 
     fn may_revert(&self, id: &VmId, vm: &Vm, step: &Step, scope: Scope, is_update: bool) -> bool {

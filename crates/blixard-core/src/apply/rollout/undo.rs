@@ -17,7 +17,7 @@ use crate::model::{
 /// was added later lacks the earlier generations.
 type Goals = BTreeMap<VmId, (VmId, GenerationNumber)>;
 
-fn has_succeeded(deployment: &Deployment) -> bool {
+pub(super) fn has_succeeded(deployment: &Deployment) -> bool {
     deployment.end.is_some_and(|end| end.result == DeploymentResult::Succeeded)
 }
 
@@ -30,7 +30,11 @@ fn released_by<'a>(id: &VmId, undone: &[&'a Deployment]) -> Option<&'a Released>
         if step.released.is_some() || record.kind == DeploymentKind::Deploy && has_succeeded(record) {
             released = step.released.as_deref();
         }
-        name = step.renamed.as_ref().filter(|_| !step.reverts).map_or(name, |renamed| &renamed.from);
+        if let Some(renamed) = &step.renamed
+            && !step.reverts
+        {
+            name = &renamed.from;
+        }
     }
     released
 }

@@ -201,7 +201,7 @@ impl Oracle {
                     self.replaced.insert((*node, before));
                 }
             }
-            Command::Deploy(_) => self.deployed(outcome, after),
+            Command::Deploy(deploy) => self.deployed(deploy.take_over, outcome, after),
             Command::Data(_) | Command::Rehearse(_) | Command::Ingress(_) | Command::Automation(_) => {
                 unreachable!("no such command is generated")
             }
@@ -283,11 +283,12 @@ impl Oracle {
         }
     }
 
-    fn deployed(&mut self, outcome: &Outcome, after: &ClusterState) {
+    fn deployed(&mut self, take_over: TakeOver, outcome: &Outcome, after: &ClusterState) {
         let Outcome::Deployed { vms, .. } = outcome else { panic!("{outcome:?}") };
         for one in vms {
             let seen = self.generations.entry(one.vm.clone()).or_default();
-            if one.change == VmChange::Unchanged {
+            let is_only_taken_over = take_over == TakeOver::Allow && seen.contains(&one.generation);
+            if one.change == VmChange::Unchanged || is_only_taken_over {
                 let rollback = after.vms[&one.vm].rollback.as_ref();
                 let newest = rollback.map_or(one.generation, |rollback| rollback.from);
                 assert_eq!(

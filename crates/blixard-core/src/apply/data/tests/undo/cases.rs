@@ -2,12 +2,14 @@
 
 mod renames;
 
+use blixard_types::GenerationNumber;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::deploy::{references, remainder};
 use crate::fixture::{desired, register, vm};
-use crate::model::{Desired, Role};
+use crate::model::command::TakeOver;
+use crate::model::{DeploymentResult, Desired, HealthHistory, Role};
 use crate::network::names::Resolved;
 use crate::problems::Kind;
 
@@ -307,4 +309,42 @@ fn rollback_warns_of_a_weaker_earlier_guard() {
     let mut world = World::with(&[sso(), ("web", "first", site(r#", "allowClients": ["10.0.0.0/8"]"#, ""))]);
     world.deploy(&[sso(), ("web", "first", site(AUTH, ""))]);
     assert!(world.roll_back().contains("its earlier guard replaces `auth`"));
+}
+
+#[test]
+fn deletion_warns_of_the_guarded_path_that_it_opens() {
+    let admin = site(&format!(r#"{AUTH}, "paths": ["/admin"]"#), "");
+    let world = World::with(&[sso(), ("web", "first", site("", "")), ("admin", "first", admin)]);
+    let warnings = references::to_workload(world.state(), &vm("admin"));
+    assert!(
+        warnings
+            .first()
+            .unwrap()
+            .starts_with("default/web then serves a.test/admin without the guard `auth`")
+    );
+    assert!(references::to_workload(world.state(), &vm("web")).is_empty());
+}
+
+#[test]
+fn take_over_is_a_deployment_that_restarts_nothing() {
+    let flake = [("web", "first", json!({}))];
+    let mut world = World::with(&flake);
+    let (deploy, _) = world.plan(&flake, false).unwrap();
+    let source = "path:/other".parse().unwrap();
+    world.submit(Command::Deploy(Deploy { source, take_over: TakeOver::Allow, ..deploy })).unwrap();
+    world.finish();
+    let (number, record) = world.latest();
+    assert_eq!((number, record.end.unwrap().result), (2, DeploymentResult::Succeeded));
+    assert_eq!(world.boots, 1);
+}
+
+#[test]
+fn failure_after_a_rollback_leaves_healthy_generations_proven() {
+    let version = |runner| [("web", runner, json!({ "replicas": 2 }))];
+    let mut world = World::with(&version("first"));
+    world.deploy(&version("second"));
+    world.roll_back();
+    world.deploy(&version("broken"));
+    let generations = &world.state().vms[&vm("web-0")].generations;
+    assert_eq!(generations[&GenerationNumber(2)].health_history, HealthHistory::EverHealthy);
 }
