@@ -23,33 +23,64 @@ fn hint(rejection: &Refused) -> Option<String> {
     Some(match rejection {
         Refused::Unsupported => "upgrade blixardd on every server".to_owned(),
         Refused::Busy { operation, .. } => {
-            format!("wait for it with `blixard operation wait {operation}`, or end it with `blixard operation cancel {operation}`")
+            format!(
+                "wait for it with `blixard operation wait {operation}`, or end it with `blixard operation cancel {operation}`"
+            )
         }
-        Refused::NoVolumes { .. } => "a volume of the kind `local` has data once its VM has started".to_owned(),
-        Refused::Changing { vm } => format!("try again when `blixard vm show {vm}` shows that it runs or has stopped"),
+        Refused::NoVolumes { .. } => {
+            "a volume of the kind `local` has data once its VM has started".to_owned()
+        }
+        Refused::Changing { vm } => {
+            format!("try again when `blixard vm show {vm}` shows that it runs or has stopped")
+        }
         Refused::NotLive { vm, .. } => format!("stop it first with `blixard vm stop {vm}`"),
-        Refused::Apart { .. } => "run `blixard volume list`, and delete the volume that is left over".to_owned(),
-        Refused::Host { node, .. } => format!("run `blixard node show {node}`; a backup can be restored on another host with `--node`"),
-        Refused::OldHost { node } | Refused::HostLacksIdentities { node } => format!("upgrade blixardd on {node}"),
+        Refused::Apart { .. } => {
+            "run `blixard volume list`, and delete the volume that is left over".to_owned()
+        }
+        Refused::Host { node, .. } => {
+            format!("run `blixard node show {node}`; a backup can be restored on another host with `--node`")
+        }
+        Refused::OldHost { node } | Refused::HostLacksIdentities { node } => {
+            format!("upgrade blixardd on {node}")
+        }
         Refused::MayRun { node, .. } => {
-            format!("wait for {node} to return, or make sure that it is powered off and run `blixard node lost {node} --confirm`")
+            format!(
+                "wait for {node} to return, or make sure that it is powered off and run `blixard node lost {node} --confirm`"
+            )
         }
         Refused::NoSpace { .. } | Refused::TooManySnapshots { .. } => {
             "run `blixard snapshot list`, and free some space with `blixard snapshot delete`".to_owned()
         }
-        Refused::UnknownSnapshot { vm, .. } => format!("run `blixard snapshot list {vm}` to see its snapshots"),
+        Refused::UnknownSnapshot { vm, .. } => {
+            format!("run `blixard snapshot list {vm}` to see its snapshots")
+        }
         Refused::SnapshotExists { .. } => "choose another name, or leave the name out".to_owned(),
-        Refused::SnapshotInUse { .. } => "try again when `blixard operation list` and `blixard deployment list` show that it has ended".to_owned(),
-        Refused::NoSnapshotOf { .. } => "set `update.rollbackData` to get a snapshot before each update; without `--with-data`, only the code is rolled back".to_owned(),
+        Refused::SnapshotInUse { .. } => {
+            "try again when `blixard operation list` and `blixard deployment list` show that it has ended"
+                .to_owned()
+        }
+        Refused::NoSnapshotOf { vm, .. } => format!(
+            "`update.rollbackData` takes a snapshot before each update; to use one from before a rename, run `blixard snapshot restore {vm} NAME`, and roll back without `--with-data`"
+        ),
         Refused::Replica { .. } => "roll back only the code, without `--with-data`".to_owned(),
-        Refused::OtherVolumes { .. } => "give the VM's volumes these names, or restore under another name with `--as`".to_owned(),
+        Refused::OtherVolumes { .. } => {
+            "give the VM's volumes these names, or restore under another name with `--as`".to_owned()
+        }
         Refused::InvalidBackup => "choose another backup with `blixard backup list`".to_owned(),
         Refused::UnknownRepository { tenant, name } => {
-            format!("an admin declares it as `blixard.cluster.backupRepositories.{tenant}.{name}`, and runs `blixard cluster apply`")
+            format!(
+                "an admin declares it as `blixard.cluster.backupRepositories.{tenant}.{name}`, and runs `blixard cluster apply`"
+            )
         }
-        Refused::NoSecret { secret } => format!("run `blixard secret set {secret}`, and keep a copy outside the cluster"),
-        Refused::RepositorySecret { .. } => "remove the repository from `blixard.cluster` first, and keep a copy of the secret".to_owned(),
-        Refused::ClusterSecret { .. } => "give the VM and the cluster's repository different secrets".to_owned(),
+        Refused::NoSecret { secret } => {
+            format!("run `blixard secret set {secret}`, and keep a copy outside the cluster")
+        }
+        Refused::RepositorySecret { .. } => {
+            "remove the repository from `blixard.cluster` first, and keep a copy of the secret".to_owned()
+        }
+        Refused::ClusterSecret { .. } => {
+            "give the VM and the cluster's repository different secrets".to_owned()
+        }
         Refused::NotIsolable { .. } => "name the other VMs to rehearse only those".to_owned(),
         Refused::CloneExists { .. } => "delete that VM and its volumes, or give it another name".to_owned(),
         Refused::AlreadyThere { .. } => "name another host, or leave `--to` out".to_owned(),
@@ -60,16 +91,26 @@ fn hint(rejection: &Refused) -> Option<String> {
             Unmovable::Task => format!("wait for it, or end it with `blixard task cancel {vm}`"),
             Unmovable::Updating => "try again after `blixard deployment wait`".to_owned(),
             Unmovable::Nowhere => "the scheduler chooses its host when it starts".to_owned(),
-            Unmovable::Volume => "run `blixard volume list`; start the VM once, or delete that volume".to_owned(),
-            Unmovable::Place => format!("stop it, back it up, and run `blixard backup restore {vm} --node NODE`"),
-        Unmovable::Temporary => return None,
+            Unmovable::Volume => {
+                "run `blixard volume list`; start the VM once, or delete that volume".to_owned()
+            }
+            Unmovable::Place => {
+                format!("stop it, back it up, and run `blixard backup restore {vm} --node NODE`")
+            }
+            Unmovable::Temporary => return None,
         },
         Refused::UnknownOperation { .. } => "run `blixard operation list` to see the operations".to_owned(),
         Refused::Committed { operation } => format!("wait for it with `blixard operation wait {operation}`"),
-        Refused::Renaming { vm } => format!("try again when `blixard deployment list` and `blixard operation list` show that it has ended; if its host is permanently lost, run `blixard volume forget {vm}`, and then restore a backup"),
+        Refused::Renaming { vm } => format!(
+            "try again when `blixard deployment list` and `blixard operation list` show that it has ended; if its host is permanently lost, run `blixard volume forget {vm}`, and then restore a backup"
+        ),
         Refused::Rename { from, to, reason } => rename_hint(from, to, *reason),
-        Refused::LacksVolume { volume, host, .. } => format!("restore a backup on {host}, or move the VM first with `blixard vm move`; if {host} is lost, run `blixard volume forget {volume}`"),
-        Refused::SharesElsewhere { vm, .. } => format!("copy the files yourself, and run `blixard vm move {vm} --leave-directories`; if the VM does not need them, mark the share as `disposable`"),
+        Refused::LacksVolume { volume, host, .. } => format!(
+            "restore a backup on {host}, or move the VM first with `blixard vm move`; if {host} is lost, run `blixard volume forget {volume}`"
+        ),
+        Refused::SharesElsewhere { vm, .. } => format!(
+            "copy the files yourself, and run `blixard vm move {vm} --leave-directories`; if the VM does not need them, mark the share as `disposable`"
+        ),
         Refused::Blocked { vm } | Refused::NoChoice { vm } => format!("run `blixard vm explain {vm}`"),
         Refused::SameVm { .. } => "to return to a snapshot, use `blixard snapshot restore`".to_owned(),
         Refused::NoCommonVolume { .. } => "give the volumes the same names in both VMs".to_owned(),
