@@ -82,7 +82,7 @@ impl Resolved {
                 .run_evaluator(batches, noting_warnings(self.nix_progress(), &has_warned), previewed)
                 .await?;
             // The replicated cache holds no messages. Without an entry there, the builder's own cache repeats them.
-            let entry = cache::entry(key, &found).filter(|_| !has_warned.load(Ordering::Relaxed));
+            let entry = if has_warned.load(Ordering::Relaxed) { None } else { cache::entry(key, &found) };
             (found, entry)
         };
         let Validated { mut vms, missing, configurations, name, on_failure } = found;
@@ -115,8 +115,10 @@ impl Resolved {
         let is_cacheable = !is_adjusted && !counts_restarts && omissions.is_empty();
         if is_first_attempt {
             // A preview reports its warnings with its result.
-            let deferred: BTreeSet<_> =
-                flake.warnings.iter().filter(|_| self.order.is_preview).map(ToString::to_string).collect();
+            let mut deferred = BTreeSet::new();
+            if self.order.is_preview {
+                deferred.extend(flake.warnings.iter().map(ToString::to_string));
+            }
             let messages = omissions.into_iter().chain(notes.iter().map(ToString::to_string));
             for message in messages.filter(|message| !deferred.contains(message)) {
                 self.observer.progress(DeployProgress::Message(message)).await;

@@ -6,7 +6,8 @@ use super::{Client, Message, Status};
 
 /// Confirms an action, and returns the request that `method` received.
 async fn confirm<T: Message + Default>(action: &str, command: &str, method: &str) -> T {
-    let (mut client, path) = (Client::admin().await, format!("/actions/{action}"));
+    let mut client = Client::admin().await;
+    let path = format!("/actions/{action}");
     client.shows(&path, &format!("<code>blixard {command}</code>")).await;
     let form = client.own_form().await;
     client.post(&path, &form).await;
@@ -51,7 +52,8 @@ async fn node_actions_match_their_commands() {
 #[tokio::test]
 async fn deployment_actions_match_their_commands() {
     for name in ["Promote", "Pause", "Resume", "Abort"] {
-        let (verb, method) = (name.to_lowercase(), format!("DeploymentService/{name}"));
+        let verb = name.to_lowercase();
+        let method = format!("DeploymentService/{name}");
         let request: ControlDeploymentRequest =
             confirm(&format!("{verb}/7"), &format!("deployment {verb} 7"), &method).await;
         assert_eq!(request.number, 7);
