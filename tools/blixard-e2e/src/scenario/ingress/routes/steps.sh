@@ -56,7 +56,7 @@ add_routes() {
     mkdir -p /var/lib/nginx /var/log/nginx
     echo "events {} http { server { listen 81; location / { $(manual '/^proxy_/p') } } }" >nginx.conf
     systemd-run -q --unit nginx nginx -c /root/nginx.conf -g 'daemon off;'
-    manual 's/^  auth = \(.*\);/\1/p' >vms/auth.nix
+    manual '/except/s/^  auth = \(.*\);/\1/p' >vms/auth.nix
     runs >before
     has "URL: http://site.$zone/api" blixard deploy ./vms
     runs | cmp before
