@@ -14,6 +14,8 @@ use crate::copies::backup::qcow2::{ReadAt, length_before};
 use crate::tree::{Status, Tree};
 
 const ROOT: u64 = 2;
+/// The last field that is read ends here.
+const INODE_BYTES: u64 = 0x8c;
 
 const NEEDS_RECOVERY: u64 = 0x4;
 const META_GROUPS: u64 = 0x10;
@@ -41,7 +43,7 @@ pub(crate) fn small(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// The first 128 bytes of an inode.
+/// The beginning of an inode, up to [`INODE_BYTES`].
 struct Inode(Vec<u8>);
 
 impl Inode {
@@ -58,8 +60,12 @@ impl Inode {
         [(0x78, 2), (0x7a, 0x18)].map(|(high, low)| number(&self.0, high, 2) << 16 | number(&self.0, low, 2))
     }
 
-    fn modified_s(&self) -> u64 {
-        number(&self.0, 0x10, 4)
+    /// The seconds are signed. A large inode has two more bits, for the years after 2038.
+    fn modified_s(&self) -> i64 {
+        let seconds = (number(&self.0, 0x10, 4) << 32).cast_signed() >> 32;
+        let epoch =
+            if 0x80 + number(&self.0, 0x80, 2) >= INODE_BYTES { number(&self.0, 0x88, 1) & 3 } else { 0 };
+        seconds + (epoch << 32).cast_signed()
     }
 
     /// The root of its extents, or a short link.
@@ -149,7 +155,9 @@ impl<D: ReadAt> Ext4<D> {
         let start = block.checked_mul(self.block_bytes).ok_or_else(damaged)?;
         let descriptor = self.read(start + group % per_block * width, small(width))?;
         let table = number(&descriptor, 0x28, 2) << 32 | number(&descriptor, 8, 4);
-        self.read(table * self.block_bytes + (id - 1) % per_group * self.field(0x58, 2), 128).map(Inode)
+        let size = self.field(0x58, 2);
+        self.read(table * self.block_bytes + (id - 1) % per_group * size, small(size.clamp(128, INODE_BYTES)))
+            .map(Inode)
     }
 
     fn extents(&self, inode: &Inode) -> io::Result<Extents> {
@@ -266,6 +274,10 @@ impl<D: ReadAt> Tree for Ext4<D> {
 
     fn target(&self, id: &u64) -> io::Result<Vec<u8>> {
         self.link(&self.inode(*id)?)
+    }
+
+    fn position(&self, id: &u64) -> io::Result<u64> {
+        Ok(self.extents(&self.inode(*id)?)?.values().next().map_or(0, |(start, _)| *start))
     }
 
     fn reader(&self, id: &u64) -> io::Result<impl Read> {

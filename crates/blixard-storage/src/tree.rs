@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use blixard_core::ports::files::{FileEntry, FilesPart};
 use tar::{EntryType, Header};
@@ -21,7 +21,8 @@ pub(crate) struct Status {
     /// The UID and the GID.
     pub(crate) owner: [u64; 2],
     pub(crate) size: u64,
-    pub(crate) modified_s: u64,
+    /// Negative before 1970.
+    pub(crate) modified_s: i64,
 }
 
 impl Status {
@@ -32,6 +33,18 @@ impl Status {
             0o12 => EntryType::Symlink,
             _ => EntryType::Fifo,
         }
+    }
+
+    fn header(&self) -> Header {
+        let mut header = Header::new_gnu();
+        let [uid, gid] = self.owner;
+        header.set_uid(uid);
+        header.set_gid(gid);
+        header.set_mode((self.mode & 0o7777) as u32);
+        header.set_mtime(self.modified_s.cast_unsigned());
+        header.set_size(if self.kind().is_file() { self.size } else { 0 });
+        header.set_entry_type(self.kind());
+        header
     }
 }
 
@@ -56,6 +69,11 @@ pub(crate) trait Tree {
     fn children(&self, directory: &Self::Node) -> io::Result<BTreeMap<Vec<u8>, Self::Node>>;
     fn target(&self, link: &Self::Node) -> io::Result<Vec<u8>>;
     fn reader(&self, file: &Self::Node) -> io::Result<impl Read>;
+
+    /// Where a file's data begins on its disk.
+    fn position(&self, _file: &Self::Node) -> io::Result<u64> {
+        Ok(0)
+    }
 
     /// Follows the links that stay within the tree.
     fn find(&self, mut current: Self::Node, path: &str) -> io::Result<Self::Node> {
@@ -115,50 +133,70 @@ pub(crate) trait Tree {
                 uid,
                 gid,
                 size_bytes: size,
-                modified_at_ms: modified_s.saturating_mul(1000),
+                modified_at_ms: u64::try_from(modified_s).unwrap_or_default().saturating_mul(1000),
                 link,
             }))
         })
     }
 
-    /// Writes the archive that `vm cp` uses too.
+    /// Writes the archive that `vm cp` uses too. The files come last, in the order of their data, because restic downloads
+    /// about a mebibyte around each read.
     fn archive(&self, root: Self::Node, sink: Sink<'_>) -> io::Result<()> {
         let mut tar = tar::Builder::new(BufWriter::with_capacity(MESSAGE_MAX, Parts(sink)));
-        let (mut pending, mut directories) = (vec![(PathBuf::from("item"), root)], BTreeSet::new());
+        let mut pending = vec![(PathBuf::from("item"), root)];
+        let mut directories = BTreeSet::new();
+        let mut files = Vec::new();
         while let Some((path, node)) = pending.pop() {
-            let (own, mut header) = (self.status(&node)?, Header::new_gnu());
-            let [uid, gid] = own.owner;
-            header.set_uid(uid);
-            header.set_gid(gid);
-            header.set_mode((own.mode & 0o7777) as u32);
-            header.set_mtime(own.modified_s);
-            header.set_size(if own.kind().is_file() { own.size } else { 0 });
-            header.set_entry_type(own.kind());
-            match own.kind() {
-                EntryType::Regular => tar.append_data(
-                    &mut header,
-                    &path,
-                    BufReader::with_capacity(MESSAGE_MAX, self.reader(&node)?),
-                )?,
-                EntryType::Symlink => {
-                    tar.append_link(&mut header, &path, OsStr::from_bytes(&self.target(&node)?))?;
+            let status = self.status(&node)?;
+            match status.kind() {
+                EntryType::Regular => files.push((self.position(&node)?, path, status, node)),
+                EntryType::Symlink => append_link(&mut tar, status.header(), &path, &self.target(&node)?)?,
+                EntryType::Directory => {
+                    tar.append_data(&mut status.header(), &path, io::empty())?;
+                    let mut children: Vec<_> = self.children(&node)?.into_iter().collect();
+                    // Inodes are stored in the order of their numbers.
+                    children.sort_by(|(_, first), (_, second)| second.cmp(first));
+                    pending.extend(
+                        children
+                            .into_iter()
+                            .map(|(name, child)| (path.join(OsStr::from_bytes(&name)), child)),
+                    );
+                    if !directories.insert(node) {
+                        return Err(io::Error::other(
+                            "its file system is damaged: a directory contains itself",
+                        ));
+                    }
                 }
-                _ => tar.append_data(&mut header, &path, io::empty())?,
+                _ => tar.append_data(&mut status.header(), &path, io::empty())?,
             }
-            if own.kind().is_dir() {
-                pending.extend(
-                    self.children(&node)?
-                        .into_iter()
-                        .rev()
-                        .map(|(name, child)| (path.join(OsStr::from_bytes(&name)), child)),
-                );
-                if !directories.insert(node) {
-                    return Err(io::Error::other("its file system is damaged: a directory contains itself"));
-                }
-            }
+        }
+        files.sort_by_key(|(position, ..)| *position);
+        for (_, path, status, node) in files {
+            tar.append_data(
+                &mut status.header(),
+                &path,
+                BufReader::with_capacity(MESSAGE_MAX, self.reader(&node)?),
+            )?;
         }
         tar.into_inner()?.flush()
     }
+}
+
+/// Unlike `append_link`, this keeps a target such as `a//b/./` as it is.
+fn append_link(
+    tar: &mut tar::Builder<impl Write>,
+    mut header: Header,
+    path: &Path,
+    target: &[u8],
+) -> io::Result<()> {
+    if header.set_link_name_literal(target).is_err() {
+        let mut long = Header::new_gnu();
+        long.set_entry_type(EntryType::GNULongLink);
+        long.set_size(target.len() as u64 + 1);
+        long.set_cksum();
+        tar.append(&long, target.chain(&[0][..]))?;
+    }
+    tar.append_data(&mut header, path, io::empty())
 }
 
 /// A directory of the host that nothing changes.
@@ -173,7 +211,7 @@ impl Tree for Directory {
             mode: own.mode().into(),
             owner: [own.uid(), own.gid()].map(u64::from),
             size: own.len(),
-            modified_s: own.mtime().try_into().unwrap_or_default(),
+            modified_s: own.mtime(),
         })
     }
 

@@ -214,3 +214,23 @@ fn setuid_bit_is_dropped() {
     read_archive(crafted(&[("item", None)]).as_slice(), into(dir.path())).unwrap();
     assert_eq!(dir.path().join("copy").metadata().unwrap().permissions().mode() & 0o7777, 0o755);
 }
+
+#[test]
+fn directories_keep_their_modes_and_times() {
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let modes = [("sticky", 0o1777), ("group", 0o2775), ("closed", 0o555)];
+    for (name, mode) in modes {
+        let path = from.path().join(name);
+        fs::create_dir(&path).and_then(|()| fs::write(path.join("file"), "")).unwrap();
+        File::open(&path)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(7))
+            .unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    read_archive(packed(from.path(), || ()).0.as_slice(), into(to.path())).unwrap();
+    for (name, mode) in modes {
+        let found = to.path().join("copy").join(name).metadata().unwrap();
+        assert_eq!((found.mode() & 0o7777, found.mtime()), (mode, 7), "{name}");
+    }
+}

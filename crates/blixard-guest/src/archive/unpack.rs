@@ -8,7 +8,8 @@ use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use tar::{Entry, EntryType};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
+use tar::{Entry, EntryType, Header};
 
 use super::{Note, OUTSIDE_ERROR, ROOT, SPARSE_MARKER};
 
@@ -76,13 +77,14 @@ fn install(reader: impl Read, destination: &Path) -> io::Result<Vec<Note>> {
     parent.metadata()?;
     let staging = tempfile::Builder::new().prefix(".blixard-cp-").tempdir_in(parent)?;
     let mut notes = Vec::new();
+    let mut directories = Vec::new();
     for_each_entry(reader, |entry, path| {
         let kind = entry.header().entry_type();
         let name = path.strip_prefix(ROOT).unwrap_or(path).display();
-        // Owners and setuid bits are not applied.
+        // Owners, and the setuid and setgid bits of files, are not applied.
         if is_file(kind) || kind.is_dir() || (kind.is_symlink() && path != Path::new(ROOT)) {
             if entry.unpack_in(staging.path())? && kind.is_dir() {
-                keep_writable(&staging.path().join(path))?;
+                directories.extend(Directory::keep_writable(&staging.path().join(path), entry.header())?);
             }
         } else if !matches!(kind, EntryType::Char | EntryType::Block | EntryType::Fifo) {
             if notes.iter().all(|note: &Note| !note.is_loss) || notes.len() < NOTES_MAX {
@@ -98,6 +100,10 @@ fn install(reader: impl Read, destination: &Path) -> io::Result<Vec<Note>> {
     })?;
     let item = staging.path().join(ROOT);
     item.symlink_metadata().map_err(|_| empty())?;
+    // Moving a directory needs the permission to write to it, so the top comes last.
+    let top = item.canonicalize()?;
+    let (top, below): (Vec<_>, Vec<_>) = directories.into_iter().partition(|directory| directory.path == top);
+    below.iter().rev().try_for_each(|directory| directory.finish(&directory.path))?;
     fs::rename(item, destination).map_err(|error| {
         if !destination.is_dir() {
             return error;
@@ -105,6 +111,7 @@ fn install(reader: impl Read, destination: &Path) -> io::Result<Vec<Note>> {
         let path = destination.display();
         io::Error::other(format!("the directory {path} already exists; choose another target, or rename it"))
     })?;
+    top.last().map_or(Ok(()), |directory| directory.finish(destination))?;
     Ok(notes)
 }
 
@@ -147,13 +154,30 @@ fn for_each_entry<R: Read>(
     Ok(())
 }
 
-/// Lets the owner write to a directory, so that its entries can be unpacked.
-fn keep_writable(directory: &Path) -> io::Result<()> {
-    let metadata = directory.symlink_metadata()?;
-    if !metadata.is_dir() {
-        return Ok(());
+/// A directory whose mode and time are set once its entries are unpacked.
+struct Directory {
+    /// It has no links, which a later entry could replace.
+    path: PathBuf,
+    mode: u32,
+    modified_s: i64,
+}
+
+impl Directory {
+    fn keep_writable(path: &Path, header: &Header) -> io::Result<Option<Self>> {
+        if !path.symlink_metadata()?.is_dir() {
+            return Ok(None);
+        }
+        fs::set_permissions(path, Permissions::from_mode(0o700))?;
+        let modified_s = header.mtime()?.cast_signed();
+        Ok(Some(Self { path: path.canonicalize()?, mode: header.mode()? & 0o3777, modified_s }))
     }
-    fs::set_permissions(directory, Permissions::from_mode(metadata.permissions().mode() | 0o700))
+
+    fn finish(&self, path: &Path) -> io::Result<()> {
+        let time = Timespec { tv_sec: self.modified_s, tv_nsec: 0 };
+        let times = Timestamps { last_access: time, last_modification: time };
+        rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+        fs::set_permissions(path, Permissions::from_mode(self.mode))
+    }
 }
 
 /// Fails once more bytes are read than `allowance` permits.

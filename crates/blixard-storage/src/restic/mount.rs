@@ -155,7 +155,7 @@ impl Tree for Connection {
             mode: field(76, 4),
             owner: [field(84, 4), field(88, 4)],
             size: field(24, 8),
-            modified_s: field(48, 8),
+            modified_s: field(48, 8).cast_signed(),
         })
     }
 
