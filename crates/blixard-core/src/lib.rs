@@ -34,6 +34,7 @@ pub mod fencing;
 #[cfg(test)]
 mod fixture;
 pub mod frozen;
+pub mod hash;
 pub mod host;
 pub mod model;
 pub mod network;

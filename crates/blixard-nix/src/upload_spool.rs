@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
+use blixard_core::hash::Hasher;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixCommandError;
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError};
 use blixard_core::store::disk_reserve::Space;
-use blixard_types::Sha256Hash;
-use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OnceCell;
 
@@ -73,7 +72,7 @@ impl SpoolRoot {
         let nar = spool.dir.join(NAR);
         let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(nar);
         let file = tokio::fs::File::from_std(file.map_err(failed)?);
-        Ok(Box::new(Incoming { source, spool, file, hasher: Sha256::new() }))
+        Ok(Box::new(Incoming { source, spool, file, hasher: Hasher::default() }))
     }
 
     fn failed(&self, source: &ContentSource, cause: io::Error) -> TakeError {
@@ -141,7 +140,7 @@ struct Incoming {
     source: ContentSource,
     spool: Spool,
     file: tokio::fs::File,
-    hasher: Sha256,
+    hasher: Hasher,
 }
 
 impl Incoming {
@@ -168,7 +167,7 @@ impl Incoming {
     async fn complete(self) -> Result<(), TakeError> {
         let Self { source, spool, mut file, hasher } = self;
         let Spool { root, dir, bytes } = &spool;
-        let (wanted, found) = (source.nar_hash(), Sha256Hash(hasher.finalize().into()));
+        let (wanted, found) = (source.nar_hash(), hasher.finish());
         if found != wanted {
             return Err(TakeError::WrongHash { path: source.path().clone(), wanted, found });
         }

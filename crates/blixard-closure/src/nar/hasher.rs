@@ -2,8 +2,8 @@
 //!
 //! The token order follows `dump` in Nix's `src/libutil/archive.cc`. The caller checks that names are valid and sorted.
 
+use blixard_core::hash::Hasher;
 use blixard_types::Sha256Hash;
-use ring::digest::{Context, SHA256};
 
 const MAGIC: &[u8] = b"nix-archive-1";
 const ZEROS: [u8; 8] = [0; 8];
@@ -11,8 +11,7 @@ const ZEROS: [u8; 8] = [0; 8];
 /// Hashes the tokens of one NAR and counts their bytes.
 #[derive(Clone)]
 pub(crate) struct NarHasher {
-    /// ring's assembly is faster than the sha2 crate on CPUs without SHA instructions.
-    hash: Context,
+    hash: Hasher,
     size: u64,
     /// For each open file or directory of the NAR, whether it has a name.
     named: Vec<bool>,
@@ -26,7 +25,7 @@ impl std::fmt::Debug for NarHasher {
 
 impl NarHasher {
     pub(crate) fn new() -> Self {
-        let mut hasher = Self { hash: Context::new(&SHA256), size: 0, named: Vec::new() };
+        let mut hasher = Self { hash: Hasher::default(), size: 0, named: Vec::new() };
         hasher.token(MAGIC);
         hasher
     }
@@ -75,9 +74,7 @@ impl NarHasher {
     }
 
     pub(crate) fn finish(self) -> Sha256Hash {
-        let mut hash = [0; 32];
-        hash.copy_from_slice(self.hash.finish().as_ref());
-        Sha256Hash(hash)
+        self.hash.finish()
     }
 
     fn open(&mut self, name: Option<&[u8]>) {

@@ -8,8 +8,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
 use blixard_core::deploy::reuse::Tree;
+use blixard_core::hash::Hasher;
 use blixard_types::Sha256Hash;
-use sha2::{Digest as _, Sha256};
 use walkdir::{DirEntry, WalkDir};
 
 /// Every edit hashes the whole source, and every check copies it.
@@ -29,7 +29,7 @@ pub(super) fn read(root: &Path) -> io::Result<Tree> {
     if !fs::symlink_metadata(root)?.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
-    let (mut layout, mut files, mut bytes) = (Sha256::new(), BTreeMap::new(), 0);
+    let (mut layout, mut files, mut bytes) = (Hasher::default(), BTreeMap::new(), 0);
     for (count, entry) in walk(root).enumerate() {
         let (name, entry) = entry?;
         let metadata = entry.metadata()?;
@@ -38,27 +38,19 @@ pub(super) fn read(root: &Path) -> io::Result<Tree> {
             let limits = format!("it has more than {ENTRIES_MAX} files or {} MiB", BYTES_MAX >> 20);
             return Err(io::Error::other(limits));
         }
-        layout.update(format!("\0{name}\0{}\0", metadata.mode()));
+        layout.update(format!("\0{name}\0{}\0", metadata.mode()).as_bytes());
         if metadata.is_symlink() {
             layout.update(fs::read_link(entry.path())?.as_os_str().as_bytes());
         } else if metadata.is_file() {
             files.insert(name, hash(entry.path())?);
         }
     }
-    Ok(Tree { layout: Sha256Hash(layout.finalize().into()), files })
+    Ok(Tree { layout: layout.finish(), files })
 }
 
 fn hash(path: &Path) -> io::Result<Sha256Hash> {
-    let (mut reader, mut hasher) = (io::BufReader::new(File::open(path)?), Sha256::new());
-    loop {
-        let chunk = io::BufRead::fill_buf(&mut reader)?;
-        if chunk.is_empty() {
-            return Ok(Sha256Hash(hasher.finalize().into()));
-        }
-        hasher.update(chunk);
-        let length = chunk.len();
-        io::BufRead::consume(&mut reader, length);
-    }
+    let mut hasher = Hasher::default();
+    io::copy(&mut File::open(path)?, &mut hasher).map(|_| hasher.finish())
 }
 
 /// Copies a source that [`read`] has accepted, for every user to read. Returns the names of its directories.

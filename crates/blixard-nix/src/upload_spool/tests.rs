@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use blixard_types::StorePath;
+use blixard_types::{Sha256Hash, StorePath};
 
 use super::*;
 

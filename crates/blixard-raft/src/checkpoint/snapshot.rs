@@ -12,7 +12,7 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
+use blixard_core::hash::Hasher;
 
 use super::{CheckpointError, VERSION};
 use crate::files::Files;
@@ -80,18 +80,18 @@ fn scan(
     let mut header = vec![0; lengths.header as usize];
     file.read_exact(&mut header).map_err(failed)?;
     let (sealed, stated) = start.split_at(Lengths::PREFIX - DIGEST_BYTES);
-    let mut digest = Sha256::new().chain_update(sealed).chain_update(&header);
+    let mut digest = Hasher::default().chain(sealed).chain(&header);
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut left = lengths.state;
     while left > 0 {
         let length = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         let chunk = buffer.get_mut(..length).unwrap_or_default();
         file.read_exact(chunk).map_err(failed)?;
-        digest.update(&*chunk);
+        digest.update(chunk);
         give(chunk);
         left -= length as u64;
     }
-    if digest.finalize().as_slice() != stated {
+    if digest.finish().0 != stated {
         return Err(CheckpointError::Checksum { path: path.to_owned() });
     }
     json::decode_header(&header).map_err(|source| CheckpointError::Header { path: path.to_owned(), source })
@@ -127,5 +127,5 @@ fn prefix(bytes: &[u8]) -> Option<(Lengths, u8)> {
 }
 
 fn digest(lengths: &[u8], header: &[u8], state: &[u8]) -> [u8; DIGEST_BYTES] {
-    Sha256::new().chain_update(lengths).chain_update(header).chain_update(state).finalize().into()
+    Hasher::default().chain(lengths).chain(header).chain(state).finish().0
 }

@@ -45,7 +45,7 @@ pub struct StateDigest {
 
 /// SHA-256 of the state's JSON encoding, which is canonical.
 pub(super) fn of(state: &ClusterState) -> Sha256Hash {
-    let mut hasher = HashWriter::default();
+    let mut hasher = blixard_core::hash::Hasher::default();
     // Writing to a hasher cannot fail, and the state is always representable in JSON. Dropping the buffer flushes it.
     let _ = serde_json::to_writer(io::BufWriter::new(&mut hasher), state);
     hasher.finish()
@@ -109,28 +109,6 @@ impl Digests {
             "the state at revision {revision} has digest {own} here but {digest} on the leader; this \
              server's memory, disk or binary is faulty; remove it from the cluster and join it again"
         ))
-    }
-}
-
-#[derive(Default)]
-struct HashWriter(sha2::Sha256);
-
-impl HashWriter {
-    fn finish(self) -> Sha256Hash {
-        use sha2::Digest as _;
-        Sha256Hash(self.0.finalize().into())
-    }
-}
-
-impl io::Write for HashWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        use sha2::Digest as _;
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

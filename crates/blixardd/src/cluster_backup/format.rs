@@ -7,6 +7,7 @@
 //! Everything up to the format version is the same in all versions. The checksum covers the version, so that damage is
 //! never reported as a newer format.
 
+use blixard_core::hash::sha256;
 use blixard_core::time::UnixMillis;
 use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
@@ -90,7 +91,7 @@ impl Backup {
 }
 
 pub(super) fn frame(body: &[u8]) -> Vec<u8> {
-    [&MAGIC[..], &(body.len() as u64).to_be_bytes(), &Sha256Hash::of(body).0, body].concat()
+    [&MAGIC[..], &(body.len() as u64).to_be_bytes(), &sha256(body).0, body].concat()
 }
 
 /// Verifies a backup file's length and checksum, and returns its body.
@@ -100,7 +101,7 @@ fn unframe(file: &[u8]) -> Result<&[u8], FormatError> {
     };
     let (length, rest) = rest.split_first_chunk().ok_or(FormatError::Truncated)?;
     let (checksum, body) = rest.split_first_chunk().ok_or(FormatError::Truncated)?;
-    let (length, intact) = (u64::from_be_bytes(*length), Sha256Hash::of(body) == Sha256Hash(*checksum));
+    let (length, intact) = (u64::from_be_bytes(*length), sha256(body) == Sha256Hash(*checksum));
     match (intact, (body.len() as u64).cmp(&length)) {
         (true, std::cmp::Ordering::Equal) => Ok(body),
         (false, std::cmp::Ordering::Less) => Err(FormatError::Truncated),

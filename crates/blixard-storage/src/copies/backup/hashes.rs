@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
+use blixard_core::hash::sha256;
 use blixard_types::Sha256Hash;
 
 use super::qcow2::{BLOCK, ENTRIES, SECTION, SECTION_BYTES, length_before};
@@ -23,12 +24,12 @@ pub(super) fn hash(bytes: &[u8]) -> Hash {
     if bytes.chunks(BLOCK).all(|block| ZEROS.starts_with(block)) {
         ZERO
     } else {
-        Sha256Hash::of(bytes).0.first_chunk().copied().unwrap_or_default()
+        sha256(bytes).0.first_chunk().copied().unwrap_or_default()
     }
 }
 
 pub(super) fn checksum(digests: &[Hash]) -> Sha256Hash {
-    Sha256Hash::of(digests.as_flattened())
+    sha256(digests.as_flattened())
 }
 
 pub(super) fn read_list(file: &File, section: u64) -> io::Result<Vec<Hash>> {

@@ -115,7 +115,7 @@ impl Chunks {
             Ok(if hole.contains(&offset) {
                 ZEROS
             } else {
-                self.inspect(chunk, &mut memory, Sha256Hash::of)?.unwrap_or(ZEROS)
+                self.inspect(chunk, &mut memory, blixard_core::hash::sha256)?.unwrap_or(ZEROS)
             })
         };
         chunks.iter().map(digest).collect()
