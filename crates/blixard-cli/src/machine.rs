@@ -29,6 +29,8 @@ pub(crate) struct Machine {
 pub(crate) struct Disk {
     pub(crate) path: PathBuf,
     pub(crate) free_bytes: Option<u64>,
+    /// `None` if the file system has no limit.
+    pub(crate) free_inodes: Option<u64>,
 }
 
 /// Timeout for each program that `doctor` runs. A broken machine is the usual reason to run `doctor`, so a program may
@@ -64,7 +66,11 @@ pub(crate) async fn probe(state_dir: PathBuf) -> Machine {
 /// ancestor is measured.
 fn disk(path: PathBuf) -> Disk {
     let usage = path.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
-    Disk { free_bytes: usage.map(|usage| usage.f_bavail.saturating_mul(usage.f_frsize)), path }
+    Disk {
+        free_bytes: usage.as_ref().map(|usage| usage.f_bavail.saturating_mul(usage.f_frsize)),
+        free_inodes: usage.filter(|usage| usage.f_files > 0).map(|usage| usage.f_favail),
+        path,
+    }
 }
 
 /// Runs a program and returns its standard output. `None` if the program fails or times out.

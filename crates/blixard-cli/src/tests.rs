@@ -87,7 +87,7 @@ pub(crate) fn healthy_machine() -> Machine {
         has_nix_daemon_socket: true,
         systemd_version: Some("systemd 257 (257.8-1)\n+PAM +AUDIT\n".to_owned()),
         cgroup_controllers: Some("cpuset cpu io memory pids\n".to_owned()),
-        disks: vec![Disk { path: "/nix/store".into(), free_bytes: Some(20 << 30) }],
+        disks: vec![Disk { path: "/nix/store".into(), free_bytes: Some(20 << 30), free_inodes: None }],
         clock_synchronized: Some(true),
     }
 }

@@ -12,6 +12,7 @@ use blixard_core::ports::copies::RepositoryAccess;
 use blixard_core::schedule::backups::{self, BackupHealth};
 use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
+use blixard_model::codec::HasBacking;
 use blixard_types::spec::Schedule;
 use blixard_types::{SnapshotName, VmId};
 use serde::Serialize;
@@ -82,7 +83,7 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         total_bytes: operation.progress.total_bytes,
         bytes_per_second: operation.progress.bytes_per_second,
         reason: result
-            .map_or(operation.error.as_deref().or(wait), OperationResult::reason)
+            .map_or(state.explained_error(operation).as_deref().or(wait), OperationResult::reason)
             .unwrap_or_default()
             .to_owned(),
         warning: operation
@@ -173,6 +174,7 @@ pub fn snapshot_view(
         SnapshotReason::Update => v1::SnapshotReason::Update,
         SnapshotReason::Revert => v1::SnapshotReason::Revert,
     };
+    let shares = snapshot.volumes.iter().filter(|(_, volume)| volume.backing().is_directory());
     v1::Snapshot {
         vm: vm.to_string(),
         name: name.to_string(),
@@ -181,6 +183,7 @@ pub fn snapshot_view(
         generation: snapshot.generation.map(|generation| generation.0),
         volumes: snapshot.volumes.keys().map(ToString::to_string).collect(),
         size_mib: snapshot.size_mib(),
+        shares: shares.map(|(volume, _)| volume.to_string()).collect(),
         reason: reason.into(),
         by: snapshot.by.map(|by| by.named(state)).unwrap_or_default(),
         deleting: snapshot.deleting,

@@ -13,7 +13,7 @@ use crate::time::UnixMillis;
 #[serde(rename_all = "camelCase", default)]
 pub struct ListedBackup {
     pub id: String,
-    /// Its ID before it was unpinned.
+    /// Its ID before it was pinned or unpinned.
     pub first_id: Option<String>,
     pub taken: UnixMillis,
     /// How much it added to the repository.

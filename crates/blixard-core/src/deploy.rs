@@ -7,6 +7,7 @@ pub mod dry_run;
 pub mod features;
 pub mod history;
 pub mod host_settings;
+pub mod live_copies;
 pub mod losses;
 pub mod microvm_nix;
 pub mod notes;

@@ -183,11 +183,16 @@ pub struct Disk {
     pub space: Option<DiskSpace>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DiskSpace {
     pub used_bytes: u64,
     /// The space that users other than root can fill.
     pub available_bytes: u64,
+    /// Both are 0 without a limit, and from an older agent.
+    #[serde(default)]
+    pub available_inodes: u64,
+    #[serde(default)]
+    pub total_inodes: u64,
 }
 
 impl DiskSpace {

@@ -24,6 +24,7 @@ use blixard_core::model::command::DataReport;
 use blixard_core::model::data::{OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::{Copies, Job};
 use blixard_core::ports::files::VolumeFiles;
+use blixard_core::ports::places::Places;
 use blixard_types::{Epoch, VmId, VolumeId, chain};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -50,6 +51,7 @@ pub struct Operations {
     mover: Option<Mover>,
     files: Option<(Arc<dyn VolumeFiles>, Arc<Semaphore>)>,
     portable: Option<inventory::Portable>,
+    places: Option<Arc<dyn Places>>,
 }
 
 impl Operations {
@@ -61,6 +63,16 @@ impl Operations {
     #[must_use]
     pub fn with_moves(self, mover: Mover) -> Self {
         Self { mover: Some(mover), ..self }
+    }
+
+    #[must_use]
+    pub fn with_places(self, places: Arc<dyn Places>) -> Self {
+        Self { places: Some(places), ..self }
+    }
+
+    #[must_use]
+    pub fn places(&self) -> Option<Arc<dyn Places>> {
+        self.places.clone()
     }
 
     /// Whether an operation reads or replaces the VM's images.
@@ -114,6 +126,9 @@ pub(crate) async fn run(host: Host) {
         rbd_deletions: BTreeMap::new(),
     };
     runner.tasks.spawn(runner.worker.clone().report_inventory());
+    if let Some(places) = runner.worker.host.operations.places() {
+        runner.tasks.spawn(async move { places.adopt().await });
+    }
     loop {
         let orders = changes.borrow_and_update().clone();
         if let Some(orders) = orders {

@@ -1,7 +1,10 @@
-//! Manages the tap interfaces and PCI devices of VMs, measures their resource use, and controls QEMU.
+//! Manages the tap interfaces and PCI devices of VMs, measures their resource use, and controls their hypervisors.
 
 mod account;
+mod control_socket;
 pub mod meter;
+mod pause_guard;
 pub mod pci;
 pub mod qmp;
 pub mod tap;
+pub mod vmm_api;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::meter::{MachineReading, Meter, Readings, Space, VmReading};
+use blixard_core::ports::meter::{Inodes, MachineReading, Meter, Readings, Space, VmReading};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use tokio::sync::Mutex;
@@ -61,7 +61,11 @@ impl Meter for KernelMeter {
         Box::pin(on_one_thread(&self.measuring_space, move || {
             let stat = rustix::fs::statvfs(directory).ok()?;
             let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-            Some(Space { available_bytes: bytes(stat.f_bavail), size_bytes: bytes(stat.f_blocks) })
+            Some(Space {
+                available_bytes: bytes(stat.f_bavail),
+                size_bytes: bytes(stat.f_blocks),
+                inodes: Inodes::of(stat.f_favail, stat.f_files),
+            })
         }))
     }
 }

@@ -5,7 +5,6 @@
 
 mod migration;
 mod mirror;
-mod socket;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +25,8 @@ use tokio::net::UnixStream;
 
 pub use mirror::QmpMirrors;
 
+use crate::control_socket;
+
 /// The time for one call, including the wait for another client to disconnect.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The most that is read from one connection. `query-block` needs about 1 KiB for each disk.
@@ -44,6 +45,12 @@ impl Default for Qmp {
     }
 }
 
+/// The path in the argument `-qmp unix:PATH,…`.
+fn socket_path(arguments: &[&[u8]]) -> Option<((), Vec<u8>)> {
+    let option = arguments.iter().skip_while(|argument| **argument != b"-qmp").nth(1)?;
+    Some(((), option.strip_prefix(b"unix:")?.split(|byte| *byte == b',').next()?.to_vec()))
+}
+
 impl Qmp {
     async fn call<T>(
         &self,
@@ -52,7 +59,10 @@ impl Qmp {
         work: impl AsyncFnOnce(&mut QmpSession) -> io::Result<T>,
     ) -> Result<T, HypervisorError> {
         let call = async {
-            let Some(stream) = socket::connect(self.root.clone(), guest).await? else { return Ok(None) };
+            let Some(((), stream)) = control_socket::connect(self.root.clone(), guest, socket_path).await?
+            else {
+                return Ok(None);
+            };
             let mut session = QmpSession { reader: BufReader::new(stream.take(RECEIVED_MAX)), last_id: 0 };
             session.execute::<IgnoredAny>("qmp_capabilities").await?;
             work(&mut session).await.map(Some)

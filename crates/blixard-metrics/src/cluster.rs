@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use blixard_api::v1::VmStatus;
 use blixard_convert::vm_status;
 use blixard_core::model::access::QuotaResource;
-use blixard_core::model::data::Snapshot;
 use blixard_core::model::ingress::Site;
 use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
 use blixard_core::ports::members::MemberProgress;
@@ -16,6 +15,7 @@ use blixard_core::problems::{Problem, Severity};
 use blixard_core::schedule::backups;
 use blixard_core::status::ingress::certificate_problem;
 use blixard_core::time::UnixMillis;
+use blixard_model::codec::HasBacking;
 use blixard_types::{NodeId, TenantName};
 
 use crate::Samples;
@@ -175,8 +175,9 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
             .add(&labels, own.backups.last);
     }
     for (id, snapshots) in &state.data.snapshots {
-        let size_mib: u64 = snapshots.values().map(Snapshot::size_mib).sum();
-        out.gauge("vm_snapshot_bytes", "The full size of the VM's snapshots.")
+        let volumes = snapshots.values().flat_map(|snapshot| snapshot.volumes.values());
+        let size_mib: u64 = volumes.filter_map(|volume| volume.backing().size_mib(volume.size_mib)).sum();
+        out.gauge("vm_snapshot_bytes", "The full size of the images in the VM's snapshots.")
             .add(&vm_labels(id), size_mib.saturating_mul(MIB));
     }
     out.gauge("operations", "Long operations in progress.").add(&[], state.data.operations.len() as u64);

@@ -6,12 +6,15 @@ mod rates;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
-use blixard_api::v1::{DiskUsage, HostUsageRequest, HostUsageResponse, UsageHistory, UsageHistoryRequest};
-use blixard_core::ports::meter::{GuestMeter, Meter};
+use blixard_api::v1::{
+    DiskUsage, HostUsageRequest, HostUsageResponse, PlaceUsage, UsageHistory, UsageHistoryRequest,
+};
+use blixard_core::ports::meter::{GuestMeter, Meter, Space};
+use blixard_core::ports::places::{self, Places};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::VmId;
 use tonic::{Request, Response, Status};
@@ -36,6 +39,7 @@ pub struct UsageMonitor {
 
     /// The directories whose free space is reported.
     directories: Vec<String>,
+    places: OnceLock<Arc<dyn Places>>,
     units: Arc<MeteredUnits>,
     clock: Arc<dyn Clock>,
     latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
@@ -45,7 +49,7 @@ pub struct UsageMonitor {
 impl UsageMonitor {
     pub fn new(meter: Arc<dyn Meter>, units: Arc<MeteredUnits>, clock: Arc<dyn Clock>) -> Self {
         let (latest, history) = Default::default();
-        Self { meter, directories: Vec::new(), units, clock, latest, history }
+        Self { meter, directories: Vec::new(), places: OnceLock::new(), units, clock, latest, history }
     }
 
     #[must_use]
@@ -61,13 +65,26 @@ impl UsageMonitor {
             else {
                 continue;
             };
-            disks.push(DiskUsage {
-                directory,
-                available_bytes: space.available_bytes,
-                size_bytes: space.size_bytes,
-            });
+            disks.push(disk_usage(directory, space));
         }
         disks
+    }
+
+    async fn places(&self) -> Vec<PlaceUsage> {
+        let Some(places) = self.places.get() else { return Vec::new() };
+        let measured = tokio::time::timeout(DISK_TIMEOUT, places.usage()).await.unwrap_or_default();
+        let view = |place: places::PlaceUsage| PlaceUsage {
+            volume: place.volume.to_string(),
+            disk: place.space.map(|space| disk_usage(place.path.clone(), space)),
+            path: place.path,
+            overlaps: place.overlaps.unwrap_or_default(),
+        };
+        measured.into_iter().map(view).collect()
+    }
+
+    /// Adds the file systems of a host's volumes at absolute paths.
+    pub fn add_places(&self, places: Arc<dyn Places>) {
+        self.places.get_or_init(|| places);
     }
 
     /// Adds the figures that a host's guests report.
@@ -112,10 +129,23 @@ impl UsageMonitor {
             }
         };
         let to = self.measure().await;
-        let response =
-            HostUsageResponse { disks: self.disks().await, ..Interval { from: &from, to: &to }.response() };
+        let response = HostUsageResponse {
+            disks: self.disks().await,
+            places: self.places().await,
+            ..Interval { from: &from, to: &to }.response()
+        };
         *latest = Some((to, response.clone()));
         response
+    }
+}
+
+fn disk_usage(directory: String, space: Space) -> DiskUsage {
+    DiskUsage {
+        directory,
+        available_bytes: space.available_bytes,
+        size_bytes: space.size_bytes,
+        available_inodes: space.inodes.map_or(0, |inodes| inodes.available),
+        total_inodes: space.inodes.map_or(0, |inodes| inodes.total),
     }
 }
 

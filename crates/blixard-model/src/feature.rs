@@ -140,6 +140,9 @@ features! {
         SettingsHistory: "the rollback of routes, backups, update rules and names",
         GradualSecrets: "a rolling change of secrets for VMs that serve an unproven generation",
         GuardedPaths: "`auth.only` and `allowClientsOn`",
+        RestoreChecks: "checking a restore before its commit, and cancelling one that cannot finish",
+        PausedCopies: "copying the volumes of a running cloud-hypervisor or Firecracker guest",
+        PinBackup: "`blixard backup pin`",
     }
 }
 

@@ -15,8 +15,8 @@ use tonic::{Code, Status};
 
 type Client = HostDataServiceClient<Channel>;
 
-/// A host reads no more than this from restic.
-const LIST_MAX_BYTES: usize = 16 << 20;
+/// Enough for about 200,000 backups.
+const LIST_MAX_BYTES: usize = 64 << 20;
 
 pub(crate) async fn query(
     client: &mut Client,

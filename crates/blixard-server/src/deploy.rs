@@ -16,6 +16,7 @@ mod early_build;
 mod error;
 mod evaluate;
 pub(crate) mod failure;
+mod live_copies;
 pub(crate) mod prune;
 mod rehearse;
 mod size;

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use blixard_api::v1::HostUsageRequest;
 use blixard_core::model::access::Grants;
+use blixard_core::ports::meter::{self, Inodes};
+use blixard_core::ports::places::PlaceUsage;
 use blixard_core::problems::{ClusterView, Measurements, NodeSpace, Space, is_lost};
 use blixard_core::scheduler::Planner;
 use blixard_types::NodeId;
@@ -95,12 +97,26 @@ impl Monitor {
             name: disk.directory,
             available_bytes: disk.available_bytes,
             size_bytes: disk.size_bytes,
+            inodes: Inodes::of(disk.available_inodes, disk.total_inodes),
         });
         let volumes = usage.volumes.into_iter().map(|own| Space {
             name: own.volume,
             available_bytes: own.available_bytes,
             size_bytes: own.available_bytes.saturating_add(own.used_bytes),
+            inodes: Inodes::of(own.available_inodes, own.total_inodes),
         });
-        Some((node, NodeSpace { disks: disks.collect(), volumes: volumes.collect() }))
+        let places = usage.places.into_iter().filter_map(|place| {
+            let space = place.disk.map(|disk| meter::Space {
+                available_bytes: disk.available_bytes,
+                size_bytes: disk.size_bytes,
+                inodes: Inodes::of(disk.available_inodes, disk.total_inodes),
+            });
+            let overlaps = Some(place.overlaps).filter(|other| !other.is_empty());
+            Some(PlaceUsage { volume: place.volume.parse().ok()?, path: place.path, space, overlaps })
+        });
+        Some((
+            node,
+            NodeSpace { disks: disks.collect(), volumes: volumes.collect(), places: places.collect() },
+        ))
     }
 }

@@ -13,6 +13,8 @@ pub(crate) mod file;
 mod files;
 mod install;
 mod moves;
+mod paused;
+mod preflight;
 pub(crate) mod qemu;
 mod rbd;
 mod rename;
@@ -20,6 +22,7 @@ mod shares;
 mod sparse;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,11 +39,13 @@ use blixard_core::ports::copies::{BackupQuery, Copies, CopyError, ImageReader, J
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::Mirrors;
+use blixard_core::ports::pause::Pauses;
 use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 
 use crate::DiskVolumes;
 use crate::disk::{blocking, failed, make_dir, names, remove, sync};
+use crate::places::Purpose;
 use crate::program::Programs;
 use crate::restic::Restic;
 
@@ -50,6 +55,7 @@ pub struct DiskCopies {
     volumes: DiskVolumes,
     mirrors: Arc<dyn Mirrors>,
     migrations: Arc<dyn Migrations>,
+    pauses: Option<Arc<dyn Pauses>>,
     /// Runs `qemu-nbd` and `qemu-img`, which read data that a tenant controls.
     programs: Programs,
     restic: Restic,
@@ -73,12 +79,27 @@ impl DiskCopies {
         programs: Programs,
         restic: Restic,
     ) -> Self {
-        Self { volumes, mirrors, migrations, programs, restic, ceph: None, releasing: Arc::default() }
+        Self {
+            volumes,
+            mirrors,
+            migrations,
+            pauses: None,
+            programs,
+            restic,
+            ceph: None,
+            releasing: Arc::default(),
+        }
     }
 
     #[must_use]
     pub fn with_ceph(self, ceph: Option<Arc<crate::Ceph>>) -> Self {
         Self { ceph, ..self }
+    }
+
+    /// Allows copies of running guests whose hypervisors have no mirrors.
+    #[must_use]
+    pub fn with_pauses(self, pauses: Arc<dyn Pauses>) -> Self {
+        Self { pauses: Some(pauses), ..self }
     }
 
     /// The directories that hold the snapshots of the VMs below a state directory.
@@ -154,8 +175,11 @@ impl DiskCopies {
         .await
     }
 
-    /// Fails if a volume's image is not the data that the VM will start with.
-    async fn check_no_import(&self, job: &Job) -> Result<(), CopyError> {
+    /// Fails if a volume's path has other data than the VM has run on, or than it will start with.
+    async fn check_sources(&self, job: &Job) -> Result<(), CopyError> {
+        for (name, volume) in job.order.volumes.iter().filter(|(_, volume)| volume.backing().is_in_place()) {
+            self.volumes.claim(&job.vm, name, &volume.image, Purpose::Use).await?;
+        }
         let files = job.order.volumes.keys().map(crate::import::import_name);
         for file in files.filter(|file| job.order.volumes.values().all(|own| own.image != *file)) {
             let path = format!("{}/{file}", self.guest(&job.vm).directory);
@@ -169,11 +193,11 @@ impl DiskCopies {
     async fn run_step(&self, job: Job) -> Result<PhaseResult, CopyError> {
         match &job.order.step {
             Some(Step::Capture { attached }) => {
-                self.check_no_import(&job).await?;
+                self.check_sources(&job).await?;
                 self.capture(&job, attached).await?;
             }
             Some(Step::CaptureChanges { attached, upload }) => {
-                self.check_no_import(&job).await?;
+                self.check_sources(&job).await?;
                 return self
                     .prepare_backup(&job, Some(attached), upload)
                     .await
@@ -190,7 +214,8 @@ impl DiskCopies {
                 self.copy_images(&job, snapshot.as_ref().map_or_else(work, |own| self.snapshot_dir(vm, own)))
                     .await?;
             }
-            Some(Step::Download(id)) => self.download(&job, id).await?,
+            Some(Step::Download(id)) => return self.download(&job, id).await,
+            Some(Step::Undo(snapshot)) => return self.undo_restore(&job, snapshot).await,
             Some(Step::Keep(snapshot)) => {
                 return self.keep(&job, snapshot).await.map(|()| PhaseResult::default());
             }
@@ -208,8 +233,16 @@ impl DiskCopies {
                 return Ok(PhaseResult::default());
             }
         }
-        let work = self.work_dir(&job);
-        blocking(move || file::finish(&work)).await.map(|()| PhaseResult::default())
+        self.finish_copy(&job).await.map(|()| PhaseResult::default())
+    }
+
+    /// The last part of each step that fills the work directory.
+    async fn finish_copy(&self, job: &Job) -> Result<(), CopyError> {
+        if let Some(replaced) = &job.order.replaces {
+            self.check_restore(job, replaced).await?;
+        }
+        let work = self.work_dir(job);
+        blocking(move || file::finish(&work)).await
     }
 
     async fn remove_unused(
@@ -275,10 +308,14 @@ impl Copies for DiskCopies {
         Box::pin(async {
             let (vm, identities) = (job.vm.clone(), job.order.identities.clone());
             let result = self.run_step(job).await.map_err(|error| match error {
-                CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk { cause, .. })
-                    if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
-                {
-                    file::no_space(&self.root())
+                CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk {
+                    cause, path, ..
+                }) if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                    file::no_space(&if Path::new(&path).starts_with(self.root()) {
+                        self.root()
+                    } else {
+                        path.into()
+                    })
                 }
                 other => other,
             })?;

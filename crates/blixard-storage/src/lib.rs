@@ -9,6 +9,7 @@
 //! <state>/vms/<tenant>/<vm>/<volume>.import        an imported disk, which becomes the image at the next start
 //! <state>/vms/<tenant>/<vm>/<volume>.replaced-<n>  the file that an imported disk replaced
 //! <state>/volumes/<tenant>/<vm>/<volume>.json      register entry: image, kind and instance; root only
+//! <state>/volumes/<tenant>/<vm>/<volume>.origin    recognizes the file or the directory itself
 //! ```
 //! The entry is written before the image is created, so an image without an entry is foreign. An entry without an image
 //! is an interrupted creation, unless the cluster has recorded the volume as created.
@@ -48,11 +49,14 @@ pub use copies::DiskCopies;
 pub use ext4::program::read_files;
 use format::Formatter;
 use image::{Owner, VmDir};
-pub use places::ListedPaths;
+pub use places::{ListedPaths, inspect_files};
 pub use program::Programs;
 use register::{Entry, Kind, Register};
 pub use restic::Restic;
 pub use restic::mount::run_mount_helper;
+
+/// The directories in the state directory that have the data of volumes, or describe it. They move together.
+pub const DATA_DIRECTORIES: [&str; 5] = ["vms", "volumes", places::SHARES, places::PLACES, "copies"];
 
 /// Manages the VM volumes below a state directory. Operations are serialized per VM, also across clones, so a hung
 /// operation does not block other VMs.
@@ -66,6 +70,7 @@ pub struct DiskVolumes {
     listed: Arc<ListedPaths>,
     /// Held from the check of an absolute path until it is registered.
     claiming: Arc<Mutex<()>>,
+    measuring: Arc<Mutex<()>>,
 }
 
 impl DiskVolumes {
@@ -79,6 +84,7 @@ impl DiskVolumes {
             script: places::Script::default(),
             listed: Arc::default(),
             claiming: Arc::default(),
+            measuring: Arc::default(),
         }
     }
 
@@ -88,10 +94,10 @@ impl DiskVolumes {
         Self { formatter: Formatter::new(dir.into(), limit), ..self }
     }
 
-    /// Allows shares that hold state, and images at absolute paths.
+    /// Allows shares that hold state, and images at absolute paths. `daemon` is the program that has [`inspect_files`].
     #[must_use]
-    pub fn with_places(self, programs: Programs, listed: ListedPaths) -> Self {
-        Self { script: places::Script(Some(programs)), listed: Arc::new(listed), ..self }
+    pub fn with_places(self, programs: Programs, daemon: String, listed: ListedPaths) -> Self {
+        Self { script: places::Script { programs: Some(programs), daemon }, listed: Arc::new(listed), ..self }
     }
 
     fn inventory(&self) -> Vec<FoundVolume> {
@@ -141,6 +147,20 @@ impl DiskVolumes {
             })
         };
         vms.flat_map(volumes).collect()
+    }
+
+    /// A registered volume whose data is not in this state directory, but still in `other`.
+    #[must_use]
+    pub fn left_in(&self, other: &Path) -> Option<VolumeId> {
+        self.local_volumes().into_iter().map(|(volume, _)| volume).find(|volume| {
+            let entry = Register::read(&self.state_dir, &volume.vm)
+                .ok()
+                .and_then(|register| register.get(&volume.name).cloned());
+            entry.is_some_and(|entry| {
+                let exists_in = |state_dir| places::data_path(state_dir, volume, &entry).exists();
+                !exists_in(&self.state_dir) && exists_in(other)
+            })
+        })
     }
 
     fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {
@@ -193,7 +213,13 @@ impl Volumes for DiskVolumes {
             for wanted in images.iter().filter(|volume| !volume.backing().is_managed_image()) {
                 self.stage(&vm, owner, wanted).await?;
             }
-            self.with_vm_lock(&vm.clone(), move |state_dir| {
+            let placed: Vec<VolumeName> = images
+                .iter()
+                .filter(|volume| volume.backing().is_in_place())
+                .map(|volume| volume.name.clone())
+                .collect();
+            let id = vm.clone();
+            let prepared = self.with_vm_lock(&id, move |state_dir| {
                 let vm_dir = VmDir::make(state_dir, &vm)?;
                 let mut work = Work {
                     vm_dir,
@@ -205,13 +231,24 @@ impl Volumes for DiskVolumes {
                 };
                 work.clear_conflicts(&images)?;
                 let (imported, others) = work.split_imported(images)?;
+                for volume in others.iter().filter(|volume| volume.has_data()) {
+                    let volume = VolumeId { vm: work.vm.clone(), name: volume.name.clone() };
+                    places::check_origin(state_dir, &work.register, volume)?;
+                }
                 let made = work.prepare(&others)?;
                 // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
                 // placement of the VM that the cluster then discards.
                 work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
+                work.record_origins(state_dir, imported.iter().chain(&others));
                 Ok(made)
-            })
-            .await
+            });
+            let made = prepared.await?;
+            for name in made.iter().filter(|name| placed.contains(name)) {
+                if let Err(error) = self.remember(&id, name).await {
+                    tracing::warn!(vm = %id, volume = %name, error = chain(&error), "cannot record where a volume's data is");
+                }
+            }
+            Ok(made)
         })
     }
 
@@ -222,6 +259,12 @@ impl Volumes for DiskVolumes {
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
+            for (name, entry) in register.entries() {
+                let volume = VolumeId { vm: vm.clone(), name: name.clone() };
+                if let Err(error) = register.end_loan(name, &places::data_path(state_dir, &volume, entry)) {
+                    tracing::warn!(%volume, error = chain(&error), "cannot record where a volume's data is");
+                }
+            }
             if register.entries().all(|(_, entry)| entry.kind != Kind::Ephemeral) {
                 return Ok(());
             }
@@ -316,6 +359,23 @@ impl Work {
             self.register.drop_entry(&name)?;
         }
         Ok(())
+    }
+
+    /// A failure does not keep the VM from starting, as on a full disk.
+    fn record_origins<'a>(&self, state_dir: &Path, started: impl Iterator<Item = &'a VolumeImage>) {
+        for wanted in started.filter(|volume| !volume.backing().is_in_place()) {
+            let Some(entry) = self.register.get(&wanted.name).filter(|entry| entry.kind == Kind::Local)
+            else {
+                continue;
+            };
+            let volume = VolumeId { vm: self.vm.clone(), name: wanted.name.clone() };
+            let account = self.owner.map_or(0, |owner| owner.user);
+            let lent_to = entry.backing().is_managed_image().then_some(account);
+            let path = places::data_path(state_dir, &volume, entry);
+            if let Err(error) = self.register.record_origin(&wanted.name, &path, lent_to) {
+                tracing::warn!(%volume, error = chain(&error), "cannot record where a volume's data is");
+            }
+        }
     }
 
     /// Whether an ephemeral image is larger than requested. The scheduler only reserves the requested size

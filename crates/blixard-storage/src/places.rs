@@ -2,33 +2,55 @@
 //!
 //! ```text
 //! <state>/shares/<tenant>/<vm>/<volume>.<instance>   a relative share; `<volume>.new` while it is created or imported
-//! <state>/places/<hash of a path>                    where an absolute path led at its last use
+//! <state>/places/<hash of a path>                    what was at an absolute path at its last use
 //! ```
 //!
 //! Nothing at an absolute path is removed, except by a restore that has kept a copy.
 
+mod attributes;
+mod capacity;
+mod claim;
+mod fingerprint;
+mod helper;
+mod listing;
+mod mounts;
+mod owners;
+mod restore;
 mod script;
+mod survey;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_core::host::shares::{SHARES_DIR, share_name, shares_dir};
 use blixard_core::model::Creation;
 use blixard_core::ports::copies::CopyError;
-use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
+use blixard_core::ports::volumes::{ImageOrigin, Loss, VolumeError, VolumeImage};
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_types::spec::paths_overlap;
-use blixard_types::{Epoch, Sha256Hash, VmId, VolumeName};
-use serde::{Deserialize, Serialize};
+use blixard_types::{Epoch, Sha256Hash, VmId, VolumeId, VolumeName};
 
-pub(crate) use self::script::Script;
-use crate::disk::{failed, make_dir, read_json, sync, write_json};
+pub(crate) use self::attributes::{AttributeReader, Attributes};
+pub(crate) use self::capacity::{Amount, Room, clone_file, has_reflinks, is_on_zfs};
+pub(crate) use self::claim::{Claimed, Purpose};
+pub(crate) use self::fingerprint::Fingerprint;
+pub use self::helper::inspect_files;
+pub(crate) use self::listing::{FileError, shown};
+pub(crate) use self::mounts::MountTable;
+use self::owners::OtherOwners;
+pub(crate) use self::script::{Script, Transfer};
+pub(crate) use self::survey::{ADMIN_SNAPSHOTS, Layout, has_data};
+use crate::disk::{failed, make_dir, sync};
 use crate::image::{Owner, VmDir};
 use crate::import::import_name;
-use crate::register::Entry;
+use crate::register::{Entry, Register};
 use crate::{DiskVolumes, Work};
+
+pub(crate) const PLACES: &str = "places";
+pub(crate) const SHARES: &str = "shares";
 
 /// The absolute paths in a host's configuration.
 #[derive(Debug, Clone, Default)]
@@ -37,13 +59,6 @@ pub struct ListedPaths {
     pub images: BTreeSet<String>,
     /// The writable shared directories, and the shared volumes.
     pub written: BTreeSet<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Place {
-    /// The path without links.
-    real: String,
-    mount: String,
 }
 
 pub(crate) fn refused(path: &str, reason: impl Into<String>) -> VolumeError {
@@ -67,72 +82,47 @@ pub(crate) fn home(state_dir: &Path, vm: &VmId) -> PathBuf {
 
 pub(crate) fn make_home(state_dir: &Path, vm: &VmId) -> Result<PathBuf, VolumeError> {
     let home = home(state_dir, vm);
-    make_dir(&state_dir.join("shares"), &home).map(|()| home).map_err(of_volume)
+    make_dir(&state_dir.join(SHARES), &home).map(|()| home).map_err(of_volume)
 }
 
-impl ListedPaths {
-    /// `real` has the path, the directories of images and the written paths, each without links.
-    fn check(&self, image: &str, real: &[String]) -> Result<(), String> {
-        let (own, rest) = real.split_first().ok_or("it cannot be resolved")?;
-        let (images, written) = rest.split_at_checked(self.images.len()).unwrap_or_default();
-        let backing = Backing::decode(image);
-        let share = backing.is_directory().then_some(backing.path());
-        let is_listed = match share {
-            Some(path) => self.written.contains(path),
-            None => images.iter().any(|above| Path::new(own).starts_with(above)),
-        };
-        if !is_listed {
-            return Err(format!("it leads to {own}, which the host's configuration does not list"));
+/// The image or the directory of a registered volume.
+pub(crate) fn data_path(state_dir: &Path, volume: &VolumeId, entry: &Entry) -> PathBuf {
+    match entry.backing() {
+        backing if backing.is_in_place() => backing.path().into(),
+        backing if backing.is_directory() => {
+            home(state_dir, &volume.vm).join(share_name(&volume.name, entry.instance))
         }
-        let mut others =
-            self.written.iter().zip(written).filter(|(listed, _)| Some(listed.as_str()) != share);
-        others.find(|(_, other)| paths_overlap(own, other)).map_or(Ok(()), |(listed, _)| {
-            Err(format!("it overlaps {listed}, to which other VMs may write; remove that from the host's configuration"))
-        })
+        _ => state_dir.join("vms").join(volume.vm.to_string()).join(&entry.image),
     }
+}
+
+/// Fails if something else has taken the place of an image or a relative share in the state directory.
+pub(crate) fn check_origin(
+    state_dir: &Path,
+    register: &Register,
+    volume: VolumeId,
+) -> Result<(), VolumeError> {
+    let Some(entry) = register.get(&volume.name) else { return Ok(()) };
+    let path = data_path(state_dir, &volume, entry);
+    if !entry.backing().is_in_place() && register.is_replaced(&volume.name, &path) {
+        return Err(VolumeError::Lost { volume, path: path.display().to_string(), loss: Loss::Replaced });
+    }
+    Ok(())
 }
 
 impl DiskVolumes {
-    /// Checks that an absolute path may hold this volume, and that nothing else uses it. Returns whether it has data.
-    pub(crate) async fn claim(
-        &self,
-        vm: &VmId,
-        name: &VolumeName,
-        image: &str,
-        had_data: bool,
-    ) -> Result<bool, VolumeError> {
-        let listed = self.listed.images.iter().chain(&self.listed.written).map(String::as_str);
-        let lines =
-            self.script.on_host(&["locate", image].into_iter().chain(listed).collect::<Vec<_>>()).await?;
-        let [mount, contents, real, ..] = lines.as_slice() else {
-            return Err(refused(image, "it cannot be resolved"));
-        };
-        self.listed
-            .check(image, lines.get(2..).unwrap_or_default())
-            .map_err(|reason| refused(image, reason))?;
-        let (dir, has_data) = (self.state_dir.join("places"), contents == "used");
-        let known = |image: &str| read_json::<Place>(&dir.join(short_hash(image)));
-        if let Some(old) = known(image).filter(|old| had_data && !has_data && old.mount != *mount) {
-            let remedy = "mount that, or run `blixard volume forget` if the data is lost";
-            return Err(refused(image, format!("its data is on the file system at {}; {remedy}", old.mount)));
+    /// Records that whatever is at a registered volume's path now is its data.
+    pub(crate) async fn remember(&self, vm: &VmId, name: &VolumeName) -> Result<(), VolumeError> {
+        let register = Register::read(&self.state_dir, vm)?;
+        let Some(entry) = register.get(name) else { return Ok(()) };
+        if entry.backing().is_in_place() {
+            return self.adopt_place(&entry.image, &self.survey(&entry.image).await?);
         }
-        let mut others = self
-            .local_volumes()
-            .into_iter()
-            .filter(|(id, volume)| (&id.vm, &id.name) != (vm, name) && volume.backing().is_in_place());
-        if let Some((id, _)) =
-            others.find(|(_, own)| known(&own.image).is_some_and(|other| paths_overlap(&other.real, real)))
-        {
-            return Err(refused(image, format!("it leads to {real}, which belongs to volume {id}")));
-        }
-        let place = Place { real: real.clone(), mount: mount.clone() };
-        let recorded = make_dir(&dir, &dir).and_then(|()| {
-            write_json(&dir.join(short_hash(image)), &place).map_err(failed("write to", &dir))
-        });
-        recorded.map(|()| has_data).map_err(of_volume)
+        let volume = VolumeId { vm: vm.clone(), name: name.clone() };
+        register.record_origin(name, &data_path(&self.state_dir, &volume, entry), None)
     }
 
-    /// Does the part of a start that needs other programs. It changes no volume's contents.
+    /// Does the part of a start that needs other programs. It changes no volume's contents, except for the owners of a 9p share.
     pub(crate) async fn stage(
         &self,
         vm: &VmId,
@@ -149,7 +139,9 @@ impl DiskVolumes {
                     format!("it is used in place, and takes no import; remove {}", vm_dir.path_of(&file)),
                 ));
             }
-            return self.claim(vm, &wanted.name, &wanted.image, made == Creation::Created).await.map(drop);
+            let purpose = if made == Creation::Created { Purpose::Use } else { Purpose::Create };
+            self.claim(vm, &wanted.name, &wanted.image, purpose).await?;
+            return self.give_place(wanted, owner).await;
         }
         let home = make_home(&self.state_dir, vm)?;
         let mut dir = home.join(share_name(&wanted.name, instance));
@@ -157,14 +149,35 @@ impl DiskVolumes {
             dir.set_extension("new");
             self.script.on_path("create", &dir).await?;
         }
+        let others = if import.is_some() { OtherOwners::Replace } else { OtherOwners::Refuse };
         if let Some(archive) = import {
             let extracted = async { Ok(self.script.extract(archive, &dir).await?) };
             if let Err(error) = crate::copies::file::within_space(&home, extracted).await {
                 return self.script.remove(&dir).await.and(Err(of_volume(error)));
             }
         }
-        if let Some(Owner { user, group, .. }) = owner.filter(|_| wanted.is_9p) {
-            self.script.on_host(&["give", &dir.to_string_lossy(), &format!("{user}:{group}")]).await?;
+        let present = dir.metadata().ok().map(|found| (found.uid(), found.gid()));
+        match owner {
+            Some(owner) if wanted.is_9p && present != Some((owner.user, owner.group)) => {
+                self.script.give(&dir, owner, others).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A restore or a copy brings files that belong to the account of another VM.
+    async fn give_place(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
+        let Some((owner, mut place)) = owner.zip(self.place(&wanted.image)) else { return Ok(()) };
+        if wanted.is_9p && place.account != Some(owner.user) {
+            // The guest can still read the files, and an earlier release has started it without this step.
+            if let Err(error) =
+                self.script.give(Path::new(wanted.backing().path()), owner, OtherOwners::Keep).await
+            {
+                tracing::warn!(%error, "cannot give the files of other VMs' accounts to this VM");
+                return Ok(());
+            }
+            place.account = Some(owner.user);
+            self.record_place(&wanted.image, &place)?;
         }
         Ok(())
     }

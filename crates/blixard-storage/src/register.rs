@@ -1,6 +1,8 @@
 //! The volume register: one file per volume, readable only by root, which records the disk image that Blixard created
 //! for it.
 
+mod origin;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{Error, ErrorKind, Write as _};
@@ -161,7 +163,7 @@ impl Register {
     }
 
     pub(crate) fn drop_entry(&mut self, name: &VolumeName) -> Result<(), VolumeError> {
-        for path in [self.identity_file(name), self.file(name)] {
+        for path in [self.identity_file(name), self.origin_file(name), self.file(name)] {
             gone(fs::remove_file(&path)).map_err(refused("remove", &path))?;
         }
         self.sync()?;

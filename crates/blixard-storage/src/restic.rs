@@ -33,7 +33,7 @@ use tokio::time::Instant;
 
 use crate::disk::{failed, make_dir, names};
 use crate::program::Programs;
-use output::Summary;
+use output::{FileFailure, Summary};
 use session::{Call, FILES, ResticSession};
 
 /// How long a backup or a restore waits for a lock.
@@ -90,7 +90,7 @@ impl Restic {
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        self.open(repository, host, upload).await?;
+        self.open(repository, host, upload, None).await?;
         let backup = NewBackup {
             host,
             dir: &session.directory_with(name, bytes)?,
@@ -102,15 +102,16 @@ impl Restic {
         self.back_up(repository, &backup, upload).await
     }
 
-    /// Lists the backups of a series, and creates the repository if it is new.
+    /// Creates the repository if it is new. Returns some backups of a series, with `wanted` if that still exists.
     pub(crate) async fn open(
         &self,
         repository: &RepositoryAccess,
         host: &str,
         upload: &Upload,
+        wanted: Option<&str>,
     ) -> Result<Vec<ListedBackup>, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        match history::list(&session, &[format!("--host={host}")]).await {
+        match history::find(&session, host, wanted).await {
             // A repository that has vanished is more likely unmounted than new.
             Err(CopyError::NoRepository { .. })
                 if upload.initializes
@@ -157,10 +158,12 @@ impl Restic {
             ..Call::default()
         };
         let summary = session.run_locked(&call, LOCK_WAIT).await?;
-        if !backup.matches(&summary)? {
+        if !backup.matches(&summary)? || summary.file_error.is_some() && backup.reused.is_empty() {
             // If this fails, its tag still keeps the backup out of every list.
             drop(self.query(repository, &BackupQuery::Delete(summary.snapshot_id)).await);
-            return Err(CopyError::Incomplete);
+            // restic also fails to read a placeholder that it does not find in the parent.
+            let unreadable = if backup.reused.is_empty() { summary.file_error } else { None };
+            return Err(unreadable.map_or(CopyError::Incomplete, FileFailure::into_error));
         }
         fs::write(&used, "").map_err(failed("write", &used))?;
         let warning = history::expire(&session, &[(backup.host.to_owned(), upload)]).await.err();
@@ -206,12 +209,19 @@ impl Restic {
         &self,
         repository: &RepositoryAccess,
         id: &str,
-        (dir, privilege): (&Path, Privilege),
+        RestoreTarget { dir, shares, privilege }: RestoreTarget<'_>,
         job: &Job,
     ) -> Result<(), CopyError> {
-        let arguments = ["restore", "--json", "--sparse", "--target", FILES, "--", id];
+        let arguments = ["restore", "--json", "--sparse", "--delete", "--target", FILES, "--", id];
+        let mount = |(name, from): &(PathBuf, PathBuf)| Mount {
+            from: from.clone(),
+            to: format!("{FILES}/{}", name.display()).into(),
+            mode: MountMode::Write,
+        };
+        let shares = shares.iter().map(mount).collect();
         let files = Some(Mount { from: dir.to_owned(), to: FILES.into(), mode: MountMode::Write });
-        let call = Call { files, privilege, job: Some(job), reads_backup: true, ..Call::of(&arguments) };
+        let call =
+            Call { files, shares, privilege, job: Some(job), reads_backup: true, ..Call::of(&arguments) };
         let unlocked = Call { arguments: [&["--no-lock"], &arguments[..]].concat(), ..call.clone() };
         let session = ResticSession::open(self, repository)?;
         let (mut done_bytes, mut moved, mut was_damaged) = (0, Instant::now(), false);
@@ -241,6 +251,14 @@ impl Restic {
             }
         }
     }
+}
+
+/// Where a backup is restored.
+pub(crate) struct RestoreTarget<'a> {
+    pub(crate) dir: &'a Path,
+    /// The empty directories in `dir`, each with the directory that restic sees in its place.
+    pub(crate) shares: &'a [(PathBuf, PathBuf)],
+    pub(crate) privilege: Privilege,
 }
 
 /// A directory to back up.

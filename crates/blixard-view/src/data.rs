@@ -4,6 +4,7 @@ use blixard_api::v1::{
     MoveMethod, Operation, OperationKind, OperationStatus, Restore, Snapshot, SnapshotReason,
 };
 use blixard_model::codec::exit::split_console;
+use blixard_model::codec::storage::DIRECTORY_SIZE_MIB;
 
 use crate::{Label as _, age, one_line, size, utc};
 
@@ -64,6 +65,16 @@ pub fn move_downtime(operation: &Operation) -> String {
         }
         (MoveMethod::Offline, _) if !operation.volumes.is_empty() => "the whole copy".to_owned(),
         _ => "a shutdown and a boot".to_owned(),
+    }
+}
+
+/// The size of a snapshot's images. That of a share is unknown.
+pub fn snapshot_size(snapshot: &Snapshot) -> String {
+    let shares = snapshot.shares.len() as u64;
+    match snapshot.size_mib.saturating_sub(shares * DIRECTORY_SIZE_MIB) {
+        size if shares == 0 => crate::mebibytes(size),
+        0 => "unknown".to_owned(),
+        size => format!("over {}", crate::mebibytes(size)),
     }
 }
 

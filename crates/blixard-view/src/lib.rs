@@ -15,7 +15,7 @@ mod usage;
 pub use blixard_types::text::count;
 pub use data::{
     move_downtime, move_route, operation_note, operation_progress, operation_status, restore_preview,
-    restore_source, short_backup_id, snapshot_note,
+    restore_source, short_backup_id, snapshot_note, snapshot_size,
 };
 pub use ingress::domain_clients;
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};

@@ -72,6 +72,9 @@ enum Part {
         #[arg(long)]
         extract: bool,
     },
+    /// Inspect the path of a volume, or prepare the files of a share (run in a unit of its own)
+    #[command(hide = true)]
+    InspectFiles { request: String },
     /// Make this server the only member of its cluster
     ///
     /// Use this when the other servers are permanently lost, or with --from to restore a backup. Stop the daemon
@@ -97,6 +100,7 @@ fn main() -> ExitCode {
         Some(Part::Drain(arguments)) => return drain::main(arguments),
         Some(Part::WithHostName(arguments)) => return fail(&host_name::exec(arguments), 1),
         Some(Part::ReadFiles { extract }) => return exit_code(read_files(*extract)),
+        Some(Part::InspectFiles { request }) => return exit_code(blixard_storage::inspect_files(request)),
         Some(Part::Dns { gateway }) => return serve_dns(*gateway),
         Some(Part::Recover(_) | Part::Rejoin(_)) | None => {}
     }

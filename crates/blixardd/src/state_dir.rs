@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use blixard_storage::DiskVolumes;
+use blixard_storage::{DATA_DIRECTORIES, DiskCopies, DiskVolumes};
 
 /// A symlink in the data directory to the last state directory. Without it, the two were the same.
 const LINK: &str = "last-state-dir";
@@ -11,10 +11,11 @@ const LINK: &str = "last-state-dir";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StateDirError {
     #[error(
-        "`host.state_dir` is {new}, but volume {volume} is in {old}; set it back, or stop the VMs and move the \
-         directories `vms`, `volumes` and `copies` from {old} to {new}", old = .old.display(), new = .new.display()
+        "`host.state_dir` is {new}, but {data} is in {old}; set it back, or stop the VMs and move the \
+         directories {all} from {old} to {new}", all = DATA_DIRECTORIES.map(|name| format!("`{name}`")).join(", "),
+        old = .old.display(), new = .new.display()
     )]
-    LeftBehind { volume: String, old: PathBuf, new: PathBuf },
+    LeftBehind { data: String, old: PathBuf, new: PathBuf },
     #[error("cannot record `host.state_dir` in the data directory")]
     Record(#[from] io::Error),
 }
@@ -29,14 +30,20 @@ pub(crate) fn check(data_dir: &Path, state_dir: &Path) -> Result<(), StateDirErr
     let [before, now] = [old, state_dir].map(|dir| DiskVolumes::new(dir).local_volumes());
     // An earlier release may have used this directory for long, and have left outdated files in the data directory.
     let is_established = recorded.is_none() && !now.is_empty();
-    if let Some((volume, _)) =
-        before.iter().find(|(id, _)| !is_established && now.iter().all(|(known, _)| known != id))
-    {
-        return Err(StateDirError::LeftBehind {
-            volume: volume.to_string(),
-            old: old.to_owned(),
-            new: state_dir.to_owned(),
-        });
+    let unregistered =
+        before.iter().map(|(id, _)| id).find(|id| now.iter().all(|(known, _)| known != *id)).cloned();
+    let volume = if is_established { None } else { unregistered };
+    let volume = volume.or_else(|| DiskVolumes::new(state_dir).left_in(old));
+    let has_snapshots = |dir| {
+        DiskCopies::snapshot_dirs(dir)
+            .iter()
+            .any(|dir| fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some()))
+    };
+    let snapshot =
+        (has_snapshots(old) && !has_snapshots(state_dir) && (before.is_empty() || !is_established))
+            .then(|| "a snapshot".to_owned());
+    if let Some(data) = volume.map(|volume| format!("volume {volume}")).or(snapshot) {
+        return Err(StateDirError::LeftBehind { data, old: old.to_owned(), new: state_dir.to_owned() });
     }
     recorded.map(|_| fs::remove_file(&link)).transpose()?;
     Ok(std::os::unix::fs::symlink(state_dir, link)?)
@@ -52,6 +59,8 @@ mod tests {
         let [data, second, third] = dirs.each_ref().map(tempfile::TempDir::path);
         for (dir, file, text) in [
             ("vms", "data.img", ""),
+            ("shares", "files.1", ""),
+            ("volumes", "files.json", r#"{"image":"files/","kind":"local","life":1}"#),
             ("volumes", "data.json", r#"{"image":"data.img","kind":"local","life":1}"#),
         ] {
             let dir = data.join(dir).join("default/db");
@@ -59,8 +68,11 @@ mod tests {
             fs::write(dir.join(file), text).unwrap();
         }
         check(data, data).unwrap();
-        for dir in ["vms", "volumes"] {
-            assert!(check(data, second).unwrap_err().to_string().contains("default/db:data"));
+        fs::create_dir_all(data.join("copies/default/db/snapshots/first.1")).unwrap();
+        for (dir, left) in
+            [("volumes", "db:data"), ("vms", "db:data"), ("shares", "db:files"), ("copies", "a snapshot")]
+        {
+            assert!(check(data, second).unwrap_err().to_string().contains(left), "{dir}");
             fs::rename(data.join(dir), second.join(dir)).unwrap();
         }
         check(data, second).unwrap();

@@ -26,7 +26,7 @@ impl Meter for FakeMeter {
     }
 
     fn space(&self, directory: String) -> BoxFuture<'_, Option<Space>> {
-        let space = Space { available_bytes: 1000, size_bytes: 4000 };
+        let space = Space { available_bytes: 1000, size_bytes: 4000, inodes: None };
         Box::pin(std::future::ready((directory == "/").then_some(space)))
     }
 }

@@ -86,13 +86,15 @@ fn start(program: &SandboxedProgram) -> Result<Child, SandboxError> {
     if !std::path::Path::new(name).is_file() {
         return Err(SandboxError::Start { reason: format!("{name} cannot be executed") });
     }
+    let input = program.access.input.as_ref().map(|input| input.0.try_clone()).transpose();
+    let input = input.map_err(|cause| SandboxError::Start { reason: cause.to_string() })?;
     Command::new("/bin/sh")
         .args(["-c", WITH_LIMIT, "sh", &(program.limits.memory_max >> 10).to_string()])
         .args(&program.argv)
         .env_clear()
         .envs(&program.environment)
         .envs(&program.files)
-        .stdin(Stdio::null())
+        .stdin(input.map_or_else(Stdio::null, Stdio::from))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0)

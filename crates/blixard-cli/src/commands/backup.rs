@@ -139,6 +139,11 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         place: Place,
     },
+    /// Keep a backup until it is unpinned or deleted, whatever `backup.keep` says.
+    ///
+    /// The backup gets another ID.
+    #[command(after_help = "Example:\n  blixard backup pin shop/db 4f2a9c1e")]
+    Pin(NamedBackup),
     /// Let `backup.keep` remove a pinned backup.
     ///
     /// The backup gets another ID.
@@ -275,6 +280,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
         BackupCommand::Cp { vm, words, target, replace, place } => {
             files::copy(session, place.files(&vm, &words)?, &target, replace).await
         }
+        BackupCommand::Pin(backup) => history::pin(session, &backup).await,
         BackupCommand::Unpin(backup) => history::unpin(session, &backup).await,
         BackupCommand::Delete { backup, dry_run, confirm } => {
             history::delete(session, &backup, dry_run || !confirm).await?;

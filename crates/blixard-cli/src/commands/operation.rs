@@ -44,7 +44,8 @@ pub(crate) enum OperationCommand {
     },
     /// End an operation, and discard what it has copied.
     ///
-    /// An operation that has begun to replace or keep images is committed, and can no longer be cancelled.
+    /// An operation that has begun to replace or keep images is committed, and can no longer be cancelled. The exception
+    /// is a restore that has failed since: its VM returns to the data from before the restore.
     #[command(after_help = "Example:\n  blixard operation cancel 7")]
     Cancel {
         /// The number from `blixard operation list`.
@@ -78,7 +79,10 @@ pub(super) async fn run(session: &mut Session<'_>, command: OperationCommand) ->
         OperationCommand::Cancel { id } => {
             let request = CancelOperationRequest { request_id: request_id()?, id };
             let ended = client.cancel(call(request)).await.requires(Feature::Operations)?;
-            let line = format!("{}: cancelled {} {id}", ended.vm, ended.kind().label());
+            let mut line = format!("{}: cancelled {} {id}", ended.vm, ended.kind().label());
+            if ended.committed {
+                line.push_str(&format!("; see what follows with `blixard operation list {}`", ended.vm));
+            }
             session.print_line(&Operation::from(ended), line)
         }
     }

@@ -12,7 +12,7 @@ use blixard_api::v1::{
 };
 use blixard_model::Feature;
 use blixard_types::{SnapshotName, VmId};
-use blixard_view::{Label as _, mebibytes, snapshot_note};
+use blixard_view::{Label as _, snapshot_note, snapshot_size};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
@@ -180,7 +180,7 @@ async fn delete(session: &mut Session<'_>, SnapshotArg { vm, name }: &SnapshotAr
             response.node
         ));
         return Err(
-            failure.hint("the deletion continues in the background; check it with `blixard snapshot list`")
+            failure.hint("the deletion continues in the background, and waits while the file system of a share is not mounted; check it with `blixard snapshot list`")
         );
     }
     let verb = if response.gone { "deleted" } else { "deleting" };
@@ -200,7 +200,9 @@ struct Snapshot {
     taken_at_ms: u64,
     generation: Option<u64>,
     volumes: Vec<String>,
+    /// Counts 1 MiB for each of `shares`, whose size is unknown.
     size_mib: u64,
+    shares: Vec<String>,
     /// `request`, `restore`, `update` or `revert`.
     reason: &'static str,
     by: Option<String>,
@@ -215,8 +217,19 @@ impl Snapshot {
         let data = identities(&snapshot);
         let cluster = some(snapshot.cluster.clone());
         let reason = snapshot.reason().label();
-        let v1::Snapshot { vm, name, node, taken_at_ms, generation, volumes, size_mib, by, deleting, .. } =
-            snapshot;
+        let v1::Snapshot {
+            vm,
+            name,
+            node,
+            taken_at_ms,
+            generation,
+            volumes,
+            size_mib,
+            shares,
+            by,
+            deleting,
+            ..
+        } = snapshot;
         Self {
             vm,
             name,
@@ -225,6 +238,7 @@ impl Snapshot {
             generation,
             volumes,
             size_mib,
+            shares,
             reason,
             by: some(by),
             deleting,
@@ -258,7 +272,7 @@ fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot]) -> io::Result<()> 
             snapshot.name.clone(),
             out.time(snapshot.taken_at_ms),
             or_nothing(snapshot.generation),
-            mebibytes(snapshot.size_mib),
+            snapshot_size(snapshot),
             snapshot.node.clone(),
             list(&snapshot.volumes, ","),
             list(&identities(snapshot), ","),

@@ -84,6 +84,7 @@ impl MonitoringService for Cluster {
                 volume: "agent/db:data".into(),
                 used_bytes,
                 available_bytes: 10,
+                ..Default::default()
             };
             vms.push(VmUsage {
                 volumes: vec![volume(10), volume(90)],

@@ -14,6 +14,7 @@ mod rename;
 mod shares;
 mod snapshot;
 mod trial;
+mod undo;
 
 use blixard_types::{DaemonId, NodeId, OperationId, VmId};
 
@@ -68,6 +69,9 @@ impl ClusterState {
             }
             DataCommand::Begin { vm, request } => {
                 let operation = self.plan_operation(vm, request)?;
+                if operation.is_undo {
+                    return Ok(self.end_stuck_restore(vm, context).unwrap_or_else(|| context.changed()));
+                }
                 self.check_rollback_with_data(&operation, context)?;
                 if operation.as_move().is_some() {
                     self.take_epoch(vm);
@@ -109,6 +113,10 @@ impl ClusterState {
         let operation = self.data.operation(id).ok_or(Refused::UnknownOperation { operation: id })?;
         if operation.end.is_some() {
             return Err(Refused::Ended { operation: id });
+        }
+        if self.is_stuck(operation) {
+            self.end_stuck_restore(&operation.vm.clone(), context);
+            return Ok(());
         }
         if operation.is_committed() {
             return Err(Refused::Committed { operation: id });

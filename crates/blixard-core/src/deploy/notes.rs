@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::UpdateStrategy;
-use blixard_types::spec::{OnPartition, VmKind};
+use blixard_types::spec::{OnPartition, ShareProtocol};
 use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
@@ -160,15 +160,13 @@ impl Notes {
         if definition.replicas.is_some() && !id.name().as_str().ends_with("-0") {
             return;
         }
-        let is_scheduled = definition.backup.as_ref().is_some_and(|backup| backup.schedule.is_some());
-        let is_proven =
-            state.data.protected.get(state.data_owner(id)).is_some_and(|protected| {
-                protected.backups.last.is_some() && protected.backups.failure.is_none()
-            });
-        if is_scheduled && !is_proven && spec.kind == VmKind::Service {
-            // Only the host knows the file system, and the VM may have no host yet.
-            for share in spec.writable_shares().filter(|share| spec.volume_of(share).is_some()) {
-                self.warn(id, &format!("its scheduled backups fail while it runs, unless the share {} is on ZFS or btrfs; test them with `blixard backup create {id}`", share.source));
+        let was_virtiofs = |source: &str| {
+            let mut earlier = spec_of(state, state.data_owner(id)).into_iter().flat_map(|spec| &spec.shares);
+            earlier.any(|share| share.source == source && share.protocol == ShareProtocol::Virtiofs)
+        };
+        for share in spec.writable_shares().filter(|share| share.backing().is_managed_directory()) {
+            if share.protocol == ShareProtocol::NineP && was_virtiofs(&share.source) {
+                self.warn(id, &format!("the share {} changes to 9p, which has no owners, so the VM does not start if it has files; keep `protocol = \"virtiofs\"`", share.source));
             }
         }
         for source in spec

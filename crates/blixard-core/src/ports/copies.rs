@@ -68,6 +68,8 @@ pub enum BackupQuery {
     List(BTreeSet<VmId>),
     /// Lets retention remove the backup with this ID, which gives it another ID.
     Unpin(String),
+    /// The opposite, which also changes the ID.
+    Pin(String),
     Delete(String),
     /// Applies the `keep` of these VMs, and frees the space once a day.
     Expire(BTreeMap<VmId, Upload>),
@@ -103,6 +105,12 @@ pub enum CopyError {
     )]
     NoSpace { path: String, reserve_mib: u64, needed_mib: Option<u64> },
     #[error(
+        "the disk of {path} has {free} free inodes, but the copy needs {needed}; delete some files there"
+    )]
+    NoInodes { path: String, needed: u64, free: u64 },
+    #[error("cannot {action} {file}: {reason}; {remedy}")]
+    File { action: &'static str, file: String, reason: String, remedy: &'static str },
+    #[error(
         "volume {volume} is larger than {limit_gib} GiB, the limit for backups; spread its data over several volumes"
     )]
     TooLarge { volume: VolumeName, limit_gib: u64 },
@@ -111,13 +119,17 @@ pub enum CopyError {
     #[error("the image of volume {volume} is missing from {path}")]
     Missing { volume: VolumeName, path: String },
     #[error(
-        "the VM's hypervisor has no QMP socket, so its volumes cannot be copied while it runs; stop the VM first"
+        "the VM's hypervisor has no control socket, so its volumes cannot be copied while it runs; stop the VM first"
     )]
     NoSocket,
     #[error(
         "the share {path} can be copied only while its VM is stopped; stop the VM, or put the share on ZFS or in a subvolume of btrfs"
     )]
     NotFreezable { path: String },
+    #[error(
+        "the image {path} can be copied while its guest runs only on XFS with reflinks, btrfs or ZFS; stop the VM, put the image there, or use QEMU"
+    )]
+    NotClonable { path: String },
     #[error(
         "the imported disk {path} has not replaced its volume yet; start the VM once, or remove that file"
     )]

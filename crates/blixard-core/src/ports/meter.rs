@@ -42,6 +42,21 @@ pub struct Readings {
 pub struct Space {
     pub available_bytes: u64,
     pub size_bytes: u64,
+    pub inodes: Option<Inodes>,
+}
+
+/// How many more files a file system can have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Inodes {
+    pub available: u64,
+    pub total: u64,
+}
+
+impl Inodes {
+    /// `None` for a file system without a limit, such as btrfs, which reports a total of 0.
+    pub fn of(available: u64, total: u64) -> Option<Self> {
+        (total > 0).then_some(Self { available, total })
+    }
 }
 
 /// Measures resource use without blocking the caller's thread.
@@ -68,6 +83,7 @@ pub struct GuestReading {
 pub struct VolumeReading {
     pub used_bytes: u64,
     pub available_bytes: u64,
+    pub inodes: Option<Inodes>,
 }
 
 /// Provides the figures of the guests that have an agent.

@@ -55,6 +55,47 @@ impl HasBacking for VolumeImage {
     }
 }
 
+impl VolumeImage {
+    /// Whether a VM has run on it.
+    pub const fn has_data(&self) -> bool {
+        matches!(self.origin, ImageOrigin::Local { made: Creation::Created, .. })
+    }
+}
+
+/// Why a volume's path does not have its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Loss {
+    Replaced,
+    Missing,
+    /// Nothing is mounted at this mount point. A locked ZFS dataset looks like that too.
+    NotMounted(String),
+    /// The directory is encrypted, and lacks its key.
+    Locked,
+}
+
+impl Loss {
+    /// The restore comes first, because the other remedies can end with a VM that runs without its data.
+    fn explain(&self, vm: &VmId, path: &str) -> String {
+        let restore = format!("run `blixard backup restore {vm}`");
+        let accept =
+            format!("if you have moved the data to {path}, run `blixard volume choose {vm} --current`");
+        let forget = format!("to start without it, run `blixard volume forget {vm}`");
+        match self {
+            Self::Replaced => {
+                format!("{path} has been replaced; to get the data back, {restore}; {accept}; {forget}")
+            }
+            Self::Missing => format!(
+                "{path} is missing; to get the data back, create its directory and {restore}; {forget}"
+            ),
+            Self::NotMounted(mount) => format!(
+                "it is on the file system at {mount}, which is not mounted or is locked; mount that, or mount a new one and \
+                 {restore}; {accept}; {forget}"
+            ),
+            Self::Locked => format!("{path} is encrypted and locked; unlock it, or replace it and {restore}"),
+        }
+    }
+}
+
 /// The lifetime and origin of a volume's disk image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageOrigin {
@@ -81,6 +122,8 @@ pub enum VolumeError {
          VM with an empty volume"
     )]
     Missing { volume: VolumeName, image: String },
+    #[error("the data of volume {} is not there: {}", volume.name, loss.explain(&volume.vm, path))]
+    Lost { volume: VolumeId, path: String, loss: Loss },
     #[error(
         "{image} exists, but Blixard did not create it for volume {volume}; move it to another directory, and keep it if it holds data"
     )]

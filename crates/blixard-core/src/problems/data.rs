@@ -29,7 +29,7 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         }
     }
     for open in state.data.operations.values().filter(|open| open.phase == OperationPhase::Installing) {
-        let Some(error) = &open.error else { continue };
+        let Some(error) = state.explained_error(open) else { continue };
         let summary = format!("cannot finish {} {}: {error}", open.noun(), open.id);
         let severity = if open.is_restore() { Severity::Critical } else { Severity::Warning };
         found.add(

@@ -1,9 +1,14 @@
-//! The disks of nodes and the volumes of guests that are filling up.
+//! The disks of nodes and the volumes of guests that are filling up, and the volumes that overlap.
 
-use super::{ClusterView, Kind, Measurements, Problem, Problems, Space, Subject};
+use blixard_types::VmId;
 
-/// A disk with this much free space is not reported, however large it is.
+use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Space, Subject};
+use crate::model::Vm;
+use crate::ports::places::PlaceUsage;
+
+/// A disk with this much free space, or this many free inodes, is not reported, however large it is.
 const AMPLE_BYTES: u64 = 20 << 30;
+const AMPLE_INODES: u64 = 100_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fill {
@@ -13,8 +18,8 @@ enum Fill {
     Full,
 }
 
-fn fill(available: u64, size: u64) -> Fill {
-    let limit = (size / 10).min(AMPLE_BYTES);
+fn fill(available: u64, size: u64, ample: u64) -> Fill {
+    let limit = (size / 10).min(ample);
     match available {
         free if free < limit => Fill::Full,
         free if free < limit + limit / 2 => Fill::Near,
@@ -22,15 +27,25 @@ fn fill(available: u64, size: u64) -> Fill {
     }
 }
 
-fn fullest<'a>(all: impl Iterator<Item = &'a Space>) -> Option<(Fill, &'a Space)> {
-    all.map(|space| (fill(space.available_bytes, space.size_bytes), space)).max_by_key(|(fill, _)| *fill)
+/// How full a file system is, and what it has left of the scarcer resource.
+fn shortage(space: &Space) -> (Fill, String) {
+    let of_bytes = fill(space.available_bytes, space.size_bytes, AMPLE_BYTES);
+    match space.inodes.map(|inodes| (fill(inodes.available, inodes.total, AMPLE_INODES), inodes.available)) {
+        Some((of_inodes, available)) if of_inodes > of_bytes => (of_inodes, format!("{available} inodes")),
+        _ => (of_bytes, format!("{} MiB", space.available_bytes >> 20)),
+    }
+}
+
+fn fullest<'a>(all: impl Iterator<Item = &'a Space>) -> Option<((Fill, String), &'a Space)> {
+    // Directories of one file system are equally full, and the first is the most general.
+    all.map(|space| (shortage(space), space)).min_by_key(|((fill, _), _)| std::cmp::Reverse(*fill))
 }
 
 pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
     for (id, node) in &view.state.nodes {
         let name = &node.name;
-        let short = |bytes: u64, place: &str| {
-            let summary = format!("has only {} MiB free {place}", bytes >> 20);
+        let short = |left: &str, place: &str| {
+            let summary = format!("has only {left} free {place}");
             Problem::new(
                 Kind::Disk,
                 Subject::Node(name.to_string()),
@@ -41,33 +56,64 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
         let of_log = view.disk_problem(*id).zip(view.observed.free_bytes.get(id));
         match (of_log, fullest(measured.get(id).into_iter().flat_map(|own| &own.disks))) {
             (Some((severity, bytes)), _) => {
-                found.add(short(*bytes, "on the disk of its Raft log").with(severity));
+                found.add(
+                    short(&format!("{} MiB", bytes >> 20), "on the disk of its Raft log").with(severity),
+                );
             }
-            (_, Some((Fill::Full, disk))) => {
-                found.add(short(disk.available_bytes, &format!("in {}", disk.name)));
-            }
-            (_, Some((Fill::Fine, _))) => {}
+            (_, Some(((Fill::Full, left), disk))) => found.add(short(&left, &format!("in {}", disk.name))),
+            (_, Some(((Fill::Fine, _), _))) => {}
             _ => found.undecided(Kind::Disk, name),
         }
     }
     let has_volumes = |vm| view.state.target_spec(vm).is_some_and(|spec| !spec.volumes.is_empty());
     for (id, vm) in view.state.vms.iter().filter(|(_, vm)| has_volumes(vm)) {
-        // Only a VM's own host speaks for it.
-        let volumes =
-            vm.run.host().and_then(|host| measured.get(&host)).into_iter().flat_map(|own| &own.volumes);
-        let prefix = format!("{id}:");
-        match fullest(volumes.filter(|volume| volume.name.starts_with(&prefix))) {
-            Some((Fill::Fine, _)) => {}
-            Some((Fill::Full, volume)) => {
-                let summary = format!(
-                    "has only {} MiB free on volume {}",
-                    volume.available_bytes >> 20,
-                    volume.name.trim_start_matches(&prefix)
-                );
-                found.add(Problem::new(Kind::Volume, Subject::Vm(id.clone()), summary, "volume list"));
-            }
-            _ => found.undecided(Kind::Volume, id),
+        volumes(view, measured, (id, vm), found);
+    }
+}
+
+/// Only the host of a VM, or of its volume, speaks for it.
+fn volumes(view: &ClusterView<'_>, measured: &Measurements, (id, vm): (&VmId, &Vm), found: &mut Problems) {
+    let places: Vec<&PlaceUsage> = view
+        .state
+        .volumes_of(id)
+        .filter_map(|(name, record)| {
+            measured
+                .get(&record.node)?
+                .places
+                .iter()
+                .find(|place| (&place.volume.vm, &place.volume.name) == (id, name))
+        })
+        .collect();
+    for place in &places {
+        let Some(other) = &place.overlaps else { continue };
+        let summary = format!(
+            "cannot be restored, because {} overlaps {other} through a bind mount; give each a directory of its own",
+            place.path
+        );
+        found.add(Problem::new(Kind::Data, Subject::Vm(id.clone()), summary, "volume list").held(LASTING_MS));
+    }
+    let prefix = format!("{id}:");
+    let on_host = |place: &&PlaceUsage| {
+        let space = place.space?;
+        let name = format!("{prefix}{}, on the file system of {}", place.volume.name, place.path);
+        Some(Space {
+            name,
+            available_bytes: space.available_bytes,
+            size_bytes: space.size_bytes,
+            inodes: space.inodes,
+        })
+    };
+    let on_host: Vec<Space> = places.iter().filter_map(on_host).collect();
+    let in_guest =
+        vm.run.host().and_then(|host| measured.get(&host)).into_iter().flat_map(|own| &own.volumes);
+    match fullest(on_host.iter().chain(in_guest.filter(|volume| volume.name.starts_with(&prefix)))) {
+        Some(((Fill::Fine, _), _)) => {}
+        Some(((Fill::Full, left), volume)) => {
+            let summary =
+                format!("has only {left} free on volume {}", volume.name.trim_start_matches(&prefix));
+            found.add(Problem::new(Kind::Volume, Subject::Vm(id.clone()), summary, "volume list"));
         }
+        _ => found.undecided(Kind::Volume, id),
     }
 }
 
@@ -79,6 +125,16 @@ mod tests {
     fn disk_is_full_below_a_tenth_unless_that_is_ample() {
         let fills = [(9, 100), (14, 100), (15, 100), (30, 10_000), (19, 10_000), (0, 0)];
         let expected = [Fill::Full, Fill::Near, Fill::Fine, Fill::Fine, Fill::Full, Fill::Fine];
-        assert_eq!(fills.map(|(free, size): (u64, u64)| fill(free << 30, size << 30)), expected);
+        assert_eq!(fills.map(|(free, size): (u64, u64)| fill(free << 30, size << 30, AMPLE_BYTES)), expected);
+    }
+
+    #[test]
+    fn lack_of_inodes_counts_like_a_lack_of_space() {
+        let left = |available, total| {
+            let inodes = crate::ports::meter::Inodes::of(available, total);
+            shortage(&Space { available_bytes: 50 << 20, size_bytes: 100 << 20, inodes, ..Space::default() })
+        };
+        assert_eq!(left(3, 600), (Fill::Full, "3 inodes".to_owned()));
+        assert_eq!([left(0, 0).0, left(200_000, 90_000_000).0], [Fill::Fine; 2]);
     }
 }

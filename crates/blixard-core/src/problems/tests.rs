@@ -65,8 +65,12 @@ fn observed_problems_last_as_long_as_their_observation() {
         unreplicated: [NodeId(1), NodeId(2)].into(),
         free_bytes: [].into(),
     };
-    let full = |name: &str| vec![Space { name: name.to_owned(), available_bytes: 0, size_bytes: 100 }];
-    let measured = [(NodeId(1), NodeSpace { disks: full("/nix"), volumes: full("default/web:data") })].into();
+    let full = |name: &str| vec![Space { name: name.to_owned(), size_bytes: 100, ..Space::default() }];
+    let measured = [(
+        NodeId(1),
+        NodeSpace { disks: full("/nix"), volumes: full("default/web:data"), places: Vec::new() },
+    )]
+    .into();
     for (kind, expected) in [
         (Kind::Quorum, "no quorum"),
         (Kind::Node, "node n2 does not respond"),

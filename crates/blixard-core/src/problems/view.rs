@@ -10,6 +10,8 @@ use crate::model::access::{Grants, TenantRole};
 use crate::model::exit::split_console;
 use crate::model::pending::WaitingOn;
 use crate::model::{ClusterState, Diagnosis, Node, Presence, Vm};
+use crate::ports::meter::Inodes;
+use crate::ports::places::PlaceUsage;
 use crate::status::vm::{VmStatus, vm_status};
 use crate::time::UnixMillis;
 
@@ -34,13 +36,15 @@ pub struct NodeSpace {
     pub disks: Vec<Space>,
     /// Named `TENANT/VM:VOLUME`.
     pub volumes: Vec<Space>,
+    pub places: Vec<PlaceUsage>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Space {
     pub name: String,
     pub available_bytes: u64,
     pub size_bytes: u64,
+    pub inodes: Option<Inodes>,
 }
 
 /// A page has up to 12,000 reasons.

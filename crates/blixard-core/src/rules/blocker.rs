@@ -36,6 +36,11 @@ impl ClusterState {
             .or_else(|| self.data.holds.get(id).map(Blocker::Hold))
     }
 
+    /// Whether the VM waits for an operator's choice of its data, or for a restore.
+    pub fn is_in_doubt(&self, id: &VmId) -> bool {
+        self.doubt(id).is_some()
+    }
+
     pub(crate) fn rivals_of(&self, id: &VmId) -> impl Iterator<Item = &(VolumeName, Volume)> {
         let abandoned = self.abandoned.get(id).into_iter().flatten();
         abandoned.filter(|(_, image)| image.disposition == VolumeDisposition::Rival)
@@ -76,7 +81,7 @@ impl ClusterState {
                 backup_note(Some(now.since(*taken)))
             ),
             Blocker::Hold(Hold::InterruptedRestore) => format!(
-                "a recovery has ended its restore, which may have replaced only some volumes; restore again, or run `{choose} --current`"
+                "its restore has ended early, so its volumes may be incomplete or may not fit its generation; restore again, or run `{choose} --current`"
             ),
             Blocker::Hold(Hold::UnfinishedUpdate(name)) => format!(
                 "an unfinished update may have changed its data; run `blixard snapshot restore {id} {name}`, or `{choose} --current`"

@@ -8,11 +8,13 @@ mod moves;
 mod obstacle;
 mod rehearsal;
 mod restore;
+mod undo;
 
 use std::collections::BTreeMap;
 
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
+use blixard_types::spec::Hypervisor;
 use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
 
 use crate::model::access::QuotaResource;
@@ -33,6 +35,12 @@ pub(crate) use rehearsal::Rehearsal;
 impl ClusterState {
     /// The operation that a request would begin now. The caller sets its time and its principal.
     pub fn plan_operation(&self, id: &VmId, request: &OperationRequest) -> Result<Operation, Rejection> {
+        if let OperationRequest::RestoreSnapshot { name, generation: None } = request
+            && let Some(undo) = self.plan_undo(id)
+            && undo.source == (CopySource::Snapshot { name: name.clone() })
+        {
+            return Ok(undo);
+        }
         self.check_idle(id)?;
         match request {
             OperationRequest::Snapshot { name } => {
@@ -118,6 +126,7 @@ impl ClusterState {
             identities: Identities::new(),
             stored_as: BTreeMap::new(),
             reader: None,
+            is_undo: false,
         }
     }
 
@@ -172,7 +181,10 @@ impl ClusterState {
                     && vm.should_keep_placement() =>
             {
                 let hypervisor = self.target_spec(vm).map(|spec| spec.hypervisor).unwrap_or_default();
+                let can_pause = matches!(hypervisor, Hypervisor::CloudHypervisor | Hypervisor::Firecracker)
+                    && self.host_has(node, Feature::PausedCopies);
                 if self.target_spec(vm).is_some_and(|spec| !spec.copies_while_running())
+                    && !can_pause
                     && volumes.keys().any(|name| self.uses(id, name))
                 {
                     let hypervisor = hypervisor.name().to_owned();
@@ -251,6 +263,12 @@ impl ClusterState {
         }
         self.check_host_version(node)?;
         Ok(host)
+    }
+
+    /// Whether the cluster and a host's daemon both have a feature.
+    pub fn host_has(&self, node: NodeId, feature: Feature) -> bool {
+        let session = self.nodes.get(&node).and_then(|host| host.session.as_ref());
+        self.has(feature) && session.is_some_and(|open| open.facts.machine_version.has(feature))
     }
 
     /// An older host would ignore the operation.

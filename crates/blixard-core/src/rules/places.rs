@@ -9,8 +9,9 @@ use blixard_types::VmId;
 use blixard_types::spec::{Spec, VolumeKind, paths_overlap};
 
 use super::host::{self, HostRequirement};
+use crate::model::pending::WaitingOn;
 use crate::model::rejection::{Rejection, VolumeRejection};
-use crate::model::{ClusterState, Deletion, Eligibility};
+use crate::model::{ClusterState, Deletion, Eligibility, Vm};
 
 /// Each absolute path to which a VM writes, and whether it is a local volume.
 fn written(spec: &Spec) -> impl Iterator<Item = (&str, bool)> {
@@ -60,12 +61,27 @@ impl ClusterState {
         found
     }
 
+    /// Why a VM must not start yet. A host may have been added or uncordoned since its deployment.
+    pub(crate) fn undecided_host(&self, id: &VmId, vm: &Vm) -> Option<WaitingOn> {
+        // An operator has given up the data of the earlier host.
+        if self.abandoned.contains_key(id) {
+            return None;
+        }
+        let refusal =
+            self.check_one_host(id, &vm.target_generation()?.system, self.target_spec(vm)?).err()?;
+        let reason = format!(
+            "{refusal}; cordon the hosts without the data until it has started, or set `placement.constraints`"
+        );
+        Some(WaitingOn::Blocked { reason, needs_operator: true })
+    }
+
     /// Fails if a VM's first start could take the empty directory of one host for the data on another.
     pub fn check_one_host(&self, id: &VmId, system: &str, spec: &Spec) -> Result<(), Rejection> {
+        let Some(path) = spec.places().next() else { return Ok(()) };
         let owner = self.data_owner(id);
-        let is_free =
-            |_: &&str| self.volumes_on(owner, spec).or_else(|| self.share_pin(owner, spec)).is_none();
-        let Some(path) = spec.places().next().filter(is_free) else { return Ok(()) };
+        if self.volumes_on(owner, spec).or_else(|| self.share_pin(owner, spec)).is_some() {
+            return Ok(());
+        }
         let needs = HostRequirement::of(system, spec);
         let hosts = self
             .nodes

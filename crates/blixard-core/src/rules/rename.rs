@@ -55,8 +55,13 @@ impl ClusterState {
     }
 
     pub fn check_host_has_identities(&self, node: NodeId) -> Result<(), Refused> {
+        self.check_host_has(node, Feature::DataIdentity)
+    }
+
+    /// Fails if a host's daemon is known to lack a feature.
+    pub fn check_host_has(&self, node: NodeId, feature: Feature) -> Result<(), Refused> {
         let old = self.nodes.get(&node).filter(|host| {
-            host.session.as_ref().is_some_and(|open| !open.facts.machine_version.has(Feature::DataIdentity))
+            host.session.as_ref().is_some_and(|open| !open.facts.machine_version.has(feature))
         });
         old.map_or(Ok(()), |host| Err(Refused::HostLacksIdentities { node: host.name.clone() }))
     }

@@ -130,8 +130,11 @@ impl Planner {
             next = self.pending.range((Bound::Excluded(&key), Bound::Unbounded)).next().cloned();
             let (_, _, id) = key;
             let Some(vm) = state.vms.get(&id).filter(|vm| !state.needs_own_name(&id, vm)) else { continue };
-            let held =
-                state.held_by(&id).map(WaitingOn::operation).or_else(|| state.blocked_reason(&id, now));
+            let held = state
+                .held_by(&id)
+                .map(WaitingOn::operation)
+                .or_else(|| state.blocked_reason(&id, now))
+                .or_else(|| state.undecided_host(&id, vm));
             let waiting = if let Some(waiting) = held.or_else(|| backoff(state, vm, now)) {
                 Some(waiting)
             } else if let Some((node, new)) = self.choose(state, gate, &id, vm) {

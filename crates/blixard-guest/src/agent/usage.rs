@@ -73,6 +73,8 @@ fn space_at(mount_point: &Path) -> Option<DiskSpace> {
     Some(DiskSpace {
         used_bytes: stats.f_blocks.saturating_sub(stats.f_bfree).saturating_mul(stats.f_frsize),
         available_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+        available_inodes: stats.f_favail,
+        total_inodes: stats.f_files,
     })
 }
 

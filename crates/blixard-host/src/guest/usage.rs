@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use blixard_core::ports::meter::{GuestReading, VolumeReading};
+use blixard_core::ports::meter::{GuestReading, Inodes, VolumeReading};
 use blixard_guest::handshake::Client;
 use blixard_guest::stream;
 use blixard_guest::wire::{Control, Disk, Frame, Request, RootUsage, UsageReport};
@@ -92,7 +92,8 @@ impl Usage {
             let space = self.disk_of(position, label, &report.disks)?.space?;
             let [used_bytes, available_bytes] =
                 [space.used_bytes, space.available_bytes].map(|bytes| bytes.min(VOLUME_MAX));
-            Some((name.clone(), VolumeReading { used_bytes, available_bytes }))
+            let inodes = Inodes::of(space.available_inodes, space.total_inodes);
+            Some((name.clone(), VolumeReading { used_bytes, available_bytes, inodes }))
         });
         let reading = GuestReading {
             memory_used_bytes: report.memory_used_bytes.min(MEMORY_MAX),
@@ -127,7 +128,7 @@ mod tests {
     fn matches(volumes: &str, labels: &[&str]) -> String {
         let disks = (0..).zip(labels).map(|(used_bytes, &label)| Disk {
             label: (!label.is_empty()).then(|| label.to_owned()),
-            space: Some(DiskSpace { used_bytes, available_bytes: 0 }),
+            space: Some(DiskSpace { used_bytes, ..DiskSpace::default() }),
         });
         let usage = Usage::new(volumes);
         usage.record(&UsageReport { disks: disks.collect(), ..UsageReport::default() });
@@ -143,7 +144,11 @@ mod tests {
     fn filling_root_is_described_until_it_has_room() {
         let mut root = RootState::default();
         let problems = [70, 80, 70, 60].map(|used: u64| {
-            let space = DiskSpace { used_bytes: used << 20, available_bytes: (100 - used) << 20 };
+            let space = DiskSpace {
+                used_bytes: used << 20,
+                available_bytes: (100 - used) << 20,
+                ..DiskSpace::default()
+            };
             root.update(&RootUsage { space, largest: vec![("/srv/\u{1b}[2J".to_owned(), 50 << 20)] });
             root.problem.clone()
         });

@@ -88,6 +88,7 @@ impl Worker {
             Some(Step::Install { vm, .. } | Step::Rename(Rename { from: vm, .. })) => {
                 self.check_stopped(vm).await?;
             }
+            Some(Step::Undo(_)) => self.check_stopped(&job.vm).await?,
             Some(Step::Fetch { peer, export }) => {
                 let mover =
                     self.host.operations.mover.as_ref().ok_or("this host cannot reach other hosts")?;

@@ -1,9 +1,10 @@
-//! `HostDataService`: reads repositories and exported images for a server.
+//! `HostDataService`: reads repositories, exported images and the paths of volumes for a server.
 
 use blixard_api::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
 use blixard_api::v1::{
-    ExportVolumeResponse, HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse,
-    HostBackupsRequest, ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
+    AcceptDataRequest, AcceptDataResponse, CheckLiveCopyRequest, CheckLiveCopyResponse, ExportVolumeResponse,
+    HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse, HostBackupsRequest,
+    ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
 };
 use blixard_convert::{decode_json, decode_repository, encode_json, vm_id};
 use blixard_core::backups::ListedBackup;
@@ -23,8 +24,12 @@ impl Operations {
     }
 
     fn copies(&self) -> Result<&dyn Copies, Status> {
-        self.copies.as_deref().ok_or_else(|| Status::failed_precondition("this node is not a host"))
+        self.copies.as_deref().ok_or_else(not_a_host)
     }
+}
+
+fn not_a_host() -> Status {
+    Status::failed_precondition("this node is not a host")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
@@ -78,6 +83,31 @@ impl HostDataService for Operations {
         }
         let volumes = self.copies()?.read_backup(decode_repository(repository)?, id).await.map_err(status)?;
         Ok(Response::new(HostBackupResponse { volumes: encode_json("volumes", &volumes)? }))
+    }
+
+    async fn accept_data(
+        &self,
+        request: Request<AcceptDataRequest>,
+    ) -> Result<Response<AcceptDataResponse>, Status> {
+        let AcceptDataRequest { vm, volumes } = request.into_inner();
+        let places = self.places().ok_or_else(not_a_host)?;
+        let accepted = places.accept(vm_id(&vm)?, decode_json("volumes", &volumes)?).await;
+        let accepted = accepted.map_err(|error| status(error.into()))?;
+        Ok(Response::new(AcceptDataResponse { volumes: accepted.iter().map(ToString::to_string).collect() }))
+    }
+
+    async fn check_live_copy(
+        &self,
+        request: Request<CheckLiveCopyRequest>,
+    ) -> Result<Response<CheckLiveCopyResponse>, Status> {
+        let places = self.places().ok_or_else(not_a_host)?;
+        let mut response = CheckLiveCopyResponse::default();
+        for image in request.into_inner().images {
+            if let Some(obstacle) = places.live_copy_obstacle(image.clone()).await {
+                response.obstacles.insert(image, chain(&obstacle));
+            }
+        }
+        Ok(Response::new(response))
     }
 
     type ReadStream = ReceiverStream<Result<ExportVolumeResponse, Status>>;

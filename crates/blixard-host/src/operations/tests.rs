@@ -122,6 +122,7 @@ fn orders(phase: OperationPhase, step: Step) -> DataOrders {
         operations: [(
             vm(),
             OperationOrder {
+                replaces: None,
                 identities: [].into(),
                 stored_as: [].into(),
                 key: KEY,

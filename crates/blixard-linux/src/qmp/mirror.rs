@@ -3,7 +3,6 @@
 
 mod changes;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +12,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget, Mirrors, NO_DISK};
-use blixard_core::ports::sandbox::{Access, Input, Limits, Network, Sandbox, SandboxedProgram};
+use blixard_core::ports::sandbox::{Input, Sandbox};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -21,6 +20,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
 use super::{Qmp, QmpSession};
+use crate::pause_guard::{PAUSE_MAX, guard};
 
 /// The name of a job, its target node and its file descriptor, before the number of the disk.
 const PREFIX: &str = "blixard-copy-";
@@ -28,8 +28,6 @@ const PREFIX: &str = "blixard-copy-";
 const BUFFER_BYTES: u64 = 1 << 20;
 /// A guest counts as busy if it has used a disk within this time.
 const BUSY_IDLE_MAX: Duration = Duration::from_millis(100);
-/// Shorter than the time after which the guard resumes the guest.
-const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Longer than the longest pause.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -295,8 +293,10 @@ impl QmpSession {
     ) -> io::Result<()> {
         let started = Notify::new();
         let mut output = |_: &[u8]| started.notify_one();
-        let mut guard =
-            sandbox.run(guard(Input(Arc::new(self.stream().as_fd().try_clone_to_owned()?))), &mut output);
+        let mut guard = sandbox.run(
+            guard(GUARD_SCRIPT, "", Input(Arc::new(self.stream().as_fd().try_clone_to_owned()?))),
+            &mut output,
+        );
         tokio::select! {
             ended = &mut guard => {
                 let reason = ended.map_or_else(|error| error.to_string(), |_| "it has exited".to_owned());
@@ -358,25 +358,6 @@ impl QmpSession {
             self.order("blockdev-del", json!({ "node-name": node.name })).await?;
         }
         Ok(())
-    }
-}
-
-fn guard(connection: Input) -> SandboxedProgram {
-    SandboxedProgram {
-        purpose: "pause",
-        argv: ["/bin/sh", "-c", GUARD_SCRIPT].map(str::to_owned).into(),
-        environment: std::env::var("PATH").map(|path| ("PATH".to_owned(), path)).into_iter().collect(),
-        files: BTreeMap::new(),
-        groups: Vec::new(),
-        network: Network::None,
-        limits: Limits {
-            time_ms: 60_000,
-            memory_max: 64 << 20,
-            tasks_max: 8,
-            stdout_max: 4096,
-            stderr_max: 4096,
-        },
-        access: Access { input: Some(connection), ..Access::default() },
     }
 }
 

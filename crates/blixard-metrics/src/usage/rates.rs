@@ -71,9 +71,16 @@ impl<'a> Interval<'a> {
                 volume: format!("{vm}:{name}"),
                 used_bytes: volume.used_bytes,
                 available_bytes: volume.available_bytes,
+                available_inodes: volume.inodes.map_or(0, |inodes| inodes.available),
+                total_inodes: volume.inodes.map_or(0, |inodes| inodes.total),
             })
         });
-        HostUsageResponse { host: Some(host), vms, volumes: volumes.collect(), disks: Vec::new() }
+        HostUsageResponse {
+            host: Some(host),
+            vms,
+            volumes: volumes.collect(),
+            ..HostUsageResponse::default()
+        }
     }
 }
 

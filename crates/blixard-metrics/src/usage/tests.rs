@@ -116,7 +116,9 @@ struct OneGuest;
 
 impl GuestMeter for OneGuest {
     fn read(&self) -> BTreeMap<VmId, GuestReading> {
-        let volumes = [("data".parse().unwrap(), VolumeReading { used_bytes: 9, available_bytes: 1 })].into();
+        let volumes =
+            [("data".parse().unwrap(), VolumeReading { used_bytes: 9, available_bytes: 1, inodes: None })]
+                .into();
         [(web(), GuestReading { memory_used_bytes: 57, load_hundredths: 150, volumes })].into()
     }
 }

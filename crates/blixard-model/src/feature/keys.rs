@@ -1,6 +1,6 @@
 //! The keys of a definition that an older cluster cannot store. [`Feature::of_spec`] has those in the stored spec.
 
-use blixard_types::spec::{OnPartition, Speaks};
+use blixard_types::spec::{OnPartition, Speaks, VmKind};
 
 use self::Fallback::{Omit, Refuse};
 use super::Feature;
@@ -40,6 +40,13 @@ impl Definition {
                 any_port(|port| port.auth.as_ref().is_some_and(|auth| !auth.only.is_empty())),
             ),
             ("`allowClientsOn`", Feature::GuardedPaths, any_port(|port| !port.allow_clients_on.is_empty())),
+            (
+                "`backup.schedule` for cloud-hypervisor or Firecracker",
+                Feature::PausedCopies,
+                in_backup(|backup| backup.schedule.is_some())
+                    && spec.kind == VmKind::Service
+                    && !spec.copies_while_running(),
+            ),
             ("`renamedFrom`", Feature::Handovers, self.renamed_from.is_some() || self.renames_volumes()),
             ("`autostart`", Feature::Handovers, self.starts_stopped()),
             ("`backup.verify`", Feature::Upkeep, in_backup(|backup| backup.verify.is_some())),

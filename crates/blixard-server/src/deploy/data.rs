@@ -8,7 +8,7 @@ use blixard_convert::encode_repository;
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, losses, references, refusals, renames};
+use blixard_core::deploy::{dry_run, live_copies, losses, references, refusals, renames};
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::data::{Backend, NameSpan};
 use blixard_core::model::pending::restore_hint;
@@ -24,7 +24,7 @@ use crate::{backups, status};
 
 /// How long a deployment waits for one host to read a repository.
 const LIST_TIMEOUT: Duration = Duration::from_secs(45);
-const HOSTS_AT_ONCE: usize = 16;
+pub(super) const HOSTS_AT_ONCE: usize = 16;
 /// How many notes the record of a deployment keeps.
 const NOTES_KEPT: usize = 32;
 
@@ -64,7 +64,7 @@ impl Resolved {
         flake: &mut Flake,
         vms: &[ValidatedVm],
     ) -> Result<Vec<Note>, DeployError> {
-        let mut found = self.server.state.read(|state| {
+        let (mut found, live_copies) = self.server.state.read(|state| {
             let then = state.before_checks(&refusals::specs(vms), &flake.rollout, flake.identity())?;
             let mut found =
                 notes::of(&then, vms, &flake.rollout.data, &self.gone(state, flake).unwrap_or_default());
@@ -74,8 +74,9 @@ impl Resolved {
                 warnings.extend(losses::take_overs(state, &flake.vms, flake.identity()));
             }
             found.notes.splice(..0, warnings);
-            Ok::<_, Rejection>(found)
+            Ok::<_, Rejection>((found, live_copies::of(&then, vms)))
         })?;
+        self.warn_of_live_copies(&live_copies, &mut found).await;
         if !self.server.state.read(|state| state.has(Feature::Handovers)) {
             return Ok(found.notes);
         }

@@ -67,7 +67,7 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
         }
         "VmService/Restart" => vm(&v1::RestartVmRequest::decode(message).ok()?.vm),
         "VolumeService/Choose" => vm(&v1::ChooseDataRequest::decode(message).ok()?.vm),
-        "VolumeBackupService/Unpin" | "VolumeBackupService/Delete" => {
+        "VolumeBackupService/Pin" | "VolumeBackupService/Unpin" | "VolumeBackupService/Delete" => {
             vm(&v1::ChangeBackupRequest::decode(message).ok()?.source?.vm)
         }
         "OperationService/Move" | "OperationService/MoveWithoutShares" => {

@@ -239,12 +239,13 @@ impl OperationService for DataApi {
         let (request, caller) = self.server.called(request)?;
         let (server, operation) = (&self.server, OperationId(request.id));
         server.linearize().await?;
-        let (vm, is_trial) = server
-            .state
-            .read(|state| find(state, &caller, operation).map(|found| (found.vm.clone(), found.is_trial)))?;
+        // Cancelling a step of an update reverts the update, and cancelling a committed restore replaces data.
+        let (vm, changes_vm) = server.state.read(|state| {
+            find(state, &caller, operation)
+                .map(|found| (found.vm.clone(), found.is_trial || state.is_stuck(found)))
+        })?;
         caller.describe("operation cancel", &format!("operation {operation}"));
-        // Cancelling a step of an update reverts the update.
-        caller.require_on(&vm, if is_trial { TenantRole::Deployer } else { TenantRole::Operator })?;
+        caller.require_on(&vm, if changes_vm { TenantRole::Deployer } else { TenantRole::Operator })?;
         let command = Command::Data(DataCommand::Cancel { operation, failure: None });
         server.ask_for(server.request_id(&request.request_id)?, caller.principal(), command).await?;
         server.operation(&caller, operation).map(Response::new)

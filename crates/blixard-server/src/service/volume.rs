@@ -6,16 +6,17 @@ use blixard_api::v1::choose_data_request::Choice;
 use blixard_api::v1::data_identities::{Entry, entry};
 use blixard_api::v1::volume_service_server::VolumeService;
 use blixard_api::v1::{
-    ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DataIdentities, DeleteVolumeRequest,
-    DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest,
-    ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
+    AcceptDataRequest, ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DataIdentities,
+    DeleteVolumeRequest, DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse,
+    ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse,
+    Restore,
 };
-use blixard_convert::{vm_id, volume_id, volume_view};
-use blixard_core::model::ClusterState;
+use blixard_convert::{encode_json, vm_id, volume_id, volume_view};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
+use blixard_core::model::{ClusterState, Desired, Feature};
 use blixard_model::Backing;
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
@@ -29,6 +30,28 @@ use crate::{Server, status};
 pub struct VolumeApi {
     pub(super) server: Server,
     pub(super) data: DataApi,
+}
+
+impl VolumeApi {
+    /// Has a VM's host take the files at the paths of its volumes as their data. Returns whether any had been replaced.
+    /// A choice that the cluster itself waits for comes first, and needs no host.
+    async fn accept_moved_data(&self, vm: &VmId) -> Result<bool, Status> {
+        self.server.linearize().await?;
+        let found = self.server.state.read(|state| {
+            if state.is_in_doubt(vm) {
+                return None;
+            }
+            let (node, volumes) = state
+                .created_images(vm, |_| true)
+                .ok()
+                .filter(|(node, _)| state.data_host(vm, *node).is_ok())?;
+            state.check_host_has(node, Feature::RestoreChecks).ok().map(|()| (node, volumes))
+        });
+        let Some((node, volumes)) = found else { return Ok(false) };
+        let request = AcceptDataRequest { vm: vm.to_string(), volumes: encode_json("volumes", &volumes)? };
+        let response = self.data.hosts.data_of(node).await?.accept_data(request).await?;
+        Ok(!response.get_ref().volumes.is_empty())
+    }
 }
 
 fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) -> ForgottenVolume {
@@ -186,7 +209,16 @@ impl VolumeService for VolumeApi {
             _ => return Err(Status::invalid_argument("a choice is required")),
         };
         caller.describe("volume choose", detail);
-        let command = Command::Data(DataCommand::Choose { vm, choice });
+        let has_accepted = choice == DataChoice::Current && self.accept_moved_data(&vm).await?;
+        let should_run = server
+            .state
+            .read(|state| state.vms.get(&vm).is_some_and(|found| found.desired == Desired::Running));
+        let command = match (has_accepted, should_run) {
+            (false, _) => Command::Data(DataCommand::Choose { vm, choice }),
+            // This ends the delay after the failed start.
+            (true, true) => Command::SetDesired { vm, desired: Desired::Running },
+            (true, false) => return Ok(Response::new(ChooseDataResponse {})),
+        };
         server.ask_for(server.request_id(&request.request_id)?, caller.principal(), command).await?;
         Ok(Response::new(ChooseDataResponse {}))
     }

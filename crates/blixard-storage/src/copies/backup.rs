@@ -14,6 +14,7 @@ mod hashes;
 pub(super) mod manifest;
 pub(crate) mod qcow2;
 mod shares;
+mod staging;
 #[cfg(test)]
 mod tests;
 
@@ -95,11 +96,13 @@ impl DiskCopies {
         upload: &Upload,
     ) -> Result<(), CopyError> {
         let (repository, work, now) = (repository_of(job)?, self.work_dir(job), job.order.key.started);
-        let listed = self.restic.open(repository, &job.vm.to_string(), upload).await?;
         let (url, last) = (
             repository.repository.url.clone(),
             read_json::<Record>(&self.dir_of(&job.vm).join(CHAIN).join(RECORD)),
         );
+        let parent =
+            last.as_ref().and_then(|last| Some(last.result.as_ref()?.uploaded.as_ref()?.id.as_str()));
+        let listed = self.restic.open(repository, &job.vm.to_string(), upload, parent).await?;
         let mark = last.as_ref().map(|last| last.manifest.operation.clone());
         let (parent, last) = last
             .filter(|last| last.url == url)
@@ -115,15 +118,19 @@ impl DiskCopies {
         let mut images = job.clone();
         images.order.volumes.retain(|_, volume| !volume.backing().is_directory());
         let has_shares = images.order != job.order;
+        let none = BTreeSet::new();
+        let copies_first = has_shares || self.pauses_for(job, attached.unwrap_or(&none)).await.is_some();
         if has_shares {
             chains.clear();
-            self.capture(job, attached.unwrap_or(&BTreeSet::new())).await?;
+        }
+        if copies_first {
+            self.capture(job, attached.unwrap_or(&none)).await?;
         }
         let (shares, rereads) = self.count_shares(job, &shares).await?;
         let mut attempt = Attempt {
             copies: self,
             job: &images,
-            attached: attached.filter(|_| !has_shares),
+            attached: if copies_first { None } else { attached },
             consumes_copies: has_shares,
             chains,
             mark,
@@ -136,6 +143,13 @@ impl DiskCopies {
                 Ok(volumes) => break volumes,
                 Err(error) => error,
             };
+            // A trim marks all free space as changed, and the hypervisor needs room for that. A scan finds the real change.
+            if matches!(error, CopyError::NoSpace { .. }) && !attempt.must_scan && attempt.attached.is_some()
+            {
+                tracing::info!(vm = %job.vm, "scanning the volumes, because their changed blocks do not fit");
+                attempt.must_scan = true;
+                continue;
+            }
             let ended = attempt.current.take().and_then(|volume| attempt.chains.remove_entry(&volume));
             let Some((reason, (volume, _))) = needs_base(&error).zip(ended) else { return Err(error) };
             tracing::info!(vm = %job.vm, %volume, %reason, "beginning a new base for a volume");

@@ -15,7 +15,7 @@ use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget};
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -23,6 +23,7 @@ use super::file::{self, Pair};
 use super::{DiskCopies, image_in, qemu};
 use crate::disk::{blocking, failed, remove};
 use crate::image::VmDir;
+use crate::places::check_origin;
 use crate::register::{Kind, Register};
 
 /// A file in a VM's directory of copies that exists while its hypervisor may have mirrors.
@@ -48,11 +49,18 @@ pub(super) fn open_image(
     let is_own =
         register.get(name).is_some_and(|entry| entry.kind == Kind::Local && entry.instance == image.instance);
     let missing = || CopyError::Missing { volume: name.clone(), path: vm_dir.path_of(&image.image) };
-    vm_dir.open(&image.image)?.filter(|_| is_own).ok_or_else(missing)
+    if !is_own {
+        return Err(missing());
+    }
+    check_origin(state_dir, &register, VolumeId { vm: vm.clone(), name: name.clone() })?;
+    vm_dir.open(&image.image)?.ok_or_else(missing)
 }
 
 impl DiskCopies {
     pub(super) async fn capture(&self, job: &Job, attached: &BTreeSet<VolumeName>) -> Result<(), CopyError> {
+        if let Some(pauses) = self.pauses_for(job, attached).await {
+            return self.capture_paused(job, attached, pauses).await;
+        }
         match self.capture_once(job, attached, true).await {
             // ZFS refuses to clone blocks that it has not written yet.
             Err(CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk {

@@ -21,6 +21,7 @@ use super::sparse::DataRanges;
 use crate::disk::{blocking, failed, names, set_mode, sync};
 use crate::image::disable_copy_on_write;
 use crate::import::RESERVE_MIB;
+use crate::places::{Amount, Room};
 
 /// A clone locks its source, and takes time for each extent. So a guest's writes wait for at most this much.
 const CLONE_BYTES: u64 = 4 << 20;
@@ -34,37 +35,57 @@ pub(super) const SYNC_BYTES: u64 = 32 << 20;
 const EXTENT_BYTES: u64 = 256 << 10;
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn no_space(dir: &Path) -> CopyError {
-    CopyError::NoSpace { path: dir.display().to_string(), reserve_mib: RESERVE_MIB, needed_mib: None }
+/// Explains that a write has found no space. The kernel has the same error for a lack of inodes.
+pub(super) fn no_space(path: &Path) -> CopyError {
+    let room = path.ancestors().find_map(|above| Room::at(above).ok());
+    let lack = room.and_then(|room| room.check(path, Amount::default(), RESERVE_MIB).err());
+    lack.unwrap_or_else(|| CopyError::NoSpace {
+        path: path.display().to_string(),
+        reserve_mib: RESERVE_MIB,
+        needed_mib: None,
+    })
 }
 
 /// Fails unless `bytes` more leave the reserve free.
 pub(super) fn check_space(dir: &Path, bytes: u64) -> Result<(), CopyError> {
-    let space = rustix::fs::statvfs(dir).map_err(|cause| failed("inspect", dir)(cause.into()))?;
-    let free = space.f_bavail.saturating_mul(space.f_frsize);
-    if free.saturating_sub(bytes) >= RESERVE_MIB << 20 {
-        return Ok(());
+    match check_room(dir, Amount { bytes, inodes: 0 }) {
+        Err(CopyError::NoSpace { path, reserve_mib, .. }) if bytes <= SYNC_BYTES => {
+            Err(CopyError::NoSpace { path, reserve_mib, needed_mib: None })
+        }
+        checked => checked,
     }
-    let needed_mib = (bytes > SYNC_BYTES).then(|| bytes.div_ceil(1 << 20));
-    Err(CopyError::NoSpace { path: dir.display().to_string(), reserve_mib: RESERVE_MIB, needed_mib })
+}
+
+pub(super) fn check_room(dir: &Path, needed: Amount) -> Result<(), CopyError> {
+    Room::at(dir).map_err(failed("inspect", dir))?.check(dir, needed, RESERVE_MIB)
 }
 
 /// Cancels another program's work before it fills the disk, which would pause the guests.
-pub(crate) async fn within_space<T>(
+pub(crate) fn within_space<'a, T: Send + 'a>(
     dir: &Path,
-    work: impl Future<Output = Result<T, CopyError>>,
-) -> Result<T, CopyError> {
-    let watch = async {
-        loop {
-            let dir = dir.to_owned();
-            blocking(move || check_space(&dir, 0)).await?;
-            tokio::time::sleep(SPACE_INTERVAL).await;
+    work: impl Future<Output = Result<T, CopyError>> + Send + 'a,
+) -> BoxFuture<'a, Result<T, CopyError>> {
+    let dir = dir.to_owned();
+    while_there_is_room(move || check_space(&dir, 0), work)
+}
+
+/// Cancels work as soon as `check` fails. That also explains a failure of the work.
+pub(super) fn while_there_is_room<'a, T: Send + 'a>(
+    check: impl Fn() -> Result<(), CopyError> + Clone + Send + Sync + 'static,
+    work: impl Future<Output = Result<T, CopyError>> + Send + 'a,
+) -> BoxFuture<'a, Result<T, CopyError>> {
+    Box::pin(async move {
+        let watch = async {
+            loop {
+                blocking(check.clone()).await?;
+                tokio::time::sleep(SPACE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            full = watch => full,
+            done = work => done.or_else(|error| check().and(Err(error))),
         }
-    };
-    tokio::select! {
-        full = watch => full,
-        done = work => done.or_else(|error| check_space(dir, 0).and(Err(error))),
-    }
+    })
 }
 
 /// Opens a volume's file in a work directory or a snapshot.
@@ -114,7 +135,12 @@ pub(super) fn reopen_direct(file: &File) -> Option<File> {
 /// QEMU's cache mode for the file system of an image. Going through the page cache would delay the guests' synced writes,
 /// and cost more CPU time.
 pub(super) fn cache_mode(image: &Path) -> &'static str {
-    if open_direct(image).is_some() { "none" } else { "writeback" }
+    if open_direct(image).is_some_and(|file| has_whole_blocks(&file)) { "none" } else { "writeback" }
+}
+
+/// QEMU refuses direct I/O to an image that ends within a block, as an imported one may.
+pub(super) fn has_whole_blocks(image: &File) -> bool {
+    image.metadata().is_ok_and(|found| found.len().is_multiple_of(BLOCK_BYTES as u64))
 }
 
 /// Makes the files of a work directory durable, and writable only for the daemon.

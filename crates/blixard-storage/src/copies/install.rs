@@ -9,20 +9,22 @@ use std::path::{Path, PathBuf};
 use blixard_core::fencing::assignment::data::Kept;
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::Images;
+use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 
+use super::capture::open_image;
 use super::file::{self, Pair};
 use super::shares::has_share;
 use super::{DiskCopies, image_in};
 use crate::Work;
-use crate::disk::{failed, make_dir, remove, set_mode, sync};
+use crate::disk::{failed, make_dir, remove, set_mode, sync, write_json};
 use crate::format::Formatter;
 use crate::image::VmDir;
 use crate::import::keep_replaced;
+use crate::places::Purpose;
 use crate::register::{Entry, Register};
 
 /// A file in the work directory. Once it exists, a copy that is missing has been installed.
@@ -62,6 +64,30 @@ pub(super) fn copy_in(
     let new = format!(".{volume}.new");
     vm_dir.remove(&new).and_then(|()| vm_dir.give_name(&target, &new))?;
     Ok(vm_dir.rename(&new, image, None)?)
+}
+
+/// A file in the snapshot of a restore. It says that the volume's own data was lost before the restore.
+pub(super) fn lost_marker(kept: &Path, volume: &VolumeName) -> PathBuf {
+    kept.join(format!("{volume}.lost"))
+}
+
+/// Makes the copy in a work directory or a snapshot a VM's image, whose path must be free.
+pub(super) fn move_image_in(
+    dir: &Path,
+    vm_dir: &VmDir,
+    volume: &VolumeName,
+    image: &str,
+) -> Result<(), CopyError> {
+    let path = image_in(dir, volume);
+    set_mode(&path, 0o600)?;
+    match vm_dir.move_in(&path, image) {
+        Err(error) if is_other_file_system(&error) => {
+            copy_in(file::open(dir, volume)?, vm_dir, volume, image)?;
+            remove(&path)?;
+        }
+        moved => moved?,
+    }
+    sync(dir)
 }
 
 impl Installation {
@@ -139,20 +165,12 @@ impl Installation {
     }
 
     fn place(&mut self, wanted: &VolumeImage) -> Result<(), CopyError> {
-        let (Work { vm_dir, register, .. }, path) = (&mut self.work, image_in(&self.copies, &wanted.name));
+        let Work { vm_dir, register, .. } = &mut self.work;
         if let Some(entry) = Entry::of(wanted) {
             register.add(&wanted.name, entry)?;
         }
-        set_mode(&path, 0o600)?;
-        match vm_dir.move_in(&path, &wanted.image) {
-            Err(error) if is_other_file_system(&error) => {
-                copy_in(file::open(&self.copies, &wanted.name)?, vm_dir, &wanted.name, &wanted.image)?;
-                remove(&path)?;
-            }
-            moved => moved?,
-        }
-        vm_dir.adopt(wanted, None)?;
-        sync(&self.copies)
+        move_image_in(&self.copies, vm_dir, &wanted.name, &wanted.image)?;
+        Ok(vm_dir.adopt(wanted, None)?)
     }
 }
 
@@ -173,10 +191,11 @@ impl DiskCopies {
                 kept.as_ref().filter(|(_, kept)| kept.volumes.contains(name)).map(|(dir, _)| dir.as_path());
             if own.backing().is_directory() {
                 self.install_share(job, vm, (name, own), dir).await?;
-            } else if own.backing().is_in_place() {
-                self.volumes.claim(vm, name, &own.image, dir.is_some()).await?;
+            } else {
+                self.claim_image(job, vm, (name, own), dir).await?;
             }
         }
+        let names: Vec<VolumeName> = volumes.keys().cloned().collect();
         let installed = self.volumes.with_vm_lock(vm, move |state_dir| {
             let (vm_dir, register) = (VmDir::make(state_dir, &id)?, Register::read(state_dir, &id)?);
             let work = Work {
@@ -190,6 +209,35 @@ impl DiskCopies {
             let made = kept.as_ref().map_or(Ok(()), |(dir, _)| make_dir(&root, dir));
             Ok(made.and_then(|()| Installation { work, copies, kept }.run(&volumes)))
         });
-        installed.await?
+        let result = installed.await??;
+        for name in &names {
+            self.volumes.remember(vm, name).await?;
+        }
+        Ok(result)
+    }
+
+    /// Checks the path of an image, and notes in the snapshot `kept` if it no longer has the volume's data.
+    async fn claim_image(
+        &self,
+        job: &Job,
+        vm: &VmId,
+        (name, volume): (&VolumeName, &Image),
+        kept: Option<&Path>,
+    ) -> Result<(), CopyError> {
+        let is_recognized = if volume.backing().is_in_place() {
+            let purpose = Purpose::Restore { had_data: kept.is_some() };
+            self.volumes.claim(vm, name, &volume.image, purpose).await?.is_recognized
+        } else {
+            let found = open_image(&self.volumes.state_dir, vm, name, volume);
+            !matches!(found, Err(CopyError::Missing { .. } | CopyError::Volume(VolumeError::Lost { .. })))
+        };
+        match kept {
+            // After the first attempt, the installation itself has replaced the image.
+            Some(dir) if !is_recognized && !self.work_dir(job).join(BEGUN).exists() => {
+                make_dir(&self.root(), dir)?;
+                write_json(&lost_marker(dir, name), &()).map_err(failed("write to", dir))
+            }
+            _ => Ok(()),
+        }
     }
 }

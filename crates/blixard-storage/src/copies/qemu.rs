@@ -78,7 +78,7 @@ impl Served {
     /// value is dropped.
     pub(super) fn new(image: &File, path: &Path, dir: PathBuf) -> Result<Self, CopyError> {
         image.set_permissions(Permissions::from_mode(0o666)).map_err(failed("change the mode of", path))?;
-        let is_direct = super::file::reopen_direct(image).is_some();
+        let is_direct = super::file::reopen_direct(image).is_some() && super::file::has_whole_blocks(image);
         Ok(Self { image: Arc::new(image.try_clone().map_err(failed("open", path))?.into()), is_direct, dir })
     }
 

@@ -2,31 +2,35 @@
 //!
 //! ```text
 //! <volume>.frozen    names a snapshot of ZFS or btrfs, which is destroyed with the last hard link to this file
-//! <volume>.files/    the files themselves
+//! <volume>.files/    the files themselves; `<volume>.partial/` until they are complete
 //! ```
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_core::model::data::Image;
 use blixard_core::ports::copies::{CopyError, Job};
+use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::InPause;
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
+use super::install::lost_marker;
 use super::{DiskCopies, file};
 use crate::disk::{failed, make_dir, names, read_json, remove, sync, write_json};
-use crate::places::{make_home, refused, replaced, short_hash};
+use crate::places::{
+    Claimed, Layout, Purpose, Transfer, check_origin, has_data, make_home, refused, replaced, short_hash,
+};
 use crate::register::Register;
 
 const FROZEN: &str = "frozen";
 const FILES: &str = "files";
+const PARTIAL: &str = "partial";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Frozen {
@@ -38,6 +42,23 @@ pub(super) struct Frozen {
     path: String,
     /// The seconds in which the snapshot began and ended.
     pub(super) window: Vec<i64>,
+    /// Whether a backup is restored into it. Set only from state machine version 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_writable: bool,
+}
+
+impl Frozen {
+    fn of(layout: &Layout, record: &Path) -> Option<Self> {
+        let source = layout.snapshot.clone()?;
+        Some(Self {
+            id: format!("blixard-{}", short_hash(&record.to_string_lossy())),
+            mount: layout.mount.point.clone(),
+            subvolume: source.subvolume,
+            path: source.path,
+            window: Vec::new(),
+            is_writable: false,
+        })
+    }
 }
 
 /// The snapshots that are still to be taken, each with the path of its record.
@@ -46,7 +67,7 @@ pub(super) type Pending = Vec<(PathBuf, Frozen)>;
 /// The files of a copy, readable until [`DiskCopies::close`] or its removal.
 pub(super) struct Opened {
     pub(super) path: PathBuf,
-    mount: Option<String>,
+    pub(super) mount: Option<String>,
 }
 
 pub(super) fn files_in(dir: &Path, volume: &VolumeName) -> PathBuf {
@@ -59,6 +80,17 @@ pub(super) fn record_in(dir: &Path, volume: &VolumeName) -> PathBuf {
 
 pub(super) fn has_share(dir: &Path, volume: &VolumeName) -> bool {
     files_in(dir, volume).exists() || record_in(dir, volume).exists()
+}
+
+/// Whether the copy of a share has been made, and not only begun.
+pub(super) fn is_complete(dir: &Path, volume: &VolumeName) -> bool {
+    files_in(dir, volume).exists()
+        || read_json::<Frozen>(&record_in(dir, volume)).is_some_and(|frozen| !frozen.window.is_empty())
+}
+
+/// What the check of a restore has learned about a share's files.
+pub(super) fn notes_in(work: &Path, volume: &VolumeName) -> PathBuf {
+    work.join(format!("{volume}.notes"))
 }
 
 pub(super) fn is_share_copy(path: &Path) -> bool {
@@ -77,19 +109,25 @@ impl DiskCopies {
         attached: &BTreeSet<VolumeName>,
     ) -> Result<Pending, CopyError> {
         let mut pending = Pending::new();
-        for (name, Image { image, instance, .. }) in shares_of(job) {
-            let live = self.volumes.share_path(&job.vm, name, image, *instance);
-            if Register::read(&self.volumes.state_dir, &job.vm)?
-                .get(name)
-                .is_none_or(|own| own.instance != *instance)
+        for (name, volume) in shares_of(job) {
+            let live = self.volumes.share_path(&job.vm, name, &volume.image, volume.instance);
+            let register = Register::read(&self.volumes.state_dir, &job.vm)?;
+            let is_managed = !volume.backing().is_in_place();
+            if register.get(name).is_none_or(|entry| entry.instance != volume.instance)
+                || is_managed && !live.exists()
             {
                 return Err(CopyError::Missing { volume: name.clone(), path: live.display().to_string() });
             }
-            if Backing::decode(image).is_in_place() {
-                self.volumes.claim(&job.vm, name, image, true).await?;
+            check_origin(
+                &self.volumes.state_dir,
+                &register,
+                VolumeId { vm: job.vm.clone(), name: name.clone() },
+            )?;
+            let layout = self.volumes.script.layout(&live).await?;
+            if attached.contains(name) && layout.snapshot.is_none() {
+                return Err(CopyError::NotFreezable { path: live.display().to_string() });
             }
-            pending
-                .extend(self.begin_share(&live, &self.work_dir(job), name, attached.contains(name)).await?);
+            pending.extend(self.begin_share(&live, &layout, &self.work_dir(job), name).await?);
         }
         Ok(pending)
     }
@@ -97,27 +135,57 @@ impl DiskCopies {
     async fn begin_share(
         &self,
         live: &Path,
+        layout: &Layout,
         dir: &Path,
         name: &VolumeName,
-        is_used: bool,
     ) -> Result<Pending, CopyError> {
-        match <[String; 3]>::try_from(self.volumes.script.on_path("inspect", live).await?) {
-            Ok([mount, subvolume, path]) => {
-                let record = record_in(dir, name);
-                let id = format!("blixard-{}", short_hash(&record.to_string_lossy()));
-                let frozen = Frozen { id, mount, subvolume, path, window: Vec::new() };
-                // The record comes first, so that a crash leaves no snapshot behind.
-                write_json(&record, &frozen).map_err(failed("write", &record))?;
-                Ok(vec![(record, frozen)])
-            }
-            Err(_) if is_used => Err(CopyError::NotFreezable { path: live.display().to_string() }),
-            Err(_) => self.copy_files(live, &files_in(dir, name)).await.map(|()| Pending::new()),
+        let planned = Self::plan_snapshot(layout, dir, name)?;
+        if planned.is_none() {
+            self.copy_files(live, layout, &files_in(dir, name)).await?;
         }
+        Ok(planned.into_iter().collect())
     }
 
-    async fn copy_files(&self, from: &Path, to: &Path) -> Result<(), CopyError> {
-        fs::create_dir(to).map_err(failed("create", to))?;
-        file::within_space(to, async { Ok(self.volumes.script.between("copy", from, to).await?) }).await
+    /// Writes the record of a snapshot before it is taken, so that a crash leaves none behind.
+    pub(super) fn plan_snapshot(
+        layout: &Layout,
+        dir: &Path,
+        name: &VolumeName,
+    ) -> Result<Option<(PathBuf, Frozen)>, CopyError> {
+        let record = record_in(dir, name);
+        let Some(frozen) = Frozen::of(layout, &record) else { return Ok(None) };
+        write_json(&record, &frozen).map_err(failed("write", &record))?;
+        Ok(Some((record, frozen)))
+    }
+
+    /// Makes the copy of a share in `dir` a writable snapshot of it.
+    pub(super) async fn branch(
+        &self,
+        layout: &Layout,
+        dir: &Path,
+        name: &VolumeName,
+    ) -> Result<(), CopyError> {
+        let record = record_in(dir, name);
+        let Some(frozen) = Frozen::of(layout, &record) else { return Ok(()) };
+        let frozen = Frozen { is_writable: true, ..frozen };
+        write_json(&record, &frozen).map_err(failed("write", &record))?;
+        Ok(self
+            .volumes
+            .script
+            .on_host(&["branch", &frozen.mount, &frozen.subvolume, &frozen.id])
+            .await
+            .map(drop)?)
+    }
+
+    /// The copy gets its name only when it is complete.
+    async fn copy_files(&self, from: &Path, layout: &Layout, to: &Path) -> Result<(), CopyError> {
+        let partial = to.with_extension(PARTIAL);
+        self.volumes.script.remove(&partial).await?;
+        fs::create_dir(&partial).map_err(failed("create", &partial))?;
+        let transfer = Transfer { from, to: &partial, preserved: &layout.preserved };
+        file::within_space(&partial, async { Ok(self.volumes.script.copy(transfer).await?) }).await?;
+        fs::rename(&partial, to).map_err(failed("rename", &partial))?;
+        to.parent().map_or(Ok(()), sync)
     }
 
     /// Takes the snapshots. With `pause`, that is at the instant at which this many of the VM's mirrors end.
@@ -128,6 +196,24 @@ impl DiskCopies {
     ) -> Result<(), CopyError> {
         if pending.is_empty() {
             return Ok(());
+        }
+        self.freeze_at(pending, |instant| async move {
+            match pause {
+                Some((vm, count)) => self.mirrors.seal(self.guest(vm), count, Some(instant)).await,
+                None => instant.await.map_err(|error| HypervisorError::Failed { reason: error.to_string() }),
+            }
+        })
+        .await
+    }
+
+    /// Prepares the snapshots, and lets `choose` run the work that takes them.
+    pub(super) async fn freeze_at<Chosen: Future<Output = Result<(), HypervisorError>>>(
+        &self,
+        pending: Pending,
+        choose: impl FnOnce(InPause) -> Chosen,
+    ) -> Result<(), CopyError> {
+        if pending.is_empty() {
+            return Ok(choose(Box::pin(async { Ok(()) })).await?);
         }
         let broken = failed("snapshot a share for", &self.root());
         let (mut socket, other) = UnixStream::pair().map_err(&broken)?;
@@ -143,10 +229,7 @@ impl DiskCopies {
                 socket.write_u8(b'\n').await?;
                 socket.read_u8().await.map(drop)
             });
-            match pause {
-                Some((vm, count)) => Ok(self.mirrors.seal(self.guest(vm), count, Some(instant)).await?),
-                None => instant.await.map_err(&broken),
-            }
+            Ok::<_, CopyError>(choose(instant).await?)
         };
         let (times, sealed) =
             tokio::join!(self.volumes.script.with_input(&words, Some(other.into())), control);
@@ -164,8 +247,9 @@ impl DiskCopies {
         name: &VolumeName,
         user: &str,
     ) -> Result<Opened, CopyError> {
-        if let Some(Frozen { id, mount, path, .. }) = read_json(&record_in(dir, name)) {
-            let at = self.volumes.script.on_host(&["attach", &mount, &id, user]).await?.concat();
+        if let Some(Frozen { id, mount, path, is_writable, .. }) = read_json(&record_in(dir, name)) {
+            let access = if is_writable { "rw" } else { "ro" };
+            let at = self.volumes.script.on_host(&["attach", &mount, &id, user, access]).await?.concat();
             return Ok(Opened { path: format!("{at}{path}").into(), mount: Some(at) });
         }
         let missing = || CopyError::Missing { volume: name.clone(), path: dir.display().to_string() };
@@ -209,8 +293,8 @@ impl DiskCopies {
         Ok(())
     }
 
-    async fn release_one(&self, path: &Path) -> Result<(), CopyError> {
-        if path.extension().is_some_and(|end| end == FILES) {
+    pub(super) async fn release_one(&self, path: &Path) -> Result<(), CopyError> {
+        if path.extension().is_some_and(|end| end == FILES || end == PARTIAL) {
             self.volumes.script.remove(path).await?;
         } else if is_share_copy(path)
             && let Some(Frozen { id, mount, .. }) = read_json(path)
@@ -239,37 +323,47 @@ impl DiskCopies {
         }
         let live = self.volumes.share_path(vm, name, &own.image, own.instance);
         let home = make_home(&self.volumes.state_dir, vm)?;
-        let has_data = if own.backing().is_in_place() {
+        let claimed = if own.backing().is_in_place() {
             if *vm != job.vm {
                 return Err(refused(&own.image, "it belongs to another VM").into());
             }
-            self.volumes.claim(vm, name, &own.image, kept.is_some()).await?
+            self.volumes.claim(vm, name, &own.image, Purpose::Restore { had_data: kept.is_some() }).await?
         } else {
-            if !live.exists() {
-                script.on_path("create", &live).await?;
-            }
-            !names(&live)?.is_empty()
+            let is_recognized =
+                live.exists() && !Register::read(&self.volumes.state_dir, vm)?.is_replaced(name, &live);
+            Claimed { has_data: has_data(&live), is_recognized }
         };
-        script.on_path("inspect", &live).await?;
+        if let Some(dir) = kept {
+            make_dir(&self.root(), dir)?;
+            if !claimed.is_recognized && !is_kept.exists() {
+                write_json(&lost_marker(dir, name), &()).map_err(failed("write to", dir))?;
+            }
+        }
+        if !own.backing().is_in_place() && !live.exists() {
+            script.on_path("create", &live).await?;
+        }
+        let layout = script.layout(&live).await?;
         if !is_kept.exists() {
-            if let Some(dir) = kept {
-                make_dir(&self.root(), dir)?;
-                for unfinished in [record_in(dir, name), files_in(dir, name)] {
-                    self.release_one(&unfinished).await?;
+            match kept {
+                // An empty directory in the place of lost data is no copy of the volume.
+                Some(dir) if claimed.has_data || !lost_marker(dir, name).exists() => {
+                    for unfinished in [record_in(dir, name), files_in(dir, name)] {
+                        self.release_one(&unfinished).await?;
+                    }
+                    self.freeze(self.begin_share(&live, &layout, dir, name).await?, None).await?;
                 }
-                self.freeze(self.begin_share(&live, dir, name, false).await?, None).await?;
-            } else if has_data {
-                let new = home.join(format!("{name}.new"));
-                script.remove(&new).await?;
-                self.copy_files(&live, &new).await?;
-                let path = replaced(&new);
-                fs::rename(&new, &path).map_err(failed("rename", &new)).and_then(|()| sync(&home))?;
-                tracing::warn!(kept = %path.display(), "a restore replaces the files of a directory, which are kept");
+                None if claimed.has_data => {
+                    let path = replaced(&home.join(format!("{name}.new")));
+                    self.copy_files(&live, &layout, &path).await?;
+                    tracing::warn!(kept = %path.display(), "a restore replaces the files of a directory, which are kept");
+                }
+                _ => {}
             }
             write_json(&is_kept, &()).map_err(failed("write to", &work))?;
         }
         let source = self.open_share(&work, name, &job.order.key.to_string()).await?;
-        script.between("restore", &source.path, &live).await?;
+        let transfer = Transfer { from: &source.path, to: &live, preserved: &layout.preserved };
+        script.restore(transfer, File::open(notes_in(&work, name)).ok()).await?;
         self.close(source).await;
         write_json(&is_done, &()).map_err(failed("write to", &work))
     }

@@ -101,6 +101,7 @@ pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
     let order = OperationOrder {
         identities: [].into(),
         stored_as: [].into(),
+        replaces: None,
         key,
         phase: OperationPhase::Copying,
         volumes: VOLUMES.map(image).into(),

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The work on paths and file systems that the daemon's own sandbox forbids. The first argument names a function.
+# Runs the tools that snapshot, mount and copy a share. The first argument names a function. What is kept or deleted is
+# decided in `survey.rs` and `restore/plan.rs`.
 #
 # A "frozen" directory is a snapshot of the ZFS dataset or the btrfs subvolume that contains a share. Its ID begins with
 # `blixard-`. On btrfs it is in `.blixard` at the top of the file system, where no guest sees it.
@@ -16,12 +17,6 @@ fail() {
 # Prints a column of findmnt for the mount that has a path.
 mount_of() { printf '%b\n' "$(findmnt -rnv -o "$1" -T "$2" | tail -n 1)"; }
 
-# The names in a share under which ZFS and snapper show the user's own snapshots.
-users_snapshots() {
-    if [ "$(stat -f -c %T "$1")" = zfs ]; then echo .zfs; fi
-    if [ -d "$1/.snapshots" ] && [ "$(stat -c %d "$1/.snapshots")" != "$(stat -c %d "$1")" ]; then echo .snapshots; fi
-}
-
 # Makes $top a handle for the top of the btrfs at a mount point. It is mounted only while this shell runs.
 open_top() {
     local dir handle
@@ -32,56 +27,6 @@ open_top() {
     umount --lazy "$dir"
     rmdir "$dir"
     top=/proc/self/fd/$handle
-}
-
-# Prints the mount point of a path, whether it has data, and each argument without links.
-locate() {
-    local real path user="" others=()
-    real=$(realpath -m "$1")
-    mapfile -t others < <(grep -sLE '/(blixardd|blixard-vm-[^/]*)\.service' /proc/[0-9]*/cgroup)
-    if [[ $1 == */ ]]; then
-        [ -d "$real" ] || fail "the directory does not exist; create it, or mount its file system"
-        # virtiofsd makes its share its root.
-        for path in "${others[@]/cgroup/root}"; do if [ "$path" -ef "$real" ]; then user=$path; fi; done
-        mount_of TARGET "$real"
-    else
-        [ -d "${real%/*}" ] || fail "its directory does not exist; create it, or mount its file system"
-        # Only QEMU locks its images. The mode of a descriptor's link shows whether it can write.
-        user=$(find "${others[@]/cgroup/fd}" -perm -200 -lname "${real//[][*?\\]/?}" -print -quit 2>/dev/null || true)
-        mount_of TARGET "${real%/*}"
-    fi
-    IFS=/ read -r _ _ user _ <<<"$user"
-    [ -z "$user" ] || fail "process $user has it open; stop the guest that uses it, as with \`systemctl stop microvm@NAME\`"
-    if [ -e "$real" ] && [ -z "$(find "$real" -maxdepth 0 -empty)" ]; then echo used; else echo empty; fi
-    echo "$real"
-    # The file server of another VM's share may be down.
-    for path in "${@:2}"; do timeout -s KILL 10 realpath -m "$path" || echo "$path"; done
-}
-
-# Prints nothing for a directory that cannot be frozen. Otherwise prints its mount point, its subvolume and its path in that.
-inspect() {
-    local real kind mount path nested subvolume
-    real=$(realpath -e "$1")
-    kind=$(mount_of FSTYPE "$real") mount=$(mount_of TARGET "$real")
-    path=$(realpath -ms "$(mount_of FSROOT "$real")/${real#"$mount"}")
-    while IFS= read -r nested; do
-        case $nested/ in
-        "$real"/.zfs/* | "$real"/.snapshots/*) ;;
-        "$real"/?*) fail "it contains the file system or subvolume $nested, which a snapshot would omit; move that out of it" ;;
-        esac
-    done < <(
-        printf '%b\n' "$(findmnt -rn -o TARGET)"
-        # The root of a subvolume has this inode.
-        if [ "$kind" = btrfs ]; then find "$real" -mindepth 1 -xdev -type d -inum 256 2>/dev/null; fi
-    )
-    if [ "$kind" = zfs ]; then
-        printf '%s\n' "$mount" "" "$path"
-    elif [ "$kind" = btrfs ] && [ "$path" != / ]; then
-        open_top "$mount"
-        subvolume=$path
-        while [ -n "$subvolume" ] && [ "$(stat -c %i "$top$subvolume")" != 256 ]; do subvolume=${subvolume%/*}; done
-        printf '%s\n' "$mount" "$subvolume" "${path#"$subvolume"}"
-    fi
 }
 
 # Takes a mount point, a subvolume and an ID for each directory. The guest may be paused between the two lines that this writes
@@ -109,18 +54,34 @@ freeze() {
     echo "$EPOCHSECONDS"
 }
 
-# Takes a mount point, an ID and a name for this use, and prints where the snapshot is mounted.
+# Takes a mount point, a subvolume and an ID, and makes a writable snapshot. On ZFS that is a clone below the dataset, whose
+# properties it inherits.
+branch() {
+    local name
+    if [ "$(mount_of FSTYPE "$1")" = zfs ]; then
+        name=$(mount_of SOURCE "$1")
+        zfs snapshot "$name@$3"
+        zfs clone -o mountpoint=legacy -o snapdir=hidden "$name@$3" "$name/$3"
+    else
+        open_top "$1"
+        install -d -m 700 "$top/.blixard"
+        btrfs -q subvolume snapshot "$top$2/" "$top/.blixard/$3"
+    fi
+}
+
+# Takes a mount point, an ID, a name for this use and `ro` or `rw`, and prints where the snapshot is mounted.
 attach() {
-    local dir=$mounts/$2.$3 options=ro,nosuid,nodev,noexec
+    local dir=$mounts/$2.$3 options=$4,nosuid,nodev,noexec,noatime separator=@
     install -d -m 700 $mounts
     mkdir -p "$dir"
+    if [ "$4" = rw ]; then separator=/; fi
     if mountpoint -q "$dir"; then
         :
     elif [ "$(mount_of FSTYPE "$1")" = zfs ]; then
-        mount -i -t zfs -o $options "$(mount_of SOURCE "$1")@$2" "$dir"
+        mount -i -t zfs -o "$options" "$(mount_of SOURCE "$1")$separator$2" "$dir"
     else
         mount -t btrfs -o "$options,subvol=.blixard/$2" "$(mount_of SOURCE "$1")" "$dir"
-    fi 2>/dev/null || fail "its snapshot $2 is missing; mount its file system, or choose another copy"
+    fi 2>/dev/null || { rmdir "$dir" && fail "its snapshot $2 is missing; mount its file system, or choose another copy"; }
     echo "$dir"
 }
 
@@ -132,14 +93,17 @@ detach() {
     done
 }
 
-# Takes a mount point and an ID. A snapshot whose file system is gone counts as removed.
+# Takes a mount point and an ID. A snapshot counts as removed if another file system has taken the place of its own.
 destroy() {
     local name
     detach "$mounts/$2".*
+    mountpoint -q "$1" || fail "it is not mounted, so its snapshot $2 cannot be deleted"
     case $(mount_of FSTYPE "$1") in
     zfs)
-        name=$(mount_of SOURCE "$1")@$2
-        if zfs list "$name" &>/dev/null; then zfs destroy -d "$name"; fi
+        name=$(mount_of SOURCE "$1")
+        # The clone stays busy for a moment after it is unmounted.
+        if zfs list "$name/$2" &>/dev/null; then zfs destroy -r "$name/$2" || { sleep 2 && zfs destroy -r "$name/$2"; }; fi
+        if zfs list "$name@$2" &>/dev/null; then zfs destroy -d "$name@$2"; fi
         ;;
     btrfs)
         # This command resolves its path, so it cannot use a handle.
@@ -158,8 +122,6 @@ create() {
     chmod 755 "$1"
 }
 
-give() { [ "$(stat -c %u:%g "$1")" = "$2" ] || chown -hR "$2" "$1"; }
-
 remove() { rm -rf "$@"; }
 
 # For a copy that nothing changes.
@@ -169,25 +131,19 @@ duplicate() { cp -alT "$1" "$2" && sync -f "$2"; }
 
 # A guest must not get a device, a setuid program or a file capability onto its host, not even through a copy.
 transfer() {
-    rsync --archive --hard-links --acls --xattrs --sparse --numeric-ids --modify-window=-1 --delete --no-devices --chmod=Fug-s \
+    rsync --archive --hard-links --acls --xattrs --sparse --numeric-ids --modify-window=-1 --no-devices --chmod=Fug-s \
         --filter='-x! user.*' --quiet "$@" from/ to/
     sync -f to
 }
 
+# This and the next take rsync's options for the excluded names.
 copy() {
-    # cp can use reflinks, but fails on a device.
-    if cp -aT --reflink=auto from to 2>/dev/null; then sync -f to; else transfer; fi
+    # cp can use reflinks, but fails on a device. It reports a lost attribute only if those are named.
+    if [ $# = 0 ] && cp -aT --preserve=xattr --reflink=auto from to 2>/dev/null; then sync -f to; else transfer --ignore-times "$@"; fi
 }
 
-restore() {
-    local name excluded=() pruned=()
-    for name in $(users_snapshots to); do excluded+=("--exclude=/$name") pruned+=(-path "./$name" -prune -o); done
-    command -v rsync >/dev/null || fail "rsync is not installed on this node; install it"
-    # rsync would trust a size and a modification time, which the guest chooses. It cannot choose an inode and its change time.
-    versions() { (cd "$1" && find . -xdev "${pruned[@]}" -type f -printf '%i:%C@ %p\0' | sort -z); }
-    comm -z -13 <(versions from) <(versions to) | cut -z -d ' ' -f 2- | (cd to && xargs -0 rm -f)
-    transfer "${excluded[@]}"
-}
+# Writes only the changed blocks of a file, so that the others stay shared with its snapshots.
+update() { transfer --inplace --no-whole-file "$@"; }
 
 # The archive is on standard input.
 extract() {

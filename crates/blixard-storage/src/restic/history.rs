@@ -21,6 +21,8 @@ use crate::disk::failed;
 const PINNED: &str = "pinned";
 /// Pruning reads the whole index and locks the repository, so it is rarer than a backup.
 const PRUNE_INTERVAL_MS: u64 = 23 * 3_600_000;
+/// The parent of a backup is among this many of the newest, or else the backup begins a new base.
+const RECENT: usize = 32;
 const RETENTION_WAIT: Duration = Duration::from_mins(5);
 /// How long a command that a user waits for waits for a lock.
 const COMMAND_WAIT: Duration = Duration::from_mins(1);
@@ -123,6 +125,7 @@ impl Restic {
             BackupQuery::Check { part, parts } => {
                 return check(&session, *part, *parts).await.map(|()| Vec::new());
             }
+            BackupQuery::Pin(id) => Call::of(&["tag", "--add", PINNED, "--", id]),
             BackupQuery::Unpin(id) => Call::of(&["tag", "--remove", PINNED, "--", id]),
             BackupQuery::Delete(id) => Call::of(&["forget", "--quiet", "--", id]),
         };
@@ -130,11 +133,23 @@ impl Restic {
     }
 }
 
-pub(super) async fn list(
+/// Reads only the backup `wanted` if it has kept its ID, so that a long series delays no backup. A pin changes the ID.
+pub(super) async fn find(
     session: &ResticSession<'_>,
-    filters: &[String],
+    host: &str,
+    wanted: Option<&str>,
 ) -> Result<Vec<ListedBackup>, CopyError> {
-    let mut call = Call::query(&["snapshots", "--json", "--no-lock"]);
+    if let Some(id) = wanted {
+        let found = list(session, &["--".to_owned(), id.to_owned()]).await?;
+        if !found.is_empty() {
+            return Ok(found);
+        }
+    }
+    list(session, &[format!("--host={host}"), format!("--latest={RECENT}")]).await
+}
+
+async fn list(session: &ResticSession<'_>, filters: &[String]) -> Result<Vec<ListedBackup>, CopyError> {
+    let mut call = Call::list(&["snapshots", "--json", "--no-lock"]);
     call.arguments.extend(filters.iter().map(String::as_str));
     let _turn = session.restic.queries.acquire().await;
     Ok(backups_of(parse(&session.run(&call).await?.stdout)?))
@@ -203,7 +218,7 @@ async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Re
     let (mut all, mut expired) = (Vec::new(), BTreeSet::new());
     // All names count as one series, unless another VM's backups under one of them would take the places of this one's.
     for grouping in ["--group-by=", "--group-by=host"] {
-        let mut call = Call::query(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
+        let mut call = Call::list(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
         call.arguments.extend(options.iter().map(String::as_str));
         let groups: Vec<Group> = parse(&session.run(&call).await?.stdout)?;
         // An incomplete backup may have taken the place of a good one, so the others wait for the next round.

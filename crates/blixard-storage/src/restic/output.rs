@@ -2,9 +2,11 @@
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::CopyError;
+use blixard_types::text::one_line;
 use serde::Deserialize;
 
-use super::session::DIRECTORY;
+use super::session::{DIRECTORY, FILES};
+use crate::places::shown;
 
 /// The exit statuses of restic 0.17.1 and later.
 const INCOMPLETE: i32 = 3;
@@ -44,6 +46,50 @@ pub(super) struct Summary {
     pub(super) total_files_processed: u64,
     pub(super) total_bytes_processed: u64,
     pub(super) backup_start: Option<jiff::Timestamp>,
+    /// The first file that restic has left out.
+    #[serde(skip)]
+    pub(super) file_error: Option<FileFailure>,
+}
+
+/// An error of a file on this host, and not of the repository.
+#[derive(Debug, Clone)]
+pub(super) struct FileFailure {
+    /// Below the top of the backup.
+    path: String,
+    reason: String,
+    is_restore: bool,
+}
+
+impl FileFailure {
+    /// A restore also reports each file whose data it cannot load, but then the message has no local path.
+    fn of(during: &str, item: &str, message: &str) -> Option<Self> {
+        let is_restore = during == "restore";
+        if item.is_empty() || is_restore && !message.contains(FILES) {
+            return None;
+        }
+        let path = item.trim_start_matches(FILES).trim_start_matches('/').to_owned();
+        // The system's error is last.
+        let reason = message.rsplit(": ").next().unwrap_or(message);
+        let reason = if message.contains("xattr") {
+            format!("its extended attributes: {reason}")
+        } else {
+            reason.to_owned()
+        };
+        Some(Self { path, reason: one_line(&reason), is_restore })
+    }
+
+    pub(super) fn into_error(self) -> CopyError {
+        let file = match self.path.split_once(".files/") {
+            Some((share, path)) => format!("{} of the share {}", shown(path.as_bytes()), one_line(share)),
+            None => shown(self.path.as_bytes()),
+        };
+        let (action, remedy) = if self.is_restore {
+            ("write", "check the file system that receives the download")
+        } else {
+            ("read", "the backup was discarded, so repair or remove that file")
+        };
+        CopyError::File { action, file, reason: self.reason, remedy }
+    }
 }
 
 #[derive(Deserialize)]
@@ -58,6 +104,10 @@ enum Message {
     Summary(Summary),
     Error {
         error: Text,
+        #[serde(default)]
+        during: String,
+        #[serde(default)]
+        item: String,
     },
     ExitError(Text),
 }
@@ -79,6 +129,7 @@ pub(super) struct Output {
     pub(super) cannot_lock: bool,
     /// The first file that restic has failed to delete or to replace.
     ignored_failure: Option<String>,
+    pub(super) file_error: Option<FileFailure>,
     errors: Vec<String>,
 }
 
@@ -89,7 +140,13 @@ impl Output {
                 return self.progress = Some((bytes_done, total_bytes));
             }
             Ok(Message::Summary(summary)) => return self.summary = summary,
-            Ok(Message::Error { error: text } | Message::ExitError(text)) => text.message,
+            Ok(Message::Error { error, during, item }) => {
+                if self.file_error.is_none() {
+                    self.file_error = FileFailure::of(&during, &item, &error.message);
+                }
+                error.message
+            }
+            Ok(Message::ExitError(text)) => text.message,
             Err(_) => line.to_owned(),
         };
         if text.contains("retrying after ") || text.contains("unable to create lock") {
@@ -129,6 +186,9 @@ impl Output {
 
     /// Explains a failure.
     pub(super) fn error(&self, status: i32, repository: &Repository, reads_backup: bool) -> CopyError {
+        if let Some(failure) = self.file_error.clone().filter(|failure| failure.is_restore) {
+            return failure.into_error();
+        }
         let url = repository.url.clone();
         let find = |phrases: &[&str]| {
             self.errors.iter().find(|text| phrases.iter().any(|phrase| text.to_lowercase().contains(phrase)))
@@ -230,6 +290,22 @@ mod tests {
         let line = "unable to remove snapshot/e0592ed7 from the repository";
         assert!(output(&[line]).has_failed(0) && !output(&["removed 1 snapshots"]).has_failed(0));
         assert!(error(&[line], false).ends_with("from the repository; check that its files may be deleted"));
+    }
+
+    #[test]
+    fn local_error_names_the_file_and_not_the_repository() {
+        let line = |message: &str| {
+            format!(
+                r#"{{"message_type":"error","error":{{"message":"{message}"}},"during":"restore","item":"/nas.files/letter"}}"#
+            )
+        };
+        let local =
+            line(&format!("xattr.LSet {FILES}/nas.files/letter user.stream: no space left on device"));
+        assert!(
+            error(&[&local], true)
+                .starts_with("cannot write ./letter of the share nas: its extended attributes: no space")
+        );
+        assert!(error(&[&line("ReadFull(<data/1f>): not found")], true).starts_with("the backup is damaged"));
     }
 
     #[test]

@@ -33,6 +33,8 @@ const SSH_OPTIONS: &str = "sftp.args=-F /dev/null -o IdentityFile=${SSH_KEY} -o 
     -o StrictHostKeyChecking=yes -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=15 -o LogLevel=ERROR";
 
 const QUERY_TIME_MS: u64 = 120_000;
+/// restic prints about 1 KiB for each backup, and twice that for one that retention keeps.
+const LIST_BYTES_MAX: u64 = 256 << 20;
 /// restic retries a failed request for 15 minutes, with growing delays. Before any data has moved, it is stopped at a
 /// delay of this many seconds.
 const RETRY_DELAY_MAX: f64 = 15.0;
@@ -53,6 +55,8 @@ pub(super) struct Call<'a> {
     pub(super) limit_kib: Option<NonZeroU32>,
     /// Whether a user waits for its output.
     pub(super) is_query: bool,
+    /// Replaces the usual limit for its output.
+    pub(super) stdout_max: Option<u64>,
     /// Whether it creates the repository.
     pub(super) creates: bool,
     /// Whether missing or invalid data means that a backup is damaged.
@@ -66,6 +70,11 @@ impl<'a> Call<'a> {
 
     pub(super) fn query(arguments: &[&'a str]) -> Self {
         Self { is_query: true, ..Self::of(arguments) }
+    }
+
+    /// A query whose output grows with the number of backups.
+    pub(super) fn list(arguments: &[&'a str]) -> Self {
+        Self { stdout_max: Some(LIST_BYTES_MAX), ..Self::query(arguments) }
     }
 }
 
@@ -206,6 +215,7 @@ impl<'a> ResticSession<'a> {
         if call.is_query {
             command.limits.time_ms = QUERY_TIME_MS;
         }
+        command.limits.stdout_max = call.stdout_max.unwrap_or(command.limits.stdout_max);
         Ok(command)
     }
 
@@ -244,7 +254,7 @@ impl<'a> ResticSession<'a> {
         if output.has_failed(status) {
             return Err(output.error(status, &self.access.repository, call.reads_backup));
         }
-        Ok(Finished { stdout, summary: output.summary })
+        Ok(Finished { stdout, summary: Summary { file_error: output.file_error, ..output.summary } })
     }
 
     /// The greatest progress of any call.

@@ -97,9 +97,13 @@ impl Protection {
             }
             if let Some(schedule) = schedule {
                 schedule.check("backup.schedule")?;
-                if spec.kind == VmKind::Service && !spec.copies_while_running() {
-                    let rule = "only a QEMU guest can be backed up while it runs; use QEMU, or set \
-                                `backup.schedule` to null";
+                let can_pause = matches!(
+                    spec.hypervisor,
+                    super::Hypervisor::CloudHypervisor | super::Hypervisor::Firecracker
+                );
+                if spec.kind == VmKind::Service && !spec.copies_while_running() && !can_pause {
+                    let rule = "only a guest of QEMU, cloud-hypervisor or Firecracker can be backed up while it runs; \
+                                use one of them, or set `backup.schedule` to null";
                     return rule_broken("backup.schedule".to_owned(), &schedule.cron, rule);
                 }
             }
@@ -150,7 +154,7 @@ mod tests {
             (json!({ "backup": { "to": "A b" } }), "backup.to"),
             (json!({ "backup": { "to": "a", "keep": { "daily": 10_001 } } }), "backup.keep.daily"),
             (json!({ "backup": { "to": "a", "schedule": { "cron": "\n" } } }), "backup.schedule.cron"),
-            (json!({ "backup": { "to": "a" }, "hypervisor": "firecracker" }), "backup.schedule"),
+            (json!({ "backup": { "to": "a" }, "hypervisor": "crosvm" }), "backup.schedule"),
             (json!({ "update": rollback, "replicas": 2 }), "update.rollbackData"),
             (json!({ "update": rollback, "kind": "task" }), "update.rollbackData"),
             (json!({ "update": rollback, "volumes": [] }), "update.rollbackData"),

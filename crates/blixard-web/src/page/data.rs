@@ -5,7 +5,7 @@ use blixard_api::v1::{
     BackupStatus, BackupStatusRequest, BackupStatusResponse, ListOperationsRequest, ListSnapshotsRequest,
     Operation, OperationStatus, Snapshot,
 };
-use blixard_view::{Label as _, mebibytes, operation_note, operation_status, snapshot_note};
+use blixard_view::{Label as _, operation_note, operation_status, snapshot_note, snapshot_size};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};
@@ -110,7 +110,7 @@ pub(super) fn operation_table(operations: &[&Operation]) -> Markup {
 
 fn snapshot_table(snapshots: &[&Snapshot]) -> Markup {
     let rows = snapshots.iter().map(|snapshot| {
-        let (vm, size) = (vm_link(&snapshot.vm), mebibytes(snapshot.size_mib));
+        let (vm, size) = (vm_link(&snapshot.vm), snapshot_size(snapshot));
         cells![
             vm,
             snapshot.name,

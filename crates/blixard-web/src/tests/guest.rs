@@ -15,7 +15,7 @@ async fn client() -> Client {
     client.api.returns("VolumeService/List", &ListVolumesResponse { volumes, ..Default::default() });
     let sample =
         UsageSample { guest_memory_used_bytes: Some(57 << 20), guest_load: Some(1.5), ..Default::default() };
-    let volumes = vec![VolumeUsage { volume, used_bytes: 95, available_bytes: 5 }];
+    let volumes = vec![VolumeUsage { volume, used_bytes: 95, available_bytes: 5, ..VolumeUsage::default() }];
     let vms = vec![VmUsage { vm, sample: Some(sample), volumes, ..Default::default() }];
     client.api.returns("MonitoringService/Usage", &UsageResponse { vms, nodes: Vec::new() });
     client

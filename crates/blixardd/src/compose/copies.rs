@@ -5,6 +5,7 @@ use std::sync::Arc;
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_linux::vmm_api::ApiPauses;
 use blixard_storage::ListedPaths;
 use blixard_storage::{Ceph, DiskCopies, DiskVolumes, Programs, Restic};
 use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
@@ -20,15 +21,18 @@ fn programs(sandbox: Arc<SystemdSandbox>) -> Programs {
     Programs(Launcher::new(sandbox))
 }
 
+fn own_program() -> String {
+    std::env::current_exe().unwrap_or_default().display().to_string()
+}
+
 /// restic has a fixed account, because the files of a repository in a directory outlive its units.
 pub(super) fn restic(config: &Config, systemd: &Systemd) -> Restic {
     if let Err(error) = UserRecords::new(&config.host.state_dir).add_backup_account() {
         tracing::warn!(error = chain(&error), "this node cannot make backups");
     }
     let sandbox = Arc::new(sandbox(config, systemd, Some(UserRecords::BACKUP_USER.to_owned())));
-    let blixardd = std::env::current_exe().unwrap_or_default().display().to_string();
     Restic::new(programs(sandbox), &config.host.state_dir, SECRETS_DIR.into())
-        .with_own_host_name(vec![blixardd, "with-host-name".to_owned()])
+        .with_own_host_name(vec![own_program(), "with-host-name".to_owned()])
 }
 
 pub(super) fn volumes(config: &Config, systemd: &Systemd) -> DiskVolumes {
@@ -38,7 +42,11 @@ pub(super) fn volumes(config: &Config, systemd: &Systemd) -> DiskVolumes {
         images: host.image_directories.clone(),
         written: shares.chain(host.shared_paths().into_values()).collect(),
     };
-    DiskVolumes::new(&host.state_dir).with_places(programs(Arc::new(sandbox(config, systemd, None))), listed)
+    DiskVolumes::new(&host.state_dir).with_places(
+        programs(Arc::new(sandbox(config, systemd, None))),
+        own_program(),
+        listed,
+    )
 }
 
 pub(super) fn ceph(config: &Config, systemd: &Systemd) -> Option<Arc<Ceph>> {
@@ -56,8 +64,10 @@ pub(super) fn operations(
 ) -> Operations {
     let sandbox = Arc::new(sandbox(config, systemd, None));
     let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), sandbox.clone()));
+    let pauses = Arc::new(ApiPauses::new(sandbox.clone()));
     let copies = Arc::new(
-        DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs(sandbox), restic)
+        DiskCopies::new(volumes.clone(), mirrors, Arc::new(Qmp::default()), programs(sandbox), restic)
+            .with_pauses(pauses)
             .with_ceph(ceph),
     );
     let shared = config.host.shared_directories.clone();
@@ -67,5 +77,6 @@ pub(super) fn operations(
     Operations::new(copies.clone())
         .with_files(copies.clone())
         .with_moves(Mover { moves: copies, links })
+        .with_places(Arc::new(volumes))
         .with_portable(Arc::new(portable))
 }

@@ -14,6 +14,7 @@ use blixard_metrics::{
     UsageMonitor,
 };
 use blixard_server::{Gate, Keyring, Server};
+use blixard_storage::DATA_DIRECTORIES;
 use blixard_systemd::Systemd;
 use blixard_types::{NodeId, NodeName, STORE_DIR};
 use futures_util::future::{OptionFuture, join};
@@ -48,7 +49,9 @@ impl<'a> NodeMetrics<'a> {
             ("data", config.storage.data_dir.display().to_string()),
             ("state", config.host.state_dir.display().to_string()),
         ];
-        let paths = directories.iter().map(|(_, path)| path.clone()).collect();
+        // Each of these can be a file system of its own.
+        let of_data = DATA_DIRECTORIES.map(|name| config.host.state_dir.join(name).display().to_string());
+        let paths = directories.iter().map(|(_, path)| path.clone()).chain(of_data).collect();
         let usage = Arc::new(UsageMonitor::new(meter.clone(), units.clone(), clock).with_directories(paths));
         let mut sources = Sources::new(name.clone());
         sources.local = vec![
@@ -66,6 +69,9 @@ impl<'a> NodeMetrics<'a> {
         let closures = Arc::new(MeteredFetcher::register(host.closures, &mut self.sources.registry));
         self.sources.local.push(watchdog.clone());
         self.usage.add_guests(Arc::new(host.guests.clone()));
+        if let Some(places) = host.operations.places() {
+            self.usage.add_places(places);
+        }
         Host { units: self.units.clone(), watchdog, closures, ..host }
     }
 

@@ -1,7 +1,7 @@
-//! Lists, unpins and deletes the backups of one VM.
+//! Lists, pins, unpins and deletes the backups of one VM.
 
 use blixard_api::compat::complete_backups;
-use blixard_api::v1::{ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
+use blixard_api::v1::{BackupDetails, ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
 use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{one_line, short_backup_id, size, utc};
@@ -70,16 +70,39 @@ fn request(
     waiting_call(ChangeBackupRequest { source: Some(place.of(vm)), id: id.clone(), dry_run }, REPOSITORY_WAIT)
 }
 
+pub(super) async fn pin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
+    let details = session.volume_backups().pin(request(backup, false)).await.requires(Feature::PinBackup)?;
+    let result =
+        if details.pinned { "was already pinned".to_owned() } else { changed("is pinned", backup, &details) };
+    print_change(session, backup, details, &result)
+}
+
 pub(super) async fn unpin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
     let details =
         session.volume_backups().unpin(request(backup, false)).await.requires(Feature::DataIdentity)?;
-    let result = if !details.pinned {
-        "was not pinned".to_owned()
-    } else if details.new_id.is_empty() {
-        format!("is no longer pinned; `blixard backup list {}` shows its new ID", backup.vm)
+    let result = if details.pinned {
+        changed("is no longer pinned", backup, &details)
     } else {
-        format!("is no longer pinned; its new ID is {}", short_backup_id(&details.new_id))
+        "was not pinned".to_owned()
     };
+    print_change(session, backup, details, &result)
+}
+
+fn changed(state: &str, backup: &NamedBackup, details: &BackupDetails) -> String {
+    if details.new_id.is_empty() {
+        format!("{state}; `blixard backup list {}` shows its new ID", backup.vm)
+    } else {
+        format!("{state}; its new ID is {}", short_backup_id(&details.new_id))
+    }
+}
+
+/// The JSON describes the backup as it was.
+fn print_change(
+    session: &mut Session<'_>,
+    backup: &NamedBackup,
+    details: BackupDetails,
+    result: &str,
+) -> Result {
     let new_id = some(details.new_id.clone());
     let mut json = json_of(&details.into());
     if let Some(keys) = json.as_object_mut() {

@@ -146,6 +146,9 @@ fn cgroups(controllers: Option<&str>) -> Check {
     )
 }
 
+/// The closure of a NixOS guest has more files than this.
+const FREE_INODES_LOW: u64 = 10_000;
+
 fn disk(disk: &Disk) -> Check {
     let path = disk.path.display();
     let Some(free) = disk.free_bytes else {
@@ -155,6 +158,10 @@ fn disk(disk: &Disk) -> Check {
             &format!("check `df {path}`"),
         );
     };
+    if let Some(inodes @ ..FREE_INODES_LOW) = disk.free_inodes {
+        let fix = "delete files there, as with `blixard gc`";
+        return Check::warning("disk", &format!("{inodes} inodes free for {path}"), fix);
+    }
     let detail = format!("{} free for {path}", size(free));
     let fix = "free space with `blixard gc`, or enlarge the disk";
     match free {
@@ -185,8 +192,9 @@ mod tests {
 
     #[test]
     fn every_problem_has_status_and_fix() {
-        let free = |free_bytes| disk(&Disk { path: "/".into(), free_bytes });
+        let free = |free_bytes| disk(&Disk { path: "/".into(), free_bytes, free_inodes: None });
         let warnings = [
+            disk(&Disk { path: "/".into(), free_bytes: Some(1 << 40), free_inodes: Some(0) }),
             kvm(Err(io::ErrorKind::NotFound)),
             kvm(Err(io::ErrorKind::PermissionDenied)),
             systemd(Some("")),

@@ -20,7 +20,7 @@ pub(crate) struct ChooseArgs {
     /// Start with empty volumes.
     #[arg(long, group = "choice")]
     empty: bool,
-    /// Start with the volumes as they are.
+    /// Start with the volumes as they are, also after you have moved their files on the host.
     #[arg(long, group = "choice")]
     current: bool,
     /// Start with the images that this host has reported after a recovery, and abandon the others.

@@ -3,9 +3,9 @@
 use blixard_types::{Epoch, NodeId, VmId, VolumeName};
 
 use super::ApplyContext;
-use crate::model::data::{Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason};
+use crate::model::data::{Hold, Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason};
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Creation, Volume, VolumeDisposition};
+use crate::model::{ClusterState, Creation, Feature, Run, Unplaced, Volume, VolumeDisposition};
 
 impl ClusterState {
     /// Fails before anything is copied if the VM cannot return to the restore's generation.
@@ -74,8 +74,13 @@ impl ClusterState {
         let writer = tried.or(failed).or(vm.map(|vm| vm.target));
         self.return_to_generation(&operation, context)?;
         if !operation.is_trial {
+            let was_in_doubt = self.is_in_doubt(id);
             self.data.trials.remove(id);
             self.end_doubt(id);
+            // The end of the restore removes this hold. A return to the earlier data does not.
+            if was_in_doubt && self.has(Feature::RestoreChecks) {
+                self.data.holds.insert(id.clone(), Hold::InterruptedRestore);
+            }
         }
         let elsewhere =
             self.volumes_of(id).filter(|(_, volume)| volume.stored_on().is_some_and(|host| host != node));
@@ -138,11 +143,21 @@ impl ClusterState {
             }
         }
         self.data.holds.remove(id);
-        // The old data may be why a service has failed. A task would run again.
-        let is_service = self.vms.get(id).is_some_and(|vm| !self.is_task(vm));
-        if let Some(vm) = self.vms.get_mut(id).filter(|_| is_service) {
-            vm.reset_failures();
-        }
+        self.forget_failures(id);
         self.end_operation(id, OperationResult::Succeeded, context);
+    }
+
+    /// The replaced data may be why a service has failed. A task would run again.
+    fn forget_failures(&mut self, id: &VmId) {
+        let clears_status = self.has(Feature::RestoreChecks);
+        if self.vms.get(id).is_some_and(|vm| !self.is_task(vm))
+            && let Some(vm) = self.vms.get_mut(id)
+        {
+            vm.reset_failures();
+            // Otherwise the command that waits for the restore would show the earlier failure as its result.
+            if clears_status && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { .. } }) {
+                vm.run = Run::Unplaced { why: Unplaced::Stopped };
+            }
+        }
     }
 }

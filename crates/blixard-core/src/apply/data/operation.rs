@@ -131,6 +131,9 @@ impl ClusterState {
                 *uploaded = result.uploaded.clone().filter(|uploaded| StoredBackup::is_id(&uploaded.id));
                 self.end_operation(id, OperationResult::Succeeded, context);
             }
+            (_, OperationKind::Restore { .. }) if operation.is_undo => {
+                self.finish_undo(id, &result.missing, context);
+            }
             (_, OperationKind::Restore { .. }) => self.finish_restore(id, &result.missing, context),
             _ => self.end_operation(id, OperationResult::Succeeded, context),
         }

@@ -9,6 +9,7 @@ mod rehearsal;
 mod restore;
 mod schedule;
 mod shares;
+mod stuck;
 mod trial;
 mod undo;
 mod upkeep;
@@ -193,14 +194,26 @@ fn stopped_vm_starts_only_after_its_copy() {
 }
 
 #[test]
-fn only_qemu_is_copied_while_it_runs() {
+fn guest_that_cannot_be_paused_is_copied_only_while_stopped() {
     let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
-    cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Firecracker, ..database() });
+    cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Crosvm, ..database() });
     cluster.refuses(snapshot("a"), "no local or RBD volume with data");
     cluster.boot("db", 1, HealthStatus::Healthy);
-    cluster.refuses(snapshot("a"), "firecracker does not support that");
+    cluster.refuses(snapshot("a"), "it uses crosvm");
     cluster.ok(desired("db", Desired::Stopped));
     cluster.halt("db");
+    cluster.take_snapshot("a");
+}
+
+#[test]
+fn running_firecracker_is_copied_only_by_an_upgraded_host() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
+    cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Firecracker, ..database() });
+    cluster.boot("db", 1, HealthStatus::Healthy);
+    let mut released = cluster.clone();
+    let machine_version = crate::model::StateMachineVersion(11);
+    released.ok(session(1, 1, NodeFacts { machine_version, ..facts(1024) }));
+    released.refuses(snapshot("a"), "it uses firecracker");
     cluster.take_snapshot("a");
 }
 

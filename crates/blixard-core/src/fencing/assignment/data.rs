@@ -50,6 +50,10 @@ pub struct OperationOrder {
     /// The data of the volumes that the step leaves on the host, which reports it to a recovered cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub identities: Identities,
+    /// Set while a restore fills its work directory, so that the host checks that it can install the copy. These volumes have
+    /// data, which becomes a snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<BTreeSet<VolumeName>>,
 }
 
 impl OperationOrder {
@@ -107,6 +111,8 @@ pub enum Step {
         vm: VmId,
         kept: Option<Kept>,
     },
+    /// Gives a VM that does not run the data back that an unfinished restore has kept in this snapshot.
+    Undo(SnapshotKey),
     Upload(Upload),
     /// Moves the images of a VM that does not run to their new names.
     Rename(Rename),
@@ -217,10 +223,18 @@ impl DataOrders {
                     step: step(state, operation),
                     stored_as: operation.stored_as.clone(),
                     identities: arriving(state, operation, host),
+                    replaces: replaced(state, operation, host),
                 },
             );
         }
     }
+}
+
+fn replaced(state: &ClusterState, operation: &Operation, host: NodeId) -> Option<BTreeSet<VolumeName>> {
+    let is_checked = operation.is_restore()
+        && operation.phase == OperationPhase::Copying
+        && state.host_has(host, Feature::RestoreChecks);
+    is_checked.then(|| state.replaced_images(operation).into_keys().collect())
 }
 
 fn arriving(state: &ClusterState, operation: &Operation, host: NodeId) -> Identities {
@@ -279,6 +293,7 @@ fn move_order(
         rbd: BTreeMap::new(),
         stored_as: BTreeMap::new(),
         identities: arriving(state, operation, host),
+        replaces: None,
         step,
     })
 }
@@ -317,6 +332,9 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
         (OperationPhase::Sending, ..) => Step::Send(None),
         (OperationPhase::Uploading, ..) => Step::Upload(upload(state, operation)?),
         (OperationPhase::Installing, OperationKind::Snapshot { name }, _) => Step::Keep(key(name)?),
+        (OperationPhase::Installing, _, CopySource::Snapshot { name }) if operation.is_undo => {
+            Step::Undo(key(name)?)
+        }
         (OperationPhase::Installing, OperationKind::Restore { kept, .. }, _) => {
             let kept = kept.as_ref().and_then(|name| {
                 Some(Kept {

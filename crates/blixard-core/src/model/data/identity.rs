@@ -88,7 +88,7 @@ impl Lineage {
 pub enum Hold {
     /// The VM has no volumes, and only another cluster has backups of it. This is the time of the newest.
     ForeignBackup(UnixMillis),
-    /// A recovery has ended a restore that may have replaced only some volumes.
+    /// A recovery or a user has ended a restore that may have replaced only some volumes.
     InterruptedRestore,
     /// A generation that was not yet healthy may have changed the data since this snapshot.
     UnfinishedUpdate(SnapshotName),

@@ -9,7 +9,8 @@
 //! rename                                          INSTALLING
 //! rehearsal                copying ─────────────▶ INSTALLING ─▶ booting ─▶ REMOVING
 //! ```
-//! [`Move`] has the phases of moves. The phases in capitals are committed: they cannot be cancelled, and are repeated until they succeed. The host
+//! [`Move`] has the phases of moves. The phases in capitals are committed: they are repeated until they succeed, and only a restore that
+//! has failed there can be cancelled. The host
 //! executes the phase that its grant names, so an operation survives a new leader and a new daemon.
 
 use std::collections::BTreeMap;
@@ -81,6 +82,10 @@ pub struct Operation {
     /// The restore that reads this export.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reader: Option<OperationId>,
+    /// Whether this restore returns to the snapshot that an unfinished one has kept. It keeps nothing itself, and uses up
+    /// that snapshot. Set only from state machine version 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undo: bool,
 }
 
 /// Where the images of a rename come from.

@@ -21,7 +21,7 @@ pub enum DataRejection {
     #[error("VM {vm} is starting or stopping")]
     Changing { vm: VmId },
     #[error(
-        "cannot copy the volumes of VM {vm} while it runs: {hypervisor} does not support that, only QEMU does"
+        "cannot copy the volumes of VM {vm} while it runs: that needs QEMU, or cloud-hypervisor or Firecracker from release 0.4.0, and it uses {hypervisor}"
     )]
     NotLive { vm: VmId, hypervisor: String },
     #[error("the volumes of VM {vm} are on several hosts")]

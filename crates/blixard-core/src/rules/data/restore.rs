@@ -238,7 +238,8 @@ impl ClusterState {
     /// The images that a restore replaces, and keeps as a snapshot.
     pub fn replaced_images(&self, operation: &Operation) -> Images {
         let replaced = self.volumes_of(&operation.vm).filter(|(name, volume)| {
-            volume.stored_on().is_none_or(|host| Some(host) == operation.node)
+            !operation.is_undo
+                && volume.stored_on().is_none_or(|host| Some(host) == operation.node)
                 && volume.made == Creation::Created
                 && operation.volumes.contains_key(*name)
         });

@@ -27,7 +27,7 @@ impl DataApi {
     async fn change(
         &self,
         request: Request<v1::ChangeBackupRequest>,
-        action: &'static str,
+        (action, role): (&'static str, TenantRole),
         change: fn(&ListedBackup) -> Option<BackupQuery>,
     ) -> Result<Response<v1::BackupDetails>, Status> {
         let (request, caller) = self.server.called(request)?;
@@ -36,7 +36,7 @@ impl DataApi {
         if request.dry_run {
             caller.only_reads();
         }
-        caller.require_on(&vm, TenantRole::Deployer)?;
+        caller.require_on(&vm, role)?;
         if !StoredBackup::is_id(&request.id) {
             return Err(Status::invalid_argument("a backup's ID has 8 to 64 hexadecimal digits"));
         }
@@ -48,6 +48,12 @@ impl DataApi {
         if !request.dry_run
             && let Some(change) = change(found)
         {
+            if matches!(change, BackupQuery::Pin(_)) {
+                self.server.state.read(|state| {
+                    status::require(state, Feature::PinBackup)?;
+                    state.check_host_has(reader.node, Feature::PinBackup).map_err(refused)
+                })?;
+            }
             details.new_id = reader.change(found, &change).await?.unwrap_or_default();
         }
         Ok(Response::new(details))
@@ -157,11 +163,21 @@ impl VolumeBackupService for DataApi {
         Ok(Response::new(v1::BackupHistory { backups, repository, node }))
     }
 
+    async fn pin(
+        &self,
+        request: Request<v1::ChangeBackupRequest>,
+    ) -> Result<Response<v1::BackupDetails>, Status> {
+        self.change(request, ("backup pin", TenantRole::Operator), |backup| {
+            (!backup.is_pinned).then(|| BackupQuery::Pin(backup.id.clone()))
+        })
+        .await
+    }
+
     async fn unpin(
         &self,
         request: Request<v1::ChangeBackupRequest>,
     ) -> Result<Response<v1::BackupDetails>, Status> {
-        self.change(request, "backup unpin", |backup| {
+        self.change(request, ("backup unpin", TenantRole::Deployer), |backup| {
             backup.is_pinned.then(|| BackupQuery::Unpin(backup.id.clone()))
         })
         .await
@@ -171,7 +187,10 @@ impl VolumeBackupService for DataApi {
         &self,
         request: Request<v1::ChangeBackupRequest>,
     ) -> Result<Response<v1::BackupDetails>, Status> {
-        self.change(request, "backup delete", |backup| Some(BackupQuery::Delete(backup.id.clone()))).await
+        self.change(request, ("backup delete", TenantRole::Deployer), |backup| {
+            Some(BackupQuery::Delete(backup.id.clone()))
+        })
+        .await
     }
 
     async fn check(&self, request: Request<BackupSource>) -> Result<Response<v1::RepositoryCheck>, Status> {

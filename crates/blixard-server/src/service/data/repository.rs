@@ -168,7 +168,7 @@ impl Reader {
         }
     }
 
-    /// Unpins or deletes a backup. Either ends its ID. Returns the new ID of an unpinned backup.
+    /// Pins, unpins or deletes a backup. Each ends its ID. Returns the new ID of a backup that remains.
     pub(super) async fn change(
         &mut self,
         changed: &ListedBackup,

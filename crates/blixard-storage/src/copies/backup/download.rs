@@ -5,9 +5,11 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::ops::Add as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
+use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::Privilege;
 use blixard_model::codec::HasBacking;
@@ -17,16 +19,21 @@ use rustix::fs::{Mode, OFlags};
 use super::hashes::{Scan, checksum};
 use super::manifest::{Chain, MANIFEST, Manifest, Part};
 use super::qcow2::{Layer, Run, SECTION, SECTION_BYTES};
-use crate::copies::shares::files_in;
+use super::staging::{StagedShare, Staging};
+use crate::copies::shares::{files_in, record_in, shares_of};
 use crate::copies::sparse::DataRanges;
 use crate::copies::{DiskCopies, file, image_in, repository_of};
 use crate::disk::{
     Pulse, blocking, cancellable, failed, make_dir, read_json, remove, set_mode, sync, write_json,
 };
+use crate::places::Amount;
+use crate::restic::RestoreTarget;
 
 pub(super) const DOWNLOAD: &str = "download";
 /// A file in the work directory that exists once the download is durable.
 const DOWNLOADED: &str = "downloaded";
+/// A file in the work directory with the warning for the operation.
+const WARNING: &str = "warning";
 
 fn damaged(reason: String) -> CopyError {
     CopyError::Damaged { reason }
@@ -49,52 +56,88 @@ impl DiskCopies {
         Manifest::parse(&self.restic.read(repository, id, MANIFEST).await?)
     }
 
-    pub(crate) async fn download(&self, job: &Job, id: &str) -> Result<(), CopyError> {
-        let (repository, work) = (repository_of(job)?, self.work_dir(job));
+    /// Fills the work directory, and checks that a restore can install it.
+    pub(crate) async fn download(&self, job: &Job, id: &str) -> Result<PhaseResult, CopyError> {
+        let work = self.work_dir(job);
+        let attempt = async |staging| {
+            self.download_with(job, id, staging).await?;
+            self.finish_copy(job).await
+        };
+        match attempt(Staging::BesideShares).await {
+            // Without reflinks, the share's file system needs room for the changed files twice.
+            Err(first @ (CopyError::NoSpace { .. } | CopyError::NoInodes { .. }))
+                if shares_of(job).any(|(name, _)| record_in(&work, name).exists()) =>
+            {
+                self.fresh_work_dir(job).await?;
+                attempt(Staging::InWorkDirectory).await.map_err(|_| first)?;
+            }
+            result => result?,
+        }
+        Ok(PhaseResult { warning: read_json(&work.join(WARNING)).flatten(), ..PhaseResult::default() })
+    }
+
+    /// Has restic write the backup's files, and makes them durable.
+    async fn fetch_files(&self, job: &Job, id: &str, manifest: &Manifest) -> Result<(), CopyError> {
+        let work = self.work_dir(job);
+        let dir = work.join(DOWNLOAD);
+        make_dir(&self.root(), &dir).and_then(|()| set_mode(&dir, 0o777))?;
+        let snapshots = self.staged_shares(job).await?;
+        let mut staged = Vec::new();
+        for share in &snapshots {
+            make_dir(&dir, &files_in(&dir, &share.stored_name))?;
+            staged.push((files_in(Path::new(""), &share.stored_name), share.snapshot.clone()));
+        }
+        let missing = |part: &Part| {
+            let present = dir.join(&part.name).symlink_metadata().map_or(0, |found| found.blocks() * 512);
+            Amount::file(part.size_bytes.saturating_sub(present))
+        };
+        // What an earlier attempt has downloaded of a share is unknown.
+        let shares = manifest.shares.iter().filter(|(name, _)| !files_in(&dir, name).exists());
+        let shares = shares.map(|(_, share)| Amount { bytes: share.bytes, inodes: share.files });
+        // The size of a raw base includes its holes.
+        let images = manifest.parts().filter(|part| !part.is_raw()).map(missing);
+        file::check_room(&work, images.chain(shares).fold(Amount::default(), Amount::add))?;
+        let privilege = if manifest.shares.is_empty() { Privilege::None } else { Privilege::OwnsFiles };
+        let target = RestoreTarget { dir: &dir, shares: &staged, privilege };
+        let watched = snapshots.clone();
+        let watched = move || watched.iter().try_for_each(StagedShare::check_room);
+        let restored = file::within_space(&work, self.restic.restore(repository_of(job)?, id, target, job));
+        file::while_there_is_room(watched, restored).await?;
+        let manifest = manifest.clone();
+        blocking(move || {
+            manifest
+                .parts()
+                .try_for_each(|part| open(&dir, part)?.sync_all().map_err(failed("sync", &dir)))?;
+            if !manifest.shares.is_empty() {
+                for path in snapshots.iter().map(|share| &share.snapshot).chain([&dir]) {
+                    File::open(path)
+                        .and_then(|opened| Ok(rustix::fs::syncfs(opened)?))
+                        .map_err(failed("sync", path))?;
+                }
+            }
+            set_mode(&dir, 0o755).and_then(|()| sync(&dir))?;
+            write_json(&work.join(DOWNLOADED), &()).map_err(failed("write to", &work))
+        })
+        .await
+    }
+
+    async fn download_with(&self, job: &Job, id: &str, staging: Staging) -> Result<(), CopyError> {
+        let work = self.work_dir(job);
         let dir = work.join(DOWNLOAD);
         let manifest: Manifest = if let Some(known) = read_json(&work.join(MANIFEST)) {
             known
         } else {
-            let manifest = self.manifest_of(repository, id).await?;
+            let manifest = self.manifest_of(repository_of(job)?, id).await?;
             self.fresh_work_dir(job).await?;
+            if let Some(replaced) = &job.order.replaces {
+                let warning = self.stage_shares(job, &manifest, replaced, staging).await?;
+                write_json(&work.join(WARNING), &warning).map_err(failed("write to", &work))?;
+            }
             write_json(&work.join(MANIFEST), &manifest).map_err(failed("write to", &work))?;
             manifest
         };
         if !work.join(DOWNLOADED).exists() {
-            make_dir(&self.root(), &dir).and_then(|()| set_mode(&dir, 0o777))?;
-            let missing = |part: &Part| {
-                part.size_bytes.saturating_sub(
-                    dir.join(&part.name).symlink_metadata().map_or(0, |found| found.blocks() * 512),
-                )
-            };
-            // What an earlier attempt has downloaded of a share is unknown.
-            let shares = manifest.shares.iter().filter(|(name, _)| !files_in(&dir, name).exists());
-            let of_shares = shares.map(|(_, own)| own.bytes).fold(0, u64::saturating_add);
-            // The size of a raw base includes its holes.
-            file::check_space(
-                &work,
-                manifest
-                    .parts()
-                    .filter(|part| !part.is_raw())
-                    .map(missing)
-                    .fold(of_shares, u64::saturating_add),
-            )?;
-            let privilege = if manifest.shares.is_empty() { Privilege::None } else { Privilege::OwnsFiles };
-            file::within_space(&work, self.restic.restore(repository, id, (&dir, privilege), job)).await?;
-            let (manifest, dir, marker) = (manifest.clone(), dir.clone(), work.join(DOWNLOADED));
-            blocking(move || {
-                manifest
-                    .parts()
-                    .try_for_each(|part| open(&dir, part)?.sync_all().map_err(failed("sync", &dir)))?;
-                if !manifest.shares.is_empty() {
-                    File::open(&dir)
-                        .and_then(|own| Ok(rustix::fs::syncfs(own)?))
-                        .map_err(failed("sync", &dir))?;
-                }
-                set_mode(&dir, 0o755).and_then(|()| sync(&dir))?;
-                write_json(&marker, &()).map_err(failed("write", &marker))
-            })
-            .await?;
+            self.fetch_files(job, id, &manifest).await?;
         }
         for (name, image) in job.order.volumes.clone() {
             if image.backing().is_directory() {

@@ -15,6 +15,7 @@ use blixard_types::{Epoch, Sha256Hash, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::qcow2::{Layer, ReadAt};
+use crate::places::Attributes;
 
 pub(crate) const MANIFEST: &str = "manifest.json";
 const VERSION: u32 = 2;
@@ -45,6 +46,9 @@ pub(crate) struct StoredShare {
     pub(crate) devices: Vec<String>,
     /// The seconds in which its snapshot began and ended.
     pub(crate) window: Vec<i64>,
+    /// The kinds that its files have. Release 0.3.0 omits and ignores this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attributes: Option<Attributes>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 //! backup is a new base.
 
 use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -16,24 +17,32 @@ use super::manifest::{Manifest, StoredShare};
 use crate::DiskCopies;
 use crate::copies::shares::{Frozen, files_in, record_in, shares_of};
 use crate::disk::{Pulse, cancellable, failed, read_json};
+use crate::places::{AttributeReader, Attributes, FileError};
 
 #[derive(Default)]
 struct Census {
     files: u64,
     bytes: u64,
     devices: Vec<PathBuf>,
+    attributes: Attributes,
     /// Whether a file was last changed while the previous snapshot was taken. That may have its time, but not its data.
     is_in_doubt: bool,
 }
 
 /// Walks a directory that nothing changes, and follows no link.
 fn census(root: &Path, window: &[i64], pulse: &Pulse) -> io::Result<Census> {
-    let (mut found, mut pending) = (Census::default(), vec![PathBuf::new()]);
+    let mut reader = AttributeReader::new();
+    let mut found = Census { attributes: reader.of(root).0, ..Census::default() };
+    let mut pending = vec![PathBuf::new()];
+    let unreadable =
+        |path: &Path, cause| io::Error::other(FileError::of("read", path.as_os_str().as_bytes())(cause));
     while let Some(dir) = pending.pop() {
         pulse(found.bytes, 0)?;
-        for entry in fs::read_dir(root.join(&dir))? {
-            let entry = entry?;
-            let (own, path) = (entry.metadata()?, dir.join(entry.file_name()));
+        for entry in fs::read_dir(root.join(&dir)).map_err(|cause| unreadable(&dir, cause))? {
+            let entry = entry.map_err(|cause| unreadable(&dir, cause))?;
+            let path = dir.join(entry.file_name());
+            let own = entry.metadata().map_err(|cause| unreadable(&path, cause))?;
+            found.attributes = found.attributes.and(reader.of(&entry.path()).0);
             if own.is_dir() {
                 pending.push(path);
             } else if own.is_file() {
@@ -60,16 +69,26 @@ impl DiskCopies {
         for (name, own) in shares_of(job) {
             let root = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
             let before = last.get(name).map(|own| own.window.clone()).unwrap_or_default();
-            let Census { files, bytes, devices, is_in_doubt } = cancellable(&job.progress, move |pulse| {
-                census(&root, &before, pulse).map_err(failed("read", &root))
-            })
-            .await?;
+            let volume = name.clone();
+            let Census { files, bytes, devices, attributes, is_in_doubt } =
+                cancellable(&job.progress, move |pulse| {
+                    census(&root, &before, pulse)
+                        .map_err(|cause| CopyError::Files { volume, reason: cause.to_string() })
+                })
+                .await?;
             let window =
                 read_json::<Frozen>(&record_in(&work, name)).map(|own| own.window).unwrap_or_default();
             let devices = devices.iter().map(|path| path.display().to_string()).collect();
             shares.insert(
                 name.clone(),
-                StoredShare { image: own.image.clone(), files, bytes, devices, window },
+                StoredShare {
+                    image: own.image.clone(),
+                    files,
+                    bytes,
+                    devices,
+                    window,
+                    attributes: Some(attributes),
+                },
             );
             rereads |= is_in_doubt;
         }
@@ -84,14 +103,20 @@ impl DiskCopies {
         name: &VolumeName,
     ) -> Result<(), CopyError> {
         let (work, stored) = (self.work_dir(job), job.order.stored_name(name));
-        let (from, to) = (files_in(&work.join(DOWNLOAD), stored), files_in(&work, name));
+        let from = files_in(&work.join(DOWNLOAD), stored);
+        let is_staged = record_in(&work, name).exists();
+        let to = if is_staged {
+            self.open_share(&work, name, &job.order.key.to_string()).await?.path
+        } else {
+            files_in(&work, name)
+        };
         let (expected, reason) = (
             manifest.shares.get(stored).map(|own| own.files),
             format!("files of the share {name} are missing"),
         );
         cancellable(&job.progress, move |pulse| {
             // The repository may have a link in its place.
-            if from.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            if !is_staged && from.symlink_metadata().is_ok_and(|found| found.is_dir()) {
                 fs::rename(&from, &to).map_err(failed("rename", &from))?;
             }
             let is_whole =

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::failure;
 use crate::copies::file::{self, CHUNK, Reader, SYNC_BYTES};
 use crate::copies::{DiskCopies, image_in};
-use crate::disk::{Pulse, blocking, cancellable, failed};
+use crate::disk::{Pulse, cancellable, failed};
 
 pub(super) struct Offer {
     dir: PathBuf,
@@ -109,5 +109,5 @@ pub(super) async fn fetch(copies: &DiskCopies, job: &Job, source: &dyn MoveTarge
         });
         file::within_space(&work, received).await?;
     }
-    blocking(move || file::finish(&work)).await
+    copies.finish_copy(job).await
 }

@@ -103,7 +103,7 @@ impl SendingHost {
     }
 
     async fn copy(&mut self, progress: &ProgressSink) -> Result<(), CopyError> {
-        self.copies.check_no_import(&self.job).await?;
+        self.copies.check_sources(&self.job).await?;
         self.open().await?;
         let attached = &part_of(&self.job)?.attached;
         let (mut sizes, mut allocated_bytes) = (BTreeMap::new(), 0);

@@ -4,7 +4,7 @@ use blixard_api::compat::complete_backups;
 use blixard_api::v1::{
     ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
 };
-use blixard_view::{mebibytes, short_backup_id, size, snapshot_note, utc};
+use blixard_view::{short_backup_id, size, snapshot_note, snapshot_size, utc};
 use maud::{Markup, html};
 
 use super::VmPage;
@@ -68,7 +68,7 @@ fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 5] {
     cells![
         snapshot.name,
         time(snapshot.taken_at_ms),
-        mebibytes(snapshot.size_mib),
+        snapshot_size(snapshot),
         snapshot_note(snapshot),
         optional(restore)
     ]

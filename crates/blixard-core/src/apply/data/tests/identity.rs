@@ -61,7 +61,7 @@ fn recovery_ends_a_restore_and_holds_a_half_installed_vm() {
     installing.finish(OperationPhase::Copying);
     installing.halt("db");
     recover(&mut installing);
-    assert!(installing.waiting("db").unwrap().contains("only some volumes"));
+    assert!(installing.waiting("db").unwrap().contains("its volumes may be incomplete"));
 }
 
 #[test]

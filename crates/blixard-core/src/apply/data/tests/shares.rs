@@ -136,3 +136,15 @@ fn copy_cannot_choose_a_path_of_the_host() {
     assert!(restored("db", "a.img").contains("a disk image in the other"));
     assert!(restored("other", "/srv/").contains("only a deployed VM"));
 }
+
+#[test]
+fn delayed_first_start_waits_while_two_hosts_have_its_path() {
+    let mut cluster = sharing(Some(&[]), true, json!({}));
+    let share = json!({ "tag": "a", "source": "/srv", "protocol": "9p", "state": true });
+    cluster.halt("db");
+    cluster.push(&[("db", "two", json!({ "shares": [share] }))]);
+    cluster.state.data.share_hosts.clear();
+    assert!(cluster.waiting("db").unwrap().contains("could start on n1 or n2"));
+    cluster.state.nodes.get_mut(&NodeId(2)).unwrap().eligibility = crate::model::Eligibility::Cordoned;
+    assert_eq!(cluster.waiting("db"), None);
+}

@@ -57,7 +57,8 @@ async fn console_output_stays_out_of_a_problem() {
 async fn disk_without_a_measurement_has_not_recovered() {
     let inputs = Inputs::of(&cluster());
     let usage = |available_bytes: u64| {
-        let disks = vec![Space { name: "/data".to_owned(), available_bytes, size_bytes: 100 << 20 }];
+        let disks =
+            vec![Space { name: "/data".to_owned(), available_bytes, size_bytes: 100 << 20, inodes: None }];
         NodeSpace { disks, ..Default::default() }
     };
     let measured = [(NodeId(1), usage(50 << 20)), (NodeId(2), usage(3 << 20))].into();
@@ -82,8 +83,12 @@ async fn only_the_host_of_a_vm_can_report_its_full_volume() {
     let vm = bench.deployed_with("db", spec);
     bench.log.append(Command::Place { vm, node: NodeId(2), epoch: Epoch(1) });
     let reported = |host, volume: &str, free_mib: u64| {
-        let volumes =
-            vec![Space { name: volume.to_owned(), size_bytes: 100 << 20, available_bytes: free_mib << 20 }];
+        let volumes = vec![Space {
+            name: volume.to_owned(),
+            size_bytes: 100 << 20,
+            available_bytes: free_mib << 20,
+            inodes: None,
+        }];
         let measured = [(NodeId(host), NodeSpace { volumes, ..Default::default() })].into();
         problems(&Inputs::of(&bench), &measured)
     };

@@ -51,7 +51,7 @@ impl HostMonitoringService for Meter {
             host: Some(UsageSample::default()),
             vms: vms.into(),
             volumes,
-            disks: Vec::new(),
+            ..HostUsageResponse::default()
         }))
     }
 

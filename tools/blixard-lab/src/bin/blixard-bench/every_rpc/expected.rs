@@ -364,7 +364,10 @@ fn daemon() -> Vec<Case> {
     let services: [(&str, &[&str]); 19] = [
         ("GitopsPeerService", &["Poll"]),
         ("HostFileService", &["Read"]),
-        ("HostDataService", &["ListBackups", "QueryBackups", "ReadBackup", "Read"]),
+        (
+            "HostDataService",
+            &["ListBackups", "QueryBackups", "ReadBackup", "Read", "AcceptData", "CheckLiveCopy"],
+        ),
         ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),
         ("AuditPeerService", &["Follow"]),

@@ -264,7 +264,9 @@ impl World {
                 }
             }
             Step::Reserve => return host.imports.keys().all(|volume| volume.vm != *id).then_some(()),
-            Step::Send(_)
+            // A failed installation changes nothing here.
+            Step::Undo(_)
+            | Step::Send(_)
             | Step::Receive(_)
             | Step::CopyExport { .. }
             | Step::Fetch { .. }

@@ -142,6 +142,7 @@ fn identity_cases() -> Vec<Case> {
             },
         )
         .failing(FailedPrecondition),
+        case("VolumeBackupService/Pin", Operator, Object, &change).failing(FailedPrecondition),
         case("VolumeBackupService/Unpin", Deployer, Object, &change).failing(FailedPrecondition),
         case("VolumeBackupService/Delete", Deployer, Object, &change).failing(FailedPrecondition),
     ]

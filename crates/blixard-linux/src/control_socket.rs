@@ -1,4 +1,4 @@
-//! Finds the QMP socket of a VM on QEMU's command line, so that plain microvm.nix guests need no declaration.
+//! Finds the control socket of a VM on its hypervisor's command line, so that plain microvm.nix guests need no declaration.
 //!
 //! The runner chooses that path, and the daemon is root. So the socket must belong to the process's user before it is
 //! connected, and the same process must listen on it before anything is sent.
@@ -15,51 +15,58 @@ use blixard_types::unit::RunUnitName;
 use rustix::fs::{FileType, Mode, OFlags};
 use tokio::net::UnixStream;
 
-/// How many processes of a unit are examined. QEMU is among the first, because the relay and the runner start it.
+/// How many processes of a unit are examined. The hypervisor is among the first, because the relay and the runner start it.
 const PROCESSES_MAX: usize = 32;
 /// The most that is read from one file in `/proc` or `/sys`.
 const READ_MAX: u64 = 256 * 1024;
 
-/// Returns `None` if no process of the VM has a QMP socket.
-pub(super) async fn connect(root: PathBuf, guest: RunningGuest) -> io::Result<Option<UnixStream>> {
-    let Some((pid, socket)) = tokio::task::spawn_blocking(move || open(&root, &guest)).await?? else {
+/// Returns the protocol and the path of the socket that a process with these arguments listens on.
+type Finder<Protocol> = fn(&[&[u8]]) -> Option<(Protocol, Vec<u8>)>;
+
+/// Returns `None` if no process of the VM has such a socket.
+pub(crate) async fn connect<Protocol: Send + 'static>(
+    root: PathBuf,
+    guest: RunningGuest,
+    find: Finder<Protocol>,
+) -> io::Result<Option<(Protocol, UnixStream)>> {
+    let Some((protocol, pid, socket)) =
+        tokio::task::spawn_blocking(move || open(&root, &guest, find)).await??
+    else {
         return Ok(None);
     };
     let stream = UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await?;
     if stream.peer_cred()?.pid() != Some(pid) {
         return Err(io::Error::other("another process listens on it"));
     }
-    Ok(Some(stream))
+    Ok(Some((protocol, stream)))
 }
 
-fn open(root: &Path, guest: &RunningGuest) -> io::Result<Option<(i32, OwnedFd)>> {
+fn open<Protocol>(
+    root: &Path,
+    guest: &RunningGuest,
+    find: Finder<Protocol>,
+) -> io::Result<Option<(Protocol, i32, OwnedFd)>> {
     let groups = RunUnitName::of(&guest.vm).control_groups();
     let lists =
         groups.iter().filter_map(|group| read(&root.join(format!("sys/fs/cgroup{group}/cgroup.procs"))));
     let list = String::from_utf8_lossy(&lists.flatten().collect::<Vec<u8>>()).into_owned();
-    // A wrapper such as `timeout` has QEMU's arguments too, and precedes it.
+    // A wrapper such as `timeout` has the hypervisor's arguments too, and precedes it.
     let pids = list.lines().take(PROCESSES_MAX).filter_map(|pid| pid.parse::<i32>().ok());
     let found = |pid| {
         let process = root.join(format!("proc/{pid}"));
-        let path = socket_path(&read(&process.join("cmdline"))?)?;
-        Some((pid, path, user_of(&process)?))
+        let command_line = read(&process.join("cmdline"))?;
+        let (protocol, path) = find(&command_line.split(|byte| *byte == 0).collect::<Vec<_>>())?;
+        Some((protocol, pid, path, user_of(&process)?))
     };
-    let Some((pid, path, user)) = pids.filter_map(found).last() else { return Ok(None) };
+    let Some((protocol, pid, path, user)) = pids.filter_map(found).last() else { return Ok(None) };
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let socket = rustix::fs::open(Path::new(&guest.directory).join(path), flags, Mode::empty())?;
+    let socket =
+        rustix::fs::open(Path::new(&guest.directory).join(OsStr::from_bytes(&path)), flags, Mode::empty())?;
     let status = rustix::fs::fstat(&socket)?;
     if FileType::from_raw_mode(status.st_mode) != FileType::Socket || status.st_uid != user {
         return Err(io::Error::other("it is not a socket of the VM's user"));
     }
-    Ok(Some((pid, socket)))
-}
-
-/// The path in the argument `-qmp unix:PATH,…`.
-fn socket_path(command_line: &[u8]) -> Option<PathBuf> {
-    let mut arguments = command_line.split(|byte| *byte == 0);
-    arguments.find(|argument| *argument == b"-qmp")?;
-    let path = arguments.next()?.strip_prefix(b"unix:")?.split(|byte| *byte == b',').next()?;
-    Some(OsStr::from_bytes(path).into())
+    Ok(Some((protocol, pid, socket)))
 }
 
 fn user_of(process: &Path) -> Option<u32> {

@@ -1,0 +1,95 @@
+//! Finds the scheduled backups that depend on a host's file system, because QEMU does not copy their volumes.
+
+use std::collections::BTreeMap;
+
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
+use blixard_types::spec::{Hypervisor, VmKind, VolumeKind};
+use blixard_types::{NodeId, VmId};
+
+use crate::deploy::validate::ValidatedVm;
+use crate::model::ClusterState;
+use crate::rules::host::{self, HostRequirement};
+
+/// The volumes of a VM that its host must copy while the guest runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LiveCopy {
+    pub vm: VmId,
+    /// The `image` of each.
+    pub images: Vec<String>,
+    /// The hosts on which the VM may run, with their names.
+    pub hosts: Vec<(NodeId, String)>,
+}
+
+/// For each host that has answered, why it cannot copy an `image`.
+pub type Obstacles = BTreeMap<NodeId, BTreeMap<String, String>>;
+
+/// `state` is the result of [`ClusterState::before_checks`].
+pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
+    let live_copy = |ValidatedVm { vm, spec, system, definition, .. }: &ValidatedVm| {
+        let is_scheduled = definition.backup.as_ref().is_some_and(|backup| backup.schedule.is_some());
+        let volumes = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume);
+        let images: Vec<String> = volumes
+            .filter(|volume| volume.backing().is_directory() || spec.hypervisor != Hypervisor::Qemu)
+            .map(|volume| volume.image.clone())
+            .collect();
+        if !is_scheduled || spec.kind != VmKind::Service || images.is_empty() {
+            return None;
+        }
+        let pinned = state.volumes_on(state.data_owner(vm), spec);
+        let needs = HostRequirement::of(system, spec);
+        let hosts = state.nodes.iter().filter(|(id, node)| {
+            pinned.map_or_else(|| host::meets(node, &needs).is_ok(), |pinned| pinned == **id)
+        });
+        Some(LiveCopy {
+            vm: vm.clone(),
+            images,
+            hosts: hosts.map(|(id, node)| (*id, node.name.to_string())).collect(),
+        })
+    };
+    vms.iter().filter_map(live_copy).collect()
+}
+
+impl LiveCopy {
+    pub fn warning(&self, obstacles: &Obstacles) -> Option<String> {
+        let known = self.hosts.iter().find_map(|(node, name)| {
+            let obstacle = self.images.iter().find_map(|image| obstacles.get(node)?.get(image))?;
+            Some(format!("its scheduled backups would fail on {name}: {obstacle}"))
+        });
+        let is_unknown =
+            self.hosts.is_empty() || self.hosts.iter().any(|(node, _)| !obstacles.contains_key(node));
+        let path = Backing::decode(self.images.first()?).path();
+        let test = format!("test them with `blixard backup create {}`", self.vm);
+        known.or_else(|| {
+            is_unknown.then(|| {
+                format!("its scheduled backups fail while it runs, unless {path} is on ZFS or btrfs; {test}")
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::vm;
+
+    #[test]
+    fn only_a_host_that_can_copy_every_volume_spares_the_warning() {
+        let hosts = vec![(NodeId(1), "n1".to_owned())];
+        let copy =
+            LiveCopy { vm: vm("wiki"), images: vec!["/tank/a/".to_owned(), "/srv/b/".to_owned()], hosts };
+        let answer = |images: &[&str]| {
+            [(
+                NodeId(1),
+                images.iter().map(|image| ((*image).to_owned(), "it is on ext4".to_owned())).collect(),
+            )]
+            .into()
+        };
+        assert_eq!(copy.warning(&answer(&["/other/"])), None);
+        assert_eq!(
+            copy.warning(&answer(&["/srv/b/"])).unwrap(),
+            "its scheduled backups would fail on n1: it is on ext4"
+        );
+        assert!(copy.warning(&Obstacles::new()).unwrap().contains("unless /tank/a is on ZFS or btrfs"));
+    }
+}

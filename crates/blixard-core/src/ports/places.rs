@@ -1,0 +1,36 @@
+//! The directories and files that hold a host's volumes.
+
+use blixard_types::{VmId, VolumeId, VolumeName};
+
+use super::BoxFuture;
+use super::copies::CopyError;
+use super::meter::Space;
+use super::volumes::VolumeError;
+use crate::model::data::Images;
+
+/// A share or an image at an absolute path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlaceUsage {
+    pub volume: VolumeId,
+    pub path: String,
+    /// That of its file system.
+    pub space: Option<Space>,
+    /// A path that has some of the same files, and to which another VM may write.
+    pub overlaps: Option<String>,
+}
+
+pub trait Places: Send + Sync + 'static {
+    /// Records which files are the data of the volumes from earlier releases. It skips those that are not mounted.
+    fn adopt(&self) -> BoxFuture<'_, ()>;
+
+    /// Takes whatever has replaced the data of these volumes as that data, unless it is empty. Returns the volumes that had
+    /// been replaced.
+    fn accept(&self, vm: VmId, volumes: Images) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>>;
+
+    /// It does not return while a file server hangs.
+    fn usage(&self) -> BoxFuture<'_, Vec<PlaceUsage>>;
+
+    /// Why a volume with this `image`, which need not exist, could not be copied without the mirrors of QEMU while its guest
+    /// runs.
+    fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>>;
+}

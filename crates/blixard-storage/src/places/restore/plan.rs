@@ -1,0 +1,227 @@
+//! Decides which files of a share a restore keeps, rewrites and deletes. It does no I/O.
+//!
+//! The snapshot from before a restore has everything in a [`Listing`] except devices. So nothing else is ever deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::places::capacity::Amount;
+use crate::places::listing::{FileError, Item, Kind, Listing};
+
+/// A smaller file is simply written again.
+pub(super) const LARGE_BYTES: u64 = 64 << 10;
+/// What a file system needs for an inode and its name.
+const ENTRY_BYTES: u64 = 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    /// The file has the right contents.
+    Keep,
+    /// About this many bytes of a large file differ.
+    Rewrite(u64),
+    Create,
+    /// It is a further name of an earlier file.
+    Link,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan<'a> {
+    /// The contents of a directory precede it.
+    pub(super) deleted: Vec<(&'a [u8], &'a Item)>,
+    /// The source's entries that the share lacks, and its regular files.
+    pub(super) actions: Vec<(&'a [u8], &'a Item, Action)>,
+}
+
+/// The devices of a share, which stay, and the directories above them.
+fn devices<'a>(source: &Listing, present: &'a Listing) -> Result<BTreeSet<&'a [u8]>, FileError> {
+    let mut staying = BTreeSet::new();
+    for (path, _) in present.iter().filter(|(_, item)| item.kind == Kind::Device) {
+        let ends = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(end, _)| end);
+        for part in ends.chain([path.len()]).filter_map(|end| path.get(..end)) {
+            if source
+                .get(part)
+                .is_some_and(|wanted| present.get(part).map(|item| item.kind) != Some(wanted.kind))
+            {
+                return Err(FileError::new(
+                    path,
+                    "is a device, which no snapshot keeps, and is in the way; remove it",
+                ));
+            }
+            staying.insert(part);
+        }
+    }
+    Ok(staying)
+}
+
+/// `compare` returns how many bytes of a regular file differ between the source and the share.
+pub(super) fn plan<'a>(
+    source: &'a Listing,
+    present: &'a Listing,
+    mut compare: impl FnMut(&[u8], &Item, &Item) -> Result<u64, FileError>,
+) -> Result<Plan<'a>, FileError> {
+    let mut staying = devices(source, present)?;
+    let mut plan = Plan::default();
+    // The share's inode for each of the source's. rsync would not separate two names that must become two files.
+    let mut inodes: BTreeMap<u64, Option<u64>> = BTreeMap::new();
+    let mut taken = BTreeSet::new();
+    for (path, wanted) in source.iter().filter(|(_, item)| item.kind != Kind::Device) {
+        let found = present.get(path).filter(|found| found.kind == wanted.kind);
+        if wanted.kind != Kind::File {
+            match found {
+                Some(_) => drop(staying.insert(path.as_slice())),
+                None => plan.actions.push((path, wanted, Action::Create)),
+            }
+            continue;
+        }
+        if let Some(&inode) = inodes.get(&wanted.inode) {
+            match found {
+                Some(found) if Some(found.inode) == inode => drop(staying.insert(path.as_slice())),
+                _ => plan.actions.push((path, wanted, Action::Link)),
+            }
+            continue;
+        }
+        let found = found.filter(|found| !taken.contains(&found.inode));
+        let action = match found {
+            Some(found) if found.size == wanted.size || wanted.size > LARGE_BYTES => {
+                match compare(path, wanted, found)? {
+                    0 if found.size == wanted.size => Action::Keep,
+                    // Another name of the file may be outside the share.
+                    differing if wanted.size > LARGE_BYTES && differing < wanted.size && found.links == 1 => {
+                        Action::Rewrite(differing)
+                    }
+                    _ => Action::Create,
+                }
+            }
+            _ => Action::Create,
+        };
+        let kept = if action == Action::Create { None } else { found.map(|found| found.inode) };
+        if let Some(inode) = kept {
+            taken.insert(inode);
+            staying.insert(path.as_slice());
+        }
+        inodes.insert(wanted.inode, kept);
+        plan.actions.push((path, wanted, action));
+    }
+    let deleted = present.iter().rev().filter(|(path, _)| !staying.contains(path.as_slice()));
+    plan.deleted = deleted.map(|(path, item)| (path.as_slice(), item)).collect();
+    let rewritten = plan.actions.iter().filter(|(.., action)| matches!(action, Action::Rewrite(_)));
+    let mut changed = rewritten.map(|(path, ..)| *path).chain(plan.deleted.iter().map(|(path, _)| *path));
+    match changed.find(|path| present.get(*path).is_some_and(|item| item.is_locked)) {
+        Some(path) => Err(FileError::new(path, "is immutable or append-only; run `chattr -ia` on it")),
+        None => Ok(plan),
+    }
+}
+
+impl Plan<'_> {
+    /// With `can_clone`, large files share their blocks with the source.
+    pub(super) fn written(&self, can_clone: bool) -> Amount {
+        let amount = |&(_, item, action): &(&[u8], &Item, Action)| match action {
+            Action::Keep => Amount::default(),
+            Action::Link => Amount { bytes: ENTRY_BYTES, inodes: 0 },
+            Action::Create | Action::Rewrite(_) if can_clone && item.size > LARGE_BYTES => {
+                Amount::file(ENTRY_BYTES)
+            }
+            Action::Create => Amount::file(item.allocated + ENTRY_BYTES),
+            // rsync's blocks are not aligned with those of the comparison.
+            Action::Rewrite(differing) => Amount { bytes: item.allocated.min(2 * differing), inodes: 0 },
+        };
+        self.actions.iter().map(amount).fold(Amount::default(), std::ops::Add::add)
+    }
+
+    /// What the deletions free, unless a snapshot or a clone shares it.
+    pub(super) fn freed(&self) -> Amount {
+        let only_names =
+            self.deleted.iter().filter(|(_, item)| item.links == 1 || item.kind == Kind::Directory);
+        only_names.map(|(_, item)| Amount::file(item.allocated)).fold(Amount::default(), std::ops::Add::add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is `PATH:KIND:INODE`. The kinds are `d`irectory, `f`ile, `l`arge file, device (`c`) and `i`mmutable file.
+    fn listing(words: &str) -> Listing {
+        let parts: Vec<Vec<&str>> = words.split_whitespace().map(|word| word.split(':').collect()).collect();
+        let item = |word: &Vec<&str>| {
+            let size = if word[1] == "l" { 1 << 20 } else { 10 };
+            let kind = match word[1] {
+                "d" => Kind::Directory,
+                "c" => Kind::Device,
+                _ => Kind::File,
+            };
+            let item = Item {
+                kind,
+                inode: word[2].parse().unwrap(),
+                links: parts.iter().filter(|other| other[2] == word[2]).count().try_into().unwrap(),
+                owner: 0,
+                size,
+                allocated: size,
+                changed: (0, 0),
+                modified: (0, 0),
+                is_locked: word[1] == "i",
+            };
+            (word[0].into(), item)
+        };
+        parts.iter().map(item).collect()
+    }
+
+    /// Five bytes differ in each file whose name begins with `x`.
+    fn planned(source: &str, present: &str) -> String {
+        let [source, present] = [source, present].map(listing);
+        let plan = match plan(&source, &present, |path, _, _| Ok(if path[0] == b'x' { 5 } else { 0 })) {
+            Ok(plan) => plan,
+            Err(error) => return error.to_string(),
+        };
+        let deleted = plan.deleted.iter().map(|(path, _)| format!("Delete {}", path.escape_ascii()));
+        let actions =
+            plan.actions.iter().map(|(path, _, action)| format!("{action:?} {}", path.escape_ascii()));
+        deleted.chain(actions).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn equal_file_is_kept_whatever_its_inode() {
+        assert_eq!(planned("a:f:1 x:f:2", "a:f:7 x:f:8"), "Delete x, Keep a, Create x");
+    }
+
+    #[test]
+    fn large_file_is_rewritten_unless_it_has_another_name() {
+        assert_eq!(planned("x:l:1", "x:l:7"), "Rewrite(5) x");
+        assert_eq!(planned("x:l:1", "x:l:7 y:l:7"), "Delete y, Delete x, Create x");
+    }
+
+    #[test]
+    fn contents_are_deleted_before_their_directory() {
+        assert_eq!(
+            planned("a:f:1", "a:d:7 a/b:d:8 a/b/c:f:9"),
+            "Delete a/b/c, Delete a/b, Delete a, Create a"
+        );
+    }
+
+    #[test]
+    fn hard_links_follow_the_source() {
+        assert_eq!(planned("a:f:1 b:f:2", "a:f:7 b:f:7"), "Delete b, Keep a, Create b");
+        assert_eq!(planned("a:f:1 b:f:1", "a:f:7 b:f:8"), "Delete b, Keep a, Link b");
+        assert_eq!(planned("a:f:1 b:f:1", "a:f:7 b:f:7"), "Keep a");
+    }
+
+    #[test]
+    fn device_is_never_deleted() {
+        assert_eq!(planned("", "dev:d:1 dev/null:c:2 dev/other:f:3"), "Delete dev/other");
+        assert!(planned("dev:f:1", "dev:d:1 dev/null:c:2").starts_with("./dev/null is a device"));
+    }
+
+    #[test]
+    fn immutable_file_is_refused_only_if_it_would_change() {
+        assert_eq!(planned("a:f:1", "a:i:1"), "Keep a");
+        assert!(planned("x:f:1", "x:i:1").starts_with("./x is immutable"));
+    }
+
+    #[test]
+    fn only_changes_need_space() {
+        let [source, present] = ["a:l:1 b:l:2 x:l:3", "a:l:1 c:f:2 x:l:3"].map(listing);
+        let plan = plan(&source, &present, |path, _, _| Ok(if path == b"x" { 5 } else { 0 })).unwrap();
+        assert_eq!(plan.written(false), Amount::file((1 << 20) + ENTRY_BYTES + 10));
+        assert_eq!(plan.written(true), Amount { bytes: 2 * ENTRY_BYTES, inodes: 2 });
+        assert_eq!(plan.freed(), Amount::file(10));
+    }
+}

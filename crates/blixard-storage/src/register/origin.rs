@@ -1,0 +1,132 @@
+//! Recognizes the images and the relative shares in the state directory.
+//!
+//! `<volume>.origin` has the fingerprints of the data and of the volume's entry. Every release rewrites the entry when it
+//! installs other data, and a copy of the whole state directory has new entries too. In both cases the record no longer
+//! applies, so only data that was replaced alone is noticed.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use blixard_core::ports::volumes::VolumeError;
+use blixard_types::VolumeName;
+use serde::{Deserialize, Serialize};
+
+use super::{Register, refused};
+use crate::disk::{read_json, write_json};
+use crate::places::Fingerprint;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Origin {
+    entry: Fingerprint,
+    data: Fingerprint,
+    /// The account of a VM that may be running. A runner may create its image anew, as for a scratch disk.
+    lent_to: Option<u32>,
+}
+
+fn fingerprint(path: &Path) -> Option<Fingerprint> {
+    Fingerprint::of(path).ok().flatten()
+}
+
+impl Register {
+    pub(super) fn origin_file(&self, name: &VolumeName) -> PathBuf {
+        self.dir.join(format!("{name}.origin"))
+    }
+
+    fn origin(&self, name: &VolumeName) -> Option<Origin> {
+        let entry = fingerprint(&self.file(name))?;
+        read_json::<Origin>(&self.origin_file(name))
+            .filter(|origin| origin.entry.is_same(&entry) == Some(true))
+    }
+
+    pub(crate) fn has_origin(&self, name: &VolumeName) -> bool {
+        self.origin(name).is_some()
+    }
+
+    /// Whether something else than the volume's data is at its path.
+    pub(crate) fn is_replaced(&self, name: &VolumeName, path: &Path) -> bool {
+        self.origin(name).zip(fingerprint(path)).is_some_and(|(origin, found)| {
+            let owner = path.symlink_metadata().ok().map(|found| found.uid());
+            origin.data.is_same(&found) == Some(false)
+                && origin.lent_to.is_none_or(|account| Some(account) != owner)
+        })
+    }
+
+    /// Records that whatever is at the path now is the volume's data.
+    pub(crate) fn record_origin(
+        &self,
+        name: &VolumeName,
+        path: &Path,
+        lent_to: Option<u32>,
+    ) -> Result<(), VolumeError> {
+        let Some((entry, data)) = fingerprint(&self.file(name)).zip(fingerprint(path)) else { return Ok(()) };
+        let origin = Origin { entry, data, lent_to };
+        if self.origin(name).as_ref() == Some(&origin) {
+            return Ok(());
+        }
+        write_json(&self.origin_file(name), &origin).map_err(refused("write to", &self.dir))
+    }
+
+    /// Records what a VM that has stopped has left at the path.
+    pub(crate) fn end_loan(&self, name: &VolumeName, path: &Path) -> Result<(), VolumeError> {
+        match self.origin(name) {
+            Some(origin) if origin.lent_to.is_none() => Ok(()),
+            Some(origin) if self.is_replaced(name, path) || !path.exists() => {
+                write_json(&self.origin_file(name), &Origin { lent_to: None, ..origin })
+                    .map_err(refused("write to", &self.dir))
+            }
+            Some(_) => self.record_origin(name, path, None),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use blixard_types::Epoch;
+
+    use super::*;
+    use crate::register::{Entry, Kind};
+
+    fn replace(path: &Path) {
+        let new = path.with_extension("new");
+        fs::write(&new, "").and_then(|()| fs::rename(new, path)).unwrap();
+    }
+
+    /// A temporary directory may be on a file system without fingerprints, but tmpfs has them.
+    fn registered() -> (tempfile::TempDir, Register, VolumeName, PathBuf) {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let mut register = Register::read(dir.path(), &"db".parse().unwrap()).unwrap();
+        let name = "data".parse().unwrap();
+        let entry =
+            Entry { image: "data.img".to_owned(), kind: Kind::Local, instance: Epoch(1), format: None };
+        register.add(&name, entry).unwrap();
+        let image = dir.path().join("data.img");
+        replace(&image);
+        (dir, register, name, image)
+    }
+
+    #[test]
+    fn replacement_counts_only_without_a_new_entry() {
+        let (_dir, mut register, name, image) = registered();
+        register.record_origin(&name, &image, None).unwrap();
+        assert!(!register.is_replaced(&name, &image));
+        replace(&image);
+        assert!(register.is_replaced(&name, &image));
+        register.add(&name, register.get(&name).unwrap().clone()).unwrap();
+        assert!(!register.is_replaced(&name, &image));
+    }
+
+    #[test]
+    fn runner_may_recreate_its_image_only_while_it_runs() {
+        let (_dir, register, name, image) = registered();
+        register.record_origin(&name, &image, Some(image.metadata().unwrap().uid())).unwrap();
+        replace(&image);
+        register.end_loan(&name, &image).unwrap();
+        assert!(!register.is_replaced(&name, &image));
+        replace(&image);
+        assert!(register.is_replaced(&name, &image));
+    }
+}
