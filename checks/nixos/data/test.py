@@ -58,3 +58,11 @@ with subtest("a renamed VM and volume keep their data, snapshots and backups"):
     machine.succeed("cmp /root/db.img /root/ledger.img")
     machine.succeed("blixard backup create ledger && blixard backup create ledger")
     machine.succeed("blixard backup list ledger | grep pinned")
+
+with subtest("a VM waits for a replaced image until that is accepted"):
+    image = "/var/lib/blixard/vms/default/ledger/first.img"
+    machine.succeed(f"blixard vm stop ledger && cp {image} /root/moved.img && rm {image} && cp /root/moved.img {image}")
+    assert "has been replaced" in machine.fail("blixard vm start ledger 2>&1")
+    machine.succeed("blixard volume choose ledger --current")
+    assert in_guest("cat /srv/first/note", "ledger") == ["in-the-backup"]
+    machine.succeed("blixard backup pin ledger $(blixard backup list ledger -q | tail -n 1) | grep 'is pinned'")

@@ -10,6 +10,7 @@ mod nixos_switch;
 mod power_cut;
 mod real_kernel;
 mod share_data;
+mod storage_contract;
 
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     lans::SCENARIO,
     share_data::SCENARIO,
     share_data::ON_ZFS,
+    storage_contract::SCENARIO,
 ];
 
 const FLAKE: &str = "/root/fixtures/kvm";

@@ -22,10 +22,14 @@ is() {
     output=$("${@:2}") || true
     [ "$output" = "$1" ] || { printf 'expected "%s" from %s:\n%s\n' "$1" "${*:2}" "$output" >&2 && false; }
 }
-# btrfs_at DIRECTORY: mounts a new file system. Its loop device is released when the host ends.
-btrfs_at() {
+# A loop device is released when the host ends.
+loop_devices() {
     mknod /dev/loop-control c 10 237
-    for n in $(seq 0 31); do mknod "/dev/loop$n" b 7 "$n"; done
+    for n in $(seq 0 63); do mknod "/dev/loop$n" b 7 "$n"; done
+}
+# btrfs_at DIRECTORY: mounts a new file system.
+btrfs_at() {
+    loop_devices
     truncate -s 8G /root/btrfs.img
     mkfs.btrfs -q /root/btrfs.img
     mount --mkdir -o loop /root/btrfs.img "$1"

@@ -3,20 +3,23 @@
 use anyhow::ensure;
 
 use super::{FLAKE, KvmGuest, add_host, await_ready, hosts_with_flake, start_server};
-use crate::emulated::{EmulatedHost, LOAD_KVM};
+use crate::emulated::{EmulatedHost, LOAD_KVM, SPARE_DISK};
 use crate::host::Host;
+use crate::ledger;
 use crate::scenario::cluster::Kind;
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "hypervisors",
-    shows: "Firecracker and cloud-hypervisor: console, agent, network, shared drives, a synced write, a reboot, a stop, and the result of a task",
+    shows: "Firecracker and cloud-hypervisor: console, agent, network, shared drives, a synced write, a reboot, a backup under writes, a stop, and the result of a task",
     tier: Tier::Long,
     area: Area::Host,
     needs: Needs::Blixard,
     run,
 };
 
+/// It is on XFS, whose reflinks allow copies of the running guests.
+const STATE_DIR: &str = "/var/lib/blixard/data";
 const PROGRAMS: [(&str, &str); 2] =
     [("BLIXARD_FIRECRACKER", "firecracker"), ("BLIXARD_CLOUD_HYPERVISOR", "cloud-hypervisor")];
 
@@ -28,10 +31,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         emulator.copy_in(&path, &format!("/usr/local/bin/{name}"), 0o755)?;
     }
     start_server(server, &binaries, Kind::Builds)?;
-    let machine = add_host(server, emulator, &binaries, "")?;
+    server.shell(&format!("echo password | blixard secret set restic; blixard cluster apply {FLAKE}"))?;
+    let machine = add_host(server, emulator, &binaries, &format!("state_dir = \"{STATE_DIR}\""))?;
+    emulator.shell("mkfs.xfs -q /srv/spare.img")?;
     machine.power_on("")?;
     // Without periodic writeback, only the guest's flush brings its data to the disk.
-    machine.start(&format!("{LOAD_KVM}; sysctl vm.dirty_writeback_centisecs=0"))?;
+    machine.start(&format!(
+        "{LOAD_KVM}; sysctl vm.dirty_writeback_centisecs=0; mount --mkdir {SPARE_DISK} {STATE_DIR}"
+    ))?;
     await_ready(server, emulator)?;
     PROGRAMS
         .iter()
@@ -59,12 +66,11 @@ fn service(guest @ KvmGuest { client, name }: KvmGuest<'_>, machine: EmulatedHos
     // The task opens the same drives.
     task(client, name)?;
     guest.expect("append", "1")?;
-    let image = format!("/var/lib/blixard/vms/default/{name}/first.img");
-    // The file system begins after 256 blocks.
-    let block = machine.shell(&format!("filefrag -v {image} | awk '$1 == \"0:\" {{ print $4 + 256 }}'"))?;
+    let image = format!("{STATE_DIR}/vms/default/{name}/first.img");
+    let block = machine.shell(&format!("filefrag -v {image} | awk '$1 == \"0:\" {{ print $4 + 0 }}'"))?;
     machine
         .emulator
-        .shell(&format!("dd if=/srv/root.img bs=32 skip=$(({block} * 128)) count=1 | grep -x '0*1'"))?;
+        .shell(&format!("dd if=/srv/spare.img bs=32 skip=$(({block} * 128)) count=1 | grep -x '0*1'"))?;
 
     let restarts =
         format!("journalctl | grep -c 'default-{}.*run.service: Scheduled restart'", name.replace('-', ".*"));
@@ -75,9 +81,32 @@ fn service(guest @ KvmGuest { client, name }: KvmGuest<'_>, machine: EmulatedHos
         "blixard vm exec -n {name} -- grep -v {boot} /proc/sys/kernel/random/boot_id"
     ))?;
     guest.expect("append", "2")?;
+    let backed_up = back_up_under_writes(guest)?;
     guest.stop_cleanly()?;
     ensure!(machine.shell(&restarts)? == "1", "systemd has restarted the stopped guest");
+    check_restore(guest, backed_up)?;
     client.run_ok(&["blixard", "vm", "delete", name]).map(drop)
+}
+
+/// Makes a base and a delta. Returns the number of records that were acknowledged before the delta.
+fn back_up_under_writes(guest @ KvmGuest { client, name }: KvmGuest<'_>) -> anyhow::Result<u64> {
+    let boot = guest.boot_id()?;
+    let records = || anyhow::Ok(guest.exec("head -c 65536 /dev/vdc | wc -l")?.parse::<u64>()?);
+    guest.keep_writing()?;
+    client.shell(&format!("blixard backup create {name}"))?;
+    let acked = records()?;
+    client.shell(&format!("blixard backup create {name}; sleep 5"))?;
+    ensure!(records()? > acked && guest.boot_id()? == boot, "the guest has not continued");
+    Ok(acked)
+}
+
+fn check_restore(KvmGuest { client, name }: KvmGuest<'_>, acked: u64) -> anyhow::Result<()> {
+    client.shell(&format!("blixard backup restore {name} --confirm"))?;
+    let records = |volume| {
+        client.shell(&format!("blixard volume export {name}:{volume} copy --replace"))?;
+        ledger::records(client, "/root/copy")
+    };
+    ledger::check_instant([records("first")?, records("second")?], acked).map(drop)
 }
 
 fn task(client: &Host, hypervisor: &str) -> anyhow::Result<()> {
