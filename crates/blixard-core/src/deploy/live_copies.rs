@@ -1,4 +1,4 @@
-//! Finds the scheduled backups that depend on a host's file system, because QEMU does not copy their volumes.
+//! Finds the scheduled backups that may fail while their VM runs, because QEMU does not copy their volumes.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ pub struct LiveCopy {
     pub images: Vec<String>,
     /// The hosts on which the VM may run, with their names.
     pub hosts: Vec<(NodeId, String)>,
+    /// Whether the copy needs the hypervisor's control socket, and the runner seems to have none.
+    pub lacks_socket: bool,
 }
 
 /// For each host that has answered, why it cannot copy an `image`.
@@ -28,12 +30,21 @@ pub type Obstacles = BTreeMap<NodeId, BTreeMap<String, String>>;
 pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
     let live_copy = |ValidatedVm { vm, spec, system, definition, .. }: &ValidatedVm| {
         let is_scheduled = definition.backup.as_ref().is_some_and(|backup| backup.schedule.is_some());
-        let volumes = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume);
+        let volumes: Vec<_> = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume).collect();
+        let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing().is_directory());
+        // microvm.nix shuts a guest down through the socket.
+        let has_socket = if spec.hypervisor == Hypervisor::Qemu {
+            !definition.runner.lacks_qmp
+        } else {
+            spec.can_shutdown
+        };
+        let lacks_socket = needs_socket && !has_socket;
         let images: Vec<String> = volumes
+            .iter()
             .filter(|volume| volume.backing().is_directory() || spec.hypervisor != Hypervisor::Qemu)
             .map(|volume| volume.image.clone())
             .collect();
-        if !is_scheduled || spec.kind != VmKind::Service || images.is_empty() {
+        if !is_scheduled || spec.kind != VmKind::Service || images.is_empty() && !lacks_socket {
             return None;
         }
         let pinned = state.volumes_on(state.data_owner(vm), spec);
@@ -44,6 +55,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
         Some(LiveCopy {
             vm: vm.clone(),
             images,
+            lacks_socket,
             hosts: hosts.map(|(id, node)| (*id, node.name.to_string())).collect(),
         })
     };
@@ -56,6 +68,10 @@ impl LiveCopy {
             let obstacle = self.images.iter().find_map(|image| obstacles.get(node)?.get(image))?;
             Some(format!("its scheduled backups would fail on {name}: {obstacle}"))
         });
+        if known.is_none() && self.lacks_socket {
+            let warning = "its scheduled backups fail while it runs, unless its hypervisor has a control socket; set `microvm.socket`";
+            return Some(warning.to_owned());
+        }
         let is_unknown =
             self.hosts.is_empty() || self.hosts.iter().any(|(node, _)| !obstacles.contains_key(node));
         let path = Backing::decode(self.images.first()?).path();
@@ -74,10 +90,20 @@ mod tests {
     use crate::fixture::vm;
 
     #[test]
+    fn missing_socket_is_a_warning_on_any_host() {
+        let copy = LiveCopy { vm: vm("db"), images: Vec::new(), hosts: Vec::new(), lacks_socket: true };
+        assert!(copy.warning(&Obstacles::new()).unwrap().ends_with("set `microvm.socket`"));
+    }
+
+    #[test]
     fn only_a_host_that_can_copy_every_volume_spares_the_warning() {
         let hosts = vec![(NodeId(1), "n1".to_owned())];
-        let copy =
-            LiveCopy { vm: vm("wiki"), images: vec!["/tank/a/".to_owned(), "/srv/b/".to_owned()], hosts };
+        let copy = LiveCopy {
+            vm: vm("wiki"),
+            images: vec!["/tank/a/".to_owned(), "/srv/b/".to_owned()],
+            hosts,
+            lacks_socket: false,
+        };
         let answer = |images: &[&str]| {
             [(
                 NodeId(1),

@@ -29,7 +29,7 @@ impl Resolved {
 
     pub(super) async fn warn_of_live_copies(&self, copies: &[LiveCopy], notes: &mut Notes) {
         let mut images: BTreeMap<NodeId, BTreeSet<&String>> = BTreeMap::new();
-        for copy in copies {
+        for copy in copies.iter().filter(|copy| !copy.images.is_empty()) {
             for (node, _) in &copy.hosts {
                 images.entry(*node).or_default().extend(&copy.images);
             }
