@@ -16,7 +16,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Desired, Feature};
+use blixard_core::model::{ClusterState, Desired, Feature, Phase, Run};
 use blixard_model::Backing;
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
@@ -34,11 +34,14 @@ pub struct VolumeApi {
 
 impl VolumeApi {
     /// Has a VM's host take the files at the paths of its volumes as their data. Returns whether any had been replaced.
-    /// A choice that the cluster itself waits for comes first, and needs no host.
+    /// A choice that the cluster itself waits for comes first, and needs no host. A running guest would keep writing to
+    /// the earlier files.
     async fn accept_moved_data(&self, vm: &VmId) -> Result<bool, Status> {
         self.server.linearize().await?;
         let found = self.server.state.read(|state| {
-            if state.is_in_doubt(vm) {
+            let run = state.vms.get(vm).map(|found| &found.run);
+            if state.is_in_doubt(vm) || matches!(run, Some(Run::Placed { phase: Phase::Running { .. }, .. }))
+            {
                 return None;
             }
             let (node, volumes) = state

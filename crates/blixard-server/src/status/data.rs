@@ -111,7 +111,10 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::SharesElsewhere { vm, .. } => format!(
             "copy the files yourself, and run `blixard vm move {vm} --leave-directories`; if the VM does not need them, mark the share as `disposable`"
         ),
-        Refused::Blocked { vm } | Refused::NoChoice { vm } => format!("run `blixard vm explain {vm}`"),
+        Refused::Blocked { vm } => format!("run `blixard vm explain {vm}`"),
+        Refused::NoChoice { vm } => format!(
+            "run `blixard vm explain {vm}`; to accept moved files, stop the VM before you move them, because its guest writes to the earlier ones"
+        ),
         Refused::SameVm { .. } => "to return to a snapshot, use `blixard snapshot restore`".to_owned(),
         Refused::NoCommonVolume { .. } => "give the volumes the same names in both VMs".to_owned(),
         Refused::Ended { .. } | Refused::Outdated => return None,
