@@ -149,20 +149,6 @@ impl DiskVolumes {
         vms.flat_map(volumes).collect()
     }
 
-    /// A registered volume whose data is not in this state directory, but still in `other`.
-    #[must_use]
-    pub fn left_in(&self, other: &Path) -> Option<VolumeId> {
-        self.local_volumes().into_iter().map(|(volume, _)| volume).find(|volume| {
-            let entry = Register::read(&self.state_dir, &volume.vm)
-                .ok()
-                .and_then(|register| register.get(&volume.name).cloned());
-            entry.is_some_and(|entry| {
-                let exists_in = |state_dir| places::data_path(state_dir, volume, &entry).exists();
-                !exists_in(&self.state_dir) && exists_in(other)
-            })
-        })
-    }
-
     fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {
         // A poisoned lock is safe to use, because a panic cannot leave the map of per-VM locks inconsistent.
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);

@@ -76,6 +76,10 @@ pub(crate) fn short_hash(text: &str) -> String {
     Sha256Hash::of(text.as_bytes()).0.map(|byte| format!("{byte:02x}")).into_iter().take(12).collect()
 }
 
+fn place_file(state_dir: &Path, image: &str) -> PathBuf {
+    state_dir.join(PLACES).join(short_hash(image))
+}
+
 pub(crate) fn home(state_dir: &Path, vm: &VmId) -> PathBuf {
     shares_dir(&state_dir.to_string_lossy(), vm).into()
 }
@@ -105,12 +109,36 @@ pub(crate) fn check_origin(
     let Some(entry) = register.get(&volume.name) else { return Ok(()) };
     let path = data_path(state_dir, &volume, entry);
     if !entry.backing().is_in_place() && register.is_replaced(&volume.name, &path) {
+        if let Err(error) = register.record_replacement(&volume.name) {
+            tracing::warn!(%volume, %error, "cannot record that a volume's data was replaced");
+        }
         return Err(VolumeError::Lost { volume, path: path.display().to_string(), loss: Loss::Replaced });
     }
     Ok(())
 }
 
 impl DiskVolumes {
+    /// A registered volume whose data, or whose record of an absolute path, is not in this state directory, but still in
+    /// `other`.
+    #[must_use]
+    pub fn left_in(&self, other: &Path) -> Option<VolumeId> {
+        let is_left = |volume: &VolumeId| {
+            let register = Register::read(&self.state_dir, &volume.vm).ok();
+            let Some(entry) = register.as_ref().and_then(|register| register.get(&volume.name)) else {
+                return false;
+            };
+            let exists_in = |state_dir| {
+                if entry.backing().is_in_place() {
+                    place_file(state_dir, &entry.image).exists()
+                } else {
+                    data_path(state_dir, volume, entry).exists()
+                }
+            };
+            !exists_in(&self.state_dir) && exists_in(other)
+        };
+        self.local_volumes().into_iter().map(|(volume, _)| volume).find(is_left)
+    }
+
     /// Records that whatever is at a registered volume's path now is its data.
     pub(crate) async fn remember(&self, vm: &VmId, name: &VolumeName) -> Result<(), VolumeError> {
         let register = Register::read(&self.state_dir, vm)?;

@@ -54,6 +54,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn record_of_an_absolute_path_must_move_too() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [data, second] = dirs.each_ref().map(tempfile::TempDir::path);
+        let register = second.join("volumes/default/db");
+        fs::create_dir_all(&register).unwrap();
+        fs::write(register.join("files.json"), r#"{"image":"/tank/","kind":"local","life":1}"#).unwrap();
+        fs::create_dir(data.join("places")).unwrap();
+        fs::write(data.join("places/600fd9bbcd9c3ca57cc9a4a7"), "").unwrap();
+        assert!(check(data, second).unwrap_err().to_string().contains("db:files"));
+        fs::rename(data.join("places"), second.join("places")).unwrap();
+        check(data, second).unwrap();
+    }
+
+    #[test]
     fn state_dir_changes_only_with_its_volumes() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let [data, second, third] = dirs.each_ref().map(tempfile::TempDir::path);

@@ -44,7 +44,8 @@ fn move_volume(
     to: &VolumeId,
     image: Image,
 ) -> Result<(), CopyError> {
-    let found = Register::read(state_dir, &from.vm)?.get(&from.name).cloned();
+    let earlier = Register::read(state_dir, &from.vm)?;
+    let found = earlier.get(&from.name).cloned();
     let Some(old) = found.filter(|entry| entry.instance == instance) else { return Ok(()) };
     let (source, target) = (VmDir::make(state_dir, &from.vm)?, VmDir::make(state_dir, &to.vm)?);
     let new = Entry { image: image.image, kind: Kind::Local, instance: image.instance, format: None };
@@ -57,6 +58,9 @@ fn move_volume(
         }
     }
     register.add(&to.name, new.clone())?;
+    register.inherit_origin(&to.name, &earlier, &from.name)?;
+    let new_path = places::data_path(state_dir, to, &new);
+    let is_replaced = earlier.is_replaced(&from.name, &places::data_path(state_dir, from, &old));
     let share = places::home(state_dir, &from.vm).join(share_name(&from.name, instance));
     if share.exists() {
         let home = places::make_home(state_dir, &to.vm)?;
@@ -74,6 +78,9 @@ fn move_volume(
         match source.rename_into(&before, &target, &after, None) {
             Err(error) if is_other_file_system(&error) => {
                 copy_in(file, &target, &to.name, &after)?;
+                if !is_replaced {
+                    register.record_origin(&to.name, &new_path, None)?;
+                }
                 source.remove(&before)?;
             }
             moved => moved?,
@@ -93,6 +100,26 @@ mod tests {
             Entry { image: image.to_owned(), kind: Kind::Local, instance: Epoch(instance), format: None };
         Register::read(dir, &volume.vm).unwrap().add(&volume.name, entry).unwrap();
         fs::write(VmDir::make(dir, &volume.vm).unwrap().path_of(image), instance.to_string()).unwrap();
+    }
+
+    #[test]
+    fn replaced_image_is_still_noticed_after_a_rename() {
+        for is_replaced in [false, true] {
+            // tmpfs has fingerprints.
+            let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+            let [from, to]: [VolumeId; 2] = ["db:data", "pg:data"].map(|name| name.parse().unwrap());
+            put(dir.path(), &from, "data.img", 1);
+            let path = dir.path().join("vms/default/db/data.img");
+            Register::read(dir.path(), &from.vm).unwrap().record_origin(&from.name, &path, None).unwrap();
+            if is_replaced {
+                let other = path.with_extension("other");
+                fs::write(&other, "").and_then(|()| fs::rename(other, path)).unwrap();
+            }
+            let image = Image { image: "data.img".to_owned(), size_mib: 1, instance: Epoch(3) };
+            move_volume(dir.path(), (&from, Epoch(1)), &to, image).unwrap();
+            let register = Register::read(dir.path(), &to.vm).unwrap();
+            assert_eq!(places::check_origin(dir.path(), &register, to).is_err(), is_replaced);
+        }
     }
 
     #[test]

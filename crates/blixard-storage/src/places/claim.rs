@@ -1,6 +1,6 @@
 //! Decides whether a volume may use an absolute path, and whether its data is still there.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use blixard_core::ports::volumes::{Loss, VolumeError};
 use blixard_model::Backing;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::fingerprint::Fingerprint;
 use super::mounts::MountTable;
-use super::survey::Survey;
-use super::{ListedPaths, PLACES, of_volume, refused, short_hash};
+use super::survey::{Survey, identify};
+use super::{ListedPaths, PLACES, of_volume, place_file, refused};
 use crate::DiskVolumes;
 use crate::disk::{failed, make_dir, read_json, write_json};
 
@@ -121,12 +121,8 @@ impl Neighbour {
 }
 
 impl DiskVolumes {
-    fn place_file(&self, image: &str) -> PathBuf {
-        self.state_dir.join(PLACES).join(short_hash(image))
-    }
-
     pub(super) fn place(&self, image: &str) -> Option<Place> {
-        read_json(&self.place_file(image))
+        read_json(&place_file(&self.state_dir, image))
     }
 
     pub(super) fn record_place(&self, image: &str, place: &Place) -> Result<(), VolumeError> {
@@ -135,7 +131,9 @@ impl DiskVolumes {
         }
         let dir = self.state_dir.join(PLACES);
         make_dir(&dir, &dir)
-            .and_then(|()| write_json(&self.place_file(image), place).map_err(failed("write to", &dir)))
+            .and_then(|()| {
+                write_json(&place_file(&self.state_dir, image), place).map_err(failed("write to", &dir))
+            })
             .map_err(of_volume)
     }
 
@@ -206,6 +204,15 @@ impl DiskVolumes {
             ));
         }
         self.listed.check_listed(backing, &survey).map_err(|reason| refused(image, reason))?;
+        // The daemon opens images itself, and its sandbox keeps the mounts of their directories from its start.
+        if !backing.is_directory() && Path::new(&survey.real).parent().and_then(identify) != survey.directory
+        {
+            let remedy = "run `systemctl restart blixardd` on its host";
+            return Err(refused(
+                image,
+                format!("the daemon still has an earlier directory mounted there; {remedy}"),
+            ));
+        }
         let written = survey.others.iter().skip(self.listed.images.len());
         let neighbours = self.neighbours((&volume, image), &self.placed_volumes(), written);
         // Earlier releases have let volumes overlap through bind mounts. Those are problems, but still start.

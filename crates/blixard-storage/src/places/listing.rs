@@ -33,6 +33,8 @@ pub(super) struct Item {
     pub(super) inode: u64,
     pub(super) links: u32,
     pub(super) owner: u32,
+    pub(super) group: u32,
+    pub(super) mode: u16,
     pub(super) size: u64,
     pub(super) allocated: u64,
     /// The change time, which a guest cannot choose, in seconds and nanoseconds.
@@ -65,6 +67,10 @@ impl FileError {
         Self { path: path.to_vec(), problem: problem.into() }
     }
 
+    pub(super) fn locked(path: &[u8]) -> Self {
+        Self::new(path, "is immutable or append-only; run `chattr -ia` on it")
+    }
+
     pub(crate) fn of<'a>(action: &'static str, path: &'a [u8]) -> impl Fn(io::Error) -> Self + 'a {
         move |cause| match cause.kind() {
             ErrorKind::InvalidFilename => {
@@ -88,7 +94,18 @@ fn status(path: &Path) -> io::Result<Statx> {
     )?)
 }
 
+pub(super) fn is_locked(path: &Path) -> bool {
+    status(path).is_ok_and(|found| Item::of(&found).is_locked)
+}
+
 impl Item {
+    pub(super) fn has_metadata_of(&self, other: &Self) -> bool {
+        self.owner == other.owner
+            && self.group == other.group
+            && self.mode == other.mode
+            && self.modified == other.modified
+    }
+
     fn of(found: &Statx) -> Self {
         let kind = match FileType::from_raw_mode(found.stx_mode.into()) {
             FileType::Directory => Kind::Directory,
@@ -102,6 +119,8 @@ impl Item {
             inode: found.stx_ino,
             links: found.stx_nlink,
             owner: found.stx_uid,
+            group: found.stx_gid,
+            mode: found.stx_mode,
             size: found.stx_size,
             allocated: found.stx_blocks.saturating_mul(512),
             changed: (found.stx_ctime.tv_sec, found.stx_ctime.tv_nsec),

@@ -19,7 +19,7 @@ use self::compare::{Comparison, EqualFiles};
 use self::plan::{Action, LARGE_BYTES, Plan, plan};
 use super::attributes::{AttributeReader, Attributes};
 use super::capacity::{Amount, clone_file, has_reflinks, unnamed_file};
-use super::listing::{FileError, Item, Kind, Listing, below, list};
+use super::listing::{FileError, Item, Kind, Listing, below, is_locked, list};
 
 /// What making one directory equal to another would do to its file system.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -45,6 +45,9 @@ impl Restore<'_> {
     pub(super) fn check(&self, notes: Option<&File>) -> Result<Estimate, FileError> {
         if unnamed_file(self.share).is_err_and(|error| error.kind() == ErrorKind::ReadOnlyFilesystem) {
             return Err(FileError::new(b"", "is on a read-only file system; mount it writable"));
+        }
+        if is_locked(self.share) {
+            return Err(FileError::locked(b""));
         }
         let mut comparison = self.comparison(EqualFiles::default());
         let source = list(self.source, self.preserved)?;

@@ -32,6 +32,8 @@ pub(crate) struct Survey {
     pub(crate) exists: bool,
     /// Whether a share's directory exists, or that of an image.
     pub(crate) has_directory: bool,
+    /// See [`identify`].
+    pub(crate) directory: Option<(u64, u64)>,
     /// Whether it is an image with any bytes, or a directory that has more than empty directories.
     pub(crate) has_data: bool,
     /// Whether the directory is encrypted, and lacks its key.
@@ -80,6 +82,11 @@ fn resolve_in_time(path: &str) -> String {
     let owned = PathBuf::from(path);
     drop(std::thread::spawn(move || sender.send(resolve(&owned))));
     resolved.recv_timeout(RESOLVE_TIMEOUT).map_or_else(|_| path.to_owned(), |real| real.display().to_string())
+}
+
+/// The device and the inode, which tell whether two mount namespaces have the same directory at a path.
+pub(super) fn identify(directory: &Path) -> Option<(u64, u64)> {
+    directory.metadata().ok().map(|found| (found.dev(), found.ino()))
 }
 
 fn existing_directory(path: &Path) -> &Path {
@@ -160,6 +167,7 @@ pub(super) fn survey(path: &Path, is_directory: bool, others: &[String]) -> io::
     Ok(Survey {
         exists,
         has_directory,
+        directory: identify(directory),
         has_data: has_data(&real),
         is_locked: is_locked(existing_directory(directory)),
         fingerprint: if exists { Fingerprint::of(&real)? } else { None },

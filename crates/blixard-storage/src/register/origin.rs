@@ -2,7 +2,7 @@
 //!
 //! `<volume>.origin` has the fingerprints of the data and of the volume's entry. Every release rewrites the entry when it
 //! installs other data, and a copy of the whole state directory has new entries too. In both cases the record no longer
-//! applies, so only data that was replaced alone is noticed.
+//! applies, so only data that was replaced alone is noticed. A replacement that was already noticed is remembered.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,8 @@ struct Origin {
     data: Fingerprint,
     /// The account of a VM that may be running. A runner may create its image anew, as for a scratch disk.
     lent_to: Option<u32>,
+    #[serde(default)]
+    was_replaced: bool,
 }
 
 fn fingerprint(path: &Path) -> Option<Fingerprint> {
@@ -36,7 +38,34 @@ impl Register {
     fn origin(&self, name: &VolumeName) -> Option<Origin> {
         let entry = fingerprint(&self.file(name))?;
         read_json::<Origin>(&self.origin_file(name))
-            .filter(|origin| origin.entry.is_same(&entry) == Some(true))
+            .filter(|origin| origin.was_replaced || origin.entry.is_same(&entry) == Some(true))
+    }
+
+    fn write_origin(&self, name: &VolumeName, origin: &Origin) -> Result<(), VolumeError> {
+        write_json(&self.origin_file(name), origin).map_err(refused("write to", &self.dir))
+    }
+
+    /// Keeps the record in force until other data is installed or accepted.
+    pub(crate) fn record_replacement(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        match self.origin(name) {
+            Some(origin) if !origin.was_replaced => {
+                self.write_origin(name, &Origin { was_replaced: true, ..origin })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives a renamed volume the record that it has in `earlier` under its old name.
+    pub(crate) fn inherit_origin(
+        &self,
+        name: &VolumeName,
+        earlier: &Self,
+        old_name: &VolumeName,
+    ) -> Result<(), VolumeError> {
+        match earlier.origin(old_name).zip(fingerprint(&self.file(name))) {
+            Some((origin, entry)) => self.write_origin(name, &Origin { entry, ..origin }),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn has_origin(&self, name: &VolumeName) -> bool {
@@ -60,11 +89,11 @@ impl Register {
         lent_to: Option<u32>,
     ) -> Result<(), VolumeError> {
         let Some((entry, data)) = fingerprint(&self.file(name)).zip(fingerprint(path)) else { return Ok(()) };
-        let origin = Origin { entry, data, lent_to };
+        let origin = Origin { entry, data, lent_to, was_replaced: false };
         if self.origin(name).as_ref() == Some(&origin) {
             return Ok(());
         }
-        write_json(&self.origin_file(name), &origin).map_err(refused("write to", &self.dir))
+        self.write_origin(name, &origin)
     }
 
     /// Records what a VM that has stopped has left at the path.
@@ -72,8 +101,7 @@ impl Register {
         match self.origin(name) {
             Some(origin) if origin.lent_to.is_none() => Ok(()),
             Some(origin) if self.is_replaced(name, path) || !path.exists() => {
-                write_json(&self.origin_file(name), &Origin { lent_to: None, ..origin })
-                    .map_err(refused("write to", &self.dir))
+                self.write_origin(name, &Origin { lent_to: None, ..origin })
             }
             Some(_) => self.record_origin(name, path, None),
             None => Ok(()),
@@ -116,6 +144,18 @@ mod tests {
         replace(&image);
         assert!(register.is_replaced(&name, &image));
         register.add(&name, register.get(&name).unwrap().clone()).unwrap();
+        assert!(!register.is_replaced(&name, &image));
+    }
+
+    #[test]
+    fn noticed_replacement_outlasts_a_new_entry() {
+        let (_dir, mut register, name, image) = registered();
+        register.record_origin(&name, &image, None).unwrap();
+        replace(&image);
+        register.record_replacement(&name).unwrap();
+        register.add(&name, register.get(&name).unwrap().clone()).unwrap();
+        assert!(register.is_replaced(&name, &image));
+        register.record_origin(&name, &image, None).unwrap();
         assert!(!register.is_replaced(&name, &image));
     }
 

@@ -211,7 +211,7 @@ fn running_firecracker_is_copied_only_by_an_upgraded_host() {
     cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Firecracker, ..database() });
     cluster.boot("db", 1, HealthStatus::Healthy);
     let mut released = cluster.clone();
-    let machine_version = crate::model::StateMachineVersion(11);
+    let machine_version = crate::model::version::StateMachineVersion(11);
     released.ok(session(1, 1, NodeFacts { machine_version, ..facts(1024) }));
     released.refuses(snapshot("a"), "it uses firecracker");
     cluster.take_snapshot("a");

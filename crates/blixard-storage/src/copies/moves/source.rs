@@ -14,7 +14,7 @@ use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::mirror::{MirrorScope, MirrorTarget, NO_DISK};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
 use blixard_model::codec::reason::MoveFailure;
-use blixard_types::VolumeName;
+use blixard_types::{VolumeId, VolumeName};
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
@@ -24,6 +24,8 @@ use super::{MARKER, cpu_limits, failure, part_of};
 use crate::copies::file::CHUNK_BYTES;
 use crate::copies::{DiskCopies, capture};
 use crate::disk::{blocking, failed, make_dir, remove};
+use crate::places::check_origin;
+use crate::register::Register;
 
 const WRITES_AT_ONCE: usize = 4;
 /// The chunks of one comparison. The longer it takes, the more of them the guest changes meanwhile.
@@ -155,7 +157,12 @@ impl SendingHost {
                 make_dir(&copies.root(), &dir)?;
                 std::fs::write(marker, order.key.to_string()).map_err(failed("create", marker))?;
             }
-            let open = |name, image| Chunks::open(&copies.volumes.state_dir, &vm, name, image).map(Arc::new);
+            let state_dir = &copies.volumes.state_dir;
+            let register = Register::read(state_dir, &vm)?;
+            for name in order.volumes.keys() {
+                check_origin(state_dir, &register, VolumeId { vm: vm.clone(), name: name.clone() })?;
+            }
+            let open = |name, image| Chunks::open(state_dir, &vm, name, image).map(Arc::new);
             order.volumes.iter().map(|(name, image)| Ok((name.clone(), open(name, image)?))).collect()
         })
         .await?;

@@ -81,6 +81,18 @@ async fn copy_is_equal_and_sparse() {
 }
 
 #[tokio::test]
+#[ignore = "needs a temporary directory on ext4, XFS or btrfs"]
+async fn replaced_image_is_not_moved() {
+    let (source, _target, mut transfer) = begin(MoveMethod::Offline).await;
+    let register = crate::register::Register::read(source.dir.path(), &"shop/db".parse().unwrap()).unwrap();
+    register.record_origin(&"data".parse().unwrap(), &source.image(), None).unwrap();
+    let other = source.dir.path().join("other");
+    fs::copy(source.image(), &other).and_then(|_| fs::rename(other, source.image())).unwrap();
+    let error = run(&mut *transfer, &[Copying]).await.unwrap_err();
+    assert!(error.contains("has been replaced"), "{error}");
+}
+
+#[tokio::test]
 async fn damaged_copy_is_not_confirmed() {
     for offset in [3 << 20, 7 << 20] {
         let (_source, target, mut transfer) = begin(MoveMethod::Offline).await;

@@ -103,15 +103,33 @@ pub(super) fn plan<'a>(
     }
     let deleted = present.iter().rev().filter(|(path, _)| !staying.contains(path.as_slice()));
     plan.deleted = deleted.map(|(path, item)| (path.as_slice(), item)).collect();
-    let rewritten = plan.actions.iter().filter(|(.., action)| matches!(action, Action::Rewrite(_)));
-    let mut changed = rewritten.map(|(path, ..)| *path).chain(plan.deleted.iter().map(|(path, _)| *path));
-    match changed.find(|path| present.get(*path).is_some_and(|item| item.is_locked)) {
-        Some(path) => Err(FileError::new(path, "is immutable or append-only; run `chattr -ia` on it")),
-        None => Ok(plan),
-    }
+    plan.check_locks(source, present).map(|()| plan)
+}
+
+fn parent(path: &[u8]) -> &[u8] {
+    path.iter().rposition(|byte| *byte == b'/').and_then(|end| path.get(..end)).unwrap_or_default()
 }
 
 impl Plan<'_> {
+    /// Fails if the restore would change an immutable file or directory.
+    fn check_locks(&self, source: &Listing, present: &Listing) -> Result<(), FileError> {
+        let mut changed: Vec<&[u8]> = Vec::new();
+        for (path, _) in &self.deleted {
+            changed.extend([*path, parent(path)]);
+        }
+        for (path, _, action) in &self.actions {
+            if *action != Action::Keep {
+                changed.extend([*path, parent(path)]);
+            }
+        }
+        let differs =
+            |path: &[u8], found: &Item| source.get(path).is_some_and(|wanted| !wanted.has_metadata_of(found));
+        let is_locked = |path: &&[u8]| present.get(*path).is_some_and(|found| found.is_locked);
+        let adjusted = present.iter().filter(|(path, found)| found.is_locked && differs(path, found));
+        let locked = changed.into_iter().find(is_locked).or(adjusted.map(|(path, _)| path.as_slice()).next());
+        locked.map_or(Ok(()), |path| Err(FileError::locked(path)))
+    }
+
     /// With `can_clone`, large files share their blocks with the source.
     pub(super) fn written(&self, can_clone: bool) -> Amount {
         let amount = |&(_, item, action): &(&[u8], &Item, Action)| match action {
@@ -139,13 +157,14 @@ impl Plan<'_> {
 mod tests {
     use super::*;
 
-    /// Each word is `PATH:KIND:INODE`. The kinds are `d`irectory, `f`ile, `l`arge file, device (`c`) and `i`mmutable file.
+    /// Each word is `PATH:KIND:INODE`. The kinds are `d`irectory, `f`ile, `l`arge file, device (`c`), `i`mmutable file and
+    /// immutable directory (`j`).
     fn listing(words: &str) -> Listing {
         let parts: Vec<Vec<&str>> = words.split_whitespace().map(|word| word.split(':').collect()).collect();
         let item = |word: &Vec<&str>| {
             let size = if word[1] == "l" { 1 << 20 } else { 10 };
             let kind = match word[1] {
-                "d" => Kind::Directory,
+                "d" | "j" => Kind::Directory,
                 "c" => Kind::Device,
                 _ => Kind::File,
             };
@@ -154,11 +173,13 @@ mod tests {
                 inode: word[2].parse().unwrap(),
                 links: parts.iter().filter(|other| other[2] == word[2]).count().try_into().unwrap(),
                 owner: 0,
+                group: 0,
+                mode: 0,
                 size,
                 allocated: size,
                 changed: (0, 0),
                 modified: (0, 0),
-                is_locked: word[1] == "i",
+                is_locked: matches!(word[1], "i" | "j"),
             };
             (word[0].into(), item)
         };
@@ -214,6 +235,20 @@ mod tests {
     fn immutable_file_is_refused_only_if_it_would_change() {
         assert_eq!(planned("a:f:1", "a:i:1"), "Keep a");
         assert!(planned("x:f:1", "x:i:1").starts_with("./x is immutable"));
+    }
+
+    #[test]
+    fn immutable_directory_is_refused_only_if_its_entries_would_change() {
+        assert_eq!(planned("d:d:1 d/a:f:2", "d:j:1 d/a:f:2"), "Keep d/a");
+        assert!(planned("d:d:1 d/a:f:2", "d:j:1").starts_with("./d is immutable"));
+        assert!(planned("d:d:1", "d:j:1 d/a:f:2").starts_with("./d is immutable"));
+    }
+
+    #[test]
+    fn immutable_file_with_another_mode_is_refused() {
+        let [source, mut present] = ["a:f:1", "a:i:1"].map(listing);
+        present.get_mut(b"a".as_slice()).unwrap().mode = 0o600;
+        assert!(plan(&source, &present, |_, _, _| Ok(0)).is_err());
     }
 
     #[test]
