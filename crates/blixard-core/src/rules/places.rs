@@ -63,7 +63,7 @@ impl ClusterState {
 
     /// Why a VM must not start yet. A host may have been added or uncordoned since its deployment.
     pub(crate) fn undecided_host(&self, id: &VmId, vm: &Vm) -> Option<WaitingOn> {
-        // An operator has given up the data of the earlier host.
+        // An operator has abandoned the data of the earlier host.
         if self.abandoned.contains_key(id) {
             return None;
         }

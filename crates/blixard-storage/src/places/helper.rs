@@ -24,7 +24,7 @@ pub(super) enum Request {
     /// This and the next two run unconfined.
     Survey {
         path: PathBuf,
-        is_directory: bool,
+        is_share: bool,
         others: Vec<String>,
     },
     Layout {
@@ -65,9 +65,7 @@ pub fn inspect_files(request: &str) -> io::Result<()> {
     let notes = input.metadata()?.is_file().then_some(&input);
     let restore = |preserved| Restore { source: Path::new(FROM), share: Path::new(TO), preserved };
     match &serde_json::from_str(request)? {
-        Request::Survey { path, is_directory, others } => {
-            respond(survey::survey(path, *is_directory, others))
-        }
+        Request::Survey { path, is_share, others } => respond(survey::survey(path, *is_share, others)),
         Request::Layout { path, finds_subvolumes } => respond(survey::layout(path, *finds_subvolumes)),
         Request::CanClone { path } => respond(io::Result::Ok(survey::can_clone_in(path))),
         Request::CheckRestore { preserved } => respond(restore(preserved).check(notes)),

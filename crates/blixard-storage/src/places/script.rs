@@ -128,7 +128,7 @@ impl Script {
         others: Vec<String>,
     ) -> Result<Survey, VolumeError> {
         let path = Path::new(backing.path());
-        let request = Request::Survey { path: path.to_owned(), is_directory: backing.is_directory(), others };
+        let request = Request::Survey { path: path.to_owned(), is_share: backing.is_directory(), others };
         self.ask(&request, path, unconfined(None)).await
     }
 

@@ -134,10 +134,10 @@ fn is_locked(directory: &Path) -> bool {
 }
 
 /// virtiofsd makes its share its root directory. Only QEMU locks its images, so any writer of an image counts.
-fn foreign_user(real: &Path, is_directory: bool) -> Option<u32> {
+fn foreign_user(real: &Path, is_share: bool) -> Option<u32> {
     let wanted = real.metadata().ok()?;
     let uses = |process: &Path| {
-        if is_directory {
+        if is_share {
             let root = process.join("root").metadata();
             return root.is_ok_and(|root| (root.dev(), root.ino()) == (wanted.dev(), wanted.ino()));
         }
@@ -158,9 +158,9 @@ fn foreign_user(real: &Path, is_directory: bool) -> Option<u32> {
     })
 }
 
-pub(super) fn survey(path: &Path, is_directory: bool, others: &[String]) -> io::Result<Survey> {
+pub(super) fn survey(path: &Path, is_share: bool, others: &[String]) -> io::Result<Survey> {
     let real = resolve(path);
-    let directory = if is_directory { &real } else { real.parent().unwrap_or(&real) };
+    let directory = if is_share { &real } else { real.parent().unwrap_or(&real) };
     // Opening it triggers an automount.
     let has_directory = fs::read_dir(directory).is_ok();
     let exists = has_directory && real.exists();
@@ -171,7 +171,7 @@ pub(super) fn survey(path: &Path, is_directory: bool, others: &[String]) -> io::
         has_data: has_data(&real),
         is_locked: is_locked(existing_directory(directory)),
         fingerprint: if exists { Fingerprint::of(&real)? } else { None },
-        user: foreign_user(&real, is_directory),
+        user: foreign_user(&real, is_share),
         others: others.iter().map(|other| resolve_in_time(other)).collect(),
         mounts: MountTable::read()?,
         real: real.display().to_string(),

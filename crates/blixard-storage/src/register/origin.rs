@@ -20,7 +20,7 @@ use crate::places::Fingerprint;
 struct Origin {
     entry: Fingerprint,
     data: Fingerprint,
-    /// The account of a VM that may be running. A runner may create its image anew, as for a scratch disk.
+    /// The account of a VM that may be running. A runner may create its image again, as for a scratch disk.
     lent_to: Option<u32>,
     #[serde(default)]
     was_replaced: bool,

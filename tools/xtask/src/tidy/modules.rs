@@ -13,7 +13,7 @@ const CRATES: [(&str, &[&[&str]]); 3] = [
 ];
 
 const CORE: &[&[&str]] = &[
-    &["time"],
+    &["time", "hash"],
     &["model"],
     &["rules"],
     &["frozen"],

@@ -30,14 +30,14 @@ pub(super) struct StagedShare {
     pub(super) stored_name: VolumeName,
     pub(super) snapshot: PathBuf,
     share: PathBuf,
-    is_in_place: bool,
+    is_absolute: bool,
 }
 
 impl StagedShare {
     /// Fails before the download takes the last space from the running guest.
     pub(super) fn check_room(&self) -> Result<(), CopyError> {
         let room = Room::at(&self.snapshot).map_err(failed("inspect", &self.share))?;
-        let reserve_mib = if self.is_in_place { room.share_reserve_mib() } else { RESERVE_MIB };
+        let reserve_mib = if self.is_absolute { room.share_reserve_mib() } else { RESERVE_MIB };
         room.check(&self.share, Amount::default(), reserve_mib)
     }
 }
@@ -115,7 +115,7 @@ impl DiskCopies {
                 stored_name: job.order.stored_name(name).clone(),
                 snapshot: self.open_share(&work, name, &job.order.key.to_string()).await?.path,
                 share: self.volumes.share_path(&job.vm, name, &volume.image, volume.instance),
-                is_in_place: volume.backing().is_in_place(),
+                is_absolute: volume.backing().is_in_place(),
             });
         }
         Ok(staged)
