@@ -167,7 +167,8 @@ impl Incoming {
     async fn complete(self) -> Result<(), TakeError> {
         let Self { source, spool, mut file, hasher } = self;
         let Spool { root, dir, bytes } = &spool;
-        let (wanted, found) = (source.nar_hash(), hasher.finish());
+        let wanted = source.nar_hash();
+        let found = hasher.finish();
         if found != wanted {
             return Err(TakeError::WrongHash { path: source.path().clone(), wanted, found });
         }

@@ -105,7 +105,7 @@ fn volumes(view: &ClusterView<'_>, measured: &Measurements, (id, vm): (&VmId, &V
     };
     let on_host: Vec<Space> = places.iter().filter_map(on_host).collect();
     let in_guest =
-        vm.run.host().and_then(|host| measured.get(&host)).into_iter().flat_map(|own| &own.volumes);
+        vm.run.host().and_then(|host| measured.get(&host)).into_iter().flat_map(|usage| &usage.volumes);
     match fullest(on_host.iter().chain(in_guest.filter(|volume| volume.name.starts_with(&prefix)))) {
         Some(((Fill::Fine, _), _)) => {}
         Some(((Fill::Full, left), volume)) => {

@@ -29,7 +29,9 @@ pub(super) fn read(root: &Path) -> io::Result<Tree> {
     if !fs::symlink_metadata(root)?.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
-    let (mut layout, mut files, mut bytes) = (Hasher::default(), BTreeMap::new(), 0);
+    let mut layout = Hasher::default();
+    let mut files = BTreeMap::new();
+    let mut bytes = 0;
     for (count, entry) in walk(root).enumerate() {
         let (name, entry) = entry?;
         let metadata = entry.metadata()?;

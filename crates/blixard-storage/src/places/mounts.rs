@@ -31,7 +31,8 @@ fn unescape(field: &str) -> String {
 impl Mounted {
     fn parse(line: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
-        let (mut mount, mut file_system) = (mount.split(' '), file_system.split(' '));
+        let mut mount = mount.split(' ');
+        let mut file_system = file_system.split(' ');
         Some(Self {
             id: mount.next()?.parse().ok()?,
             parent: mount.next()?.parse().ok()?,

@@ -110,7 +110,8 @@ pub(super) fn operation_table(operations: &[&Operation]) -> Markup {
 
 fn snapshot_table(snapshots: &[&Snapshot]) -> Markup {
     let rows = snapshots.iter().map(|snapshot| {
-        let (vm, size) = (vm_link(&snapshot.vm), snapshot_size(snapshot));
+        let vm = vm_link(&snapshot.vm);
+        let size = snapshot_size(snapshot);
         cells![
             vm,
             snapshot.name,

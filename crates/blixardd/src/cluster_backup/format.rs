@@ -101,7 +101,8 @@ fn unframe(file: &[u8]) -> Result<&[u8], FormatError> {
     };
     let (length, rest) = rest.split_first_chunk().ok_or(FormatError::Truncated)?;
     let (checksum, body) = rest.split_first_chunk().ok_or(FormatError::Truncated)?;
-    let (length, intact) = (u64::from_be_bytes(*length), sha256(body) == Sha256Hash(*checksum));
+    let length = u64::from_be_bytes(*length);
+    let intact = sha256(body) == Sha256Hash(*checksum);
     match (intact, (body.len() as u64).cmp(&length)) {
         (true, std::cmp::Ordering::Equal) => Ok(body),
         (false, std::cmp::Ordering::Less) => Err(FormatError::Truncated),

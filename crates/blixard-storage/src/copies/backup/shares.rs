@@ -41,16 +41,16 @@ fn census(root: &Path, window: &[i64], pulse: &Pulse) -> io::Result<Census> {
         for entry in fs::read_dir(root.join(&dir)).map_err(|cause| unreadable(&dir, cause))? {
             let entry = entry.map_err(|cause| unreadable(&dir, cause))?;
             let path = dir.join(entry.file_name());
-            let own = entry.metadata().map_err(|cause| unreadable(&path, cause))?;
+            let metadata = entry.metadata().map_err(|cause| unreadable(&path, cause))?;
             found.attributes = found.attributes.and(reader.of(&entry.path()).0);
-            if own.is_dir() {
+            if metadata.is_dir() {
                 pending.push(path);
-            } else if own.is_file() {
+            } else if metadata.is_file() {
                 found.files += 1;
-                found.bytes += own.len().min(own.blocks() * 512) / own.nlink().max(1);
+                found.bytes += metadata.len().min(metadata.blocks() * 512) / metadata.nlink().max(1);
                 found.is_in_doubt |=
-                    matches!(window, [first, last] if (first - 1..=*last).contains(&own.ctime()));
-            } else if own.rdev() != 0 {
+                    matches!(window, [first, last] if (first - 1..=*last).contains(&metadata.ctime()));
+            } else if metadata.rdev() != 0 {
                 found.devices.push(path);
             }
         }
