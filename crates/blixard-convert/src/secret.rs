@@ -71,7 +71,7 @@ pub(super) fn rotate_api_key_from(rotate: &envelope::AdoptClusterKey) -> Result<
 
 /// One command of each kind, for the tests of the log's encoding.
 #[cfg(test)]
-pub(super) fn examples() -> [SecretCommand; 11] {
+pub(super) fn examples() -> [SecretCommand; 12] {
     use blixard_core::model::command::ValueCommand;
     let (id, key) = (|| "shop/key".parse().unwrap(), Sha256Hash([3; 32]));
     [
@@ -86,5 +86,11 @@ pub(super) fn examples() -> [SecretCommand; 11] {
         SecretCommand::Change(ValueCommand::Apply { ids: [id()].into() }),
         SecretCommand::Change(ValueCommand::Discard { id: id() }),
         SecretCommand::Change(ValueCommand::Rollback { id: id() }),
+        SecretCommand::Change(ValueCommand::Create {
+            id: id(),
+            ciphertext: "AAAA".to_owned(),
+            key,
+            generated: blixard_core::model::Generated::BeforeData,
+        }),
     ]
 }

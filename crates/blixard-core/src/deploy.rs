@@ -5,6 +5,7 @@ pub mod cache_key;
 pub mod closure_diff;
 pub mod dry_run;
 pub mod features;
+pub mod generated_secrets;
 pub mod history;
 pub mod host_settings;
 pub mod live_copies;

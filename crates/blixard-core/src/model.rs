@@ -100,7 +100,7 @@ pub use report::VmReport;
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
-pub use secret::{KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChange, Secrets};
+pub use secret::{Generated, KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChange, Secrets};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosurePresence, Standby, Standbys};

@@ -9,6 +9,7 @@ mod diff;
 mod network;
 mod parse;
 mod runner;
+mod secret;
 mod storage;
 mod update;
 
@@ -27,6 +28,7 @@ pub use diff::Difference;
 pub use network::{Auth, Lan, Network, Port};
 pub use parse::IgnoredKey;
 pub use runner::RunnerFacts;
+pub use secret::GeneratedSecret;
 pub use storage::{Backing, Share, Storage, Volume};
 pub use update::{Update, UpdateStrategy};
 
@@ -124,6 +126,9 @@ pub struct Definition {
     /// of the same name, and is restarted when one changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
+    /// Those of `secrets` that a deployment creates with a random value if they do not exist, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generated_secrets: BTreeMap<String, GeneratedSecret>,
     /// Whether the VM receives the SSH host key that `blixard vm host-key` shows, as the credential
     /// `blixard.ssh_host_key`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

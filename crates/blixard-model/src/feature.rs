@@ -143,6 +143,7 @@ features! {
         RestoreChecks: "checking a restore before its commit, and cancelling one that cannot finish",
         PausedCopies: "copying the volumes of a running cloud-hypervisor or Firecracker guest",
         PinBackup: "`blixard backup pin`",
+        GeneratedSecrets: "generating secrets",
     }
 }
 

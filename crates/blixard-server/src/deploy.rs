@@ -3,7 +3,7 @@
 //! ```text
 //! Order ─ resolve ─▶ Resolved ─ evaluate ─▶ Evaluated ─ build ─▶ Built ─ commit ─▶ Committed
 //! ```
-//! Nothing changes before the commit, and dropping the future cancels the work until then. Afterwards the leader rolls
+//! Nothing but generated secrets is stored before the commit, and dropping the future cancels the work until then. Afterwards the leader rolls
 //! the deployment out. The pipeline needs no gRPC call: its client passes an [`DeployOrder`] and an [`Observer`].
 
 mod build;
@@ -19,6 +19,7 @@ pub(crate) mod failure;
 mod live_copies;
 pub(crate) mod prune;
 mod rehearse;
+mod secrets;
 mod size;
 pub(crate) mod stale;
 mod to_status;
@@ -27,6 +28,7 @@ mod trace;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use blixard_core::deploy::generated_secrets::NewSecrets;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::access::Grants;
 use blixard_core::model::command::{
@@ -134,6 +136,8 @@ pub(crate) struct Flake {
     previewed: Vec<ValidatedVm>,
     /// What the deployment means for data, guards and other tenants, and the keys that it ignores.
     pub(crate) warnings: Vec<Note>,
+    /// They are created just before the commit.
+    new_secrets: NewSecrets,
 }
 
 impl Flake {
@@ -187,6 +191,7 @@ impl Resolved {
             if let Some(plan) = plan {
                 self.check_plan(&built, plan).await?;
             }
+            self.create_secrets(&built.flake.new_secrets).await?;
             Ok((built, base_revision))
         };
         let (mut built, base_revision) = match root.check(prepared.await) {

@@ -5,6 +5,7 @@ mod data;
 mod gitops;
 mod ingress;
 mod membership;
+mod mistakes;
 mod network;
 pub(crate) mod nix;
 mod rollout;

@@ -65,7 +65,8 @@ impl ClusterState {
     ) -> Result<Outcome, Rejection> {
         let secret = self.new_value(id, ciphertext, key, context)?;
         let old = self.secrets.values.get(id);
-        if old.is_some_and(|old| old.ciphertext == ciphertext) {
+        // Setting a generated value confirms it for restores.
+        if old.is_some_and(|old| old.ciphertext == ciphertext && old.generated.is_none()) {
             return Ok(Outcome::Unchanged);
         }
         let version = old.map_or(1, |old| old.version.saturating_add(1));
@@ -105,6 +106,7 @@ impl ClusterState {
             version: 0,
             at: context.at,
             by: context.by,
+            generated: None,
         })
     }
 
@@ -121,6 +123,18 @@ impl ClusterState {
                     .staged
                     .remove(id)
                     .ok_or_else(|| SecretRejection::NotStaged { id: id.clone() })?;
+            }
+            ValueCommand::Create { .. } if !self.has(Feature::GeneratedSecrets) => {
+                return Err(SecretRejection::Unsupported.into());
+            }
+            ValueCommand::Create { id, .. } if self.secrets.values.contains_key(id) => {
+                return Ok(Outcome::Unchanged);
+            }
+            ValueCommand::Create { id, ciphertext, key, generated } => {
+                let value = self.new_value(id, ciphertext, Some(*key), context)?;
+                let values = BTreeMap::from([(id.clone(), Secret { generated: Some(*generated), ..value })]);
+                check_room(&self.secrets.values, &values)?;
+                self.roll_out_secrets(values, &Reason::Set, context);
             }
             ValueCommand::Apply { ids } => self.apply_staged(ids, context)?,
             ValueCommand::Rollback { id } => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::{SecretId, Spec, VmId};
 
 use super::validate::ValidatedVm;
-use super::{dry_run, replicas};
+use super::{dry_run, generated_secrets, replicas};
 use crate::model::command::{DeployRollout, TakeOver};
 use crate::model::rejection::{Rejection, SecretRejection};
 use crate::model::{ClusterState, FlakeIdentity};
@@ -14,11 +14,12 @@ use crate::rules::groups::workloads_of;
 /// The secrets and repositories that the VMs lack.
 #[must_use]
 pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
+    let generated = generated_secrets::missing(state, vms);
     let mut found = Vec::new();
     for own in vms {
         let ids =
             own.spec.secrets.iter().filter_map(|name| SecretId::new(own.vm.tenant().clone(), name).ok());
-        let missing = ids.filter(|id| !state.secrets.values.contains_key(id));
+        let missing = ids.filter(|id| !state.secrets.values.contains_key(id) && !generated.contains_key(id));
         found.extend(missing.map(|id| SecretRejection::Missing { vm: own.vm.clone(), id }.into()));
         let protection = replicas::protection(std::slice::from_ref(own));
         let rollout = DeployRollout { protection, ..DeployRollout::default() };

@@ -4,7 +4,7 @@ pub use blixard_model::Feature;
 
 use super::command::{
     AccessCommand, AdmitNode, AutomationCommand, Command, NetworkCommand, RolloutCommand, SecretCommand,
-    TaskCommand,
+    TaskCommand, ValueCommand,
 };
 
 use super::{ClusterState, VmReport};
@@ -64,6 +64,7 @@ impl Command {
             Self::Secret(
                 SecretCommand::AdoptKey { .. } | SecretCommand::Set { .. } | SecretCommand::Delete { .. },
             ) => Feature::Secrets,
+            Self::Secret(SecretCommand::Change(ValueCommand::Create { .. })) => Feature::GeneratedSecrets,
             Self::Secret(SecretCommand::Change(_)) => Feature::SecretRollouts,
             Self::Secret(_) => Feature::KeyRotation,
             Self::Rollout(RolloutCommand::Scale { .. }) => Feature::Scaling,

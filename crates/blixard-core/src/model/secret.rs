@@ -64,6 +64,21 @@ pub struct Secret {
     pub at: UnixMillis,
     /// Who set this version.
     pub by: Option<Principal>,
+    /// Set if a deployment has created this version. That needs state machine version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generated: Option<Generated>,
+}
+
+/// Which data can have been written with a generated value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Generated {
+    /// No data depends on the value.
+    Replaceable,
+    /// Its VMs had no volumes, so an older backup of them was written with another value.
+    BeforeData,
+    /// Its VMs had run without the secret.
+    AfterData,
 }
 
 /// What a key is used for. The first cluster key serves every purpose, until a rotation.

@@ -58,6 +58,13 @@ impl ClusterState {
         if is_used { Err(DataRejection::RepositorySecret { secret: id.clone() }) } else { Ok(()) }
     }
 
+    /// Whether the policy names the secret. Its value is then known outside the cluster, and cannot be generated.
+    pub(crate) fn is_secret_of_policy(&self, id: &SecretId) -> bool {
+        self.check_not_for_backups(id).is_err()
+            || self.check_not_for_automation(id).is_err()
+            || self.check_not_for_certificates(id).is_err()
+    }
+
     /// Checks that the secrets in a VM's spec exist.
     /// Names the first missing secret.
     pub fn check_secrets(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {

@@ -68,6 +68,7 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         renamed_from: settings.renamed_from.as_ref().map(|former| former.name().to_string()),
         autostart: settings.starts_stopped.then_some(false),
         runner: spec.runner_facts(),
+        generated_secrets: [].into(),
         ignored: Vec::new(),
     }
 }

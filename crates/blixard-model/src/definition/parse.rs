@@ -41,6 +41,11 @@ impl Definition {
                     .push(IgnoredKey { key, remedy: "set `state = true` on the share, or remove the key" });
             }
         }
+        let is_received = |name: &String| definition.secrets.contains(name);
+        for (name, _) in definition.generated_secrets.extract_if(.., |name, _| !is_received(name)) {
+            let key = format!("generatedSecrets.{name}");
+            definition.ignored.push(IgnoredKey { key, remedy: "add the name to `secrets`" });
+        }
         codec::check_released_rules(&definition, json)?;
         super::network::check_guarded_paths(&definition.ports)?;
         Ok(definition)

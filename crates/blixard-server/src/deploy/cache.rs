@@ -91,6 +91,10 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
 
 /// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
 pub(super) fn entry(key: EvaluationKey, found: &Validated) -> Option<CacheEvaluation> {
+    // An entry has no room for this key. The builder's own cache still applies.
+    if found.vms.iter().any(|vm| !vm.definition.generated_secrets.is_empty()) {
+        return None;
+    }
     let vm = |vm: &ValidatedVm| {
         let (drv, out, system) = (vm.drv.clone(), vm.out.clone(), vm.system.clone());
         Some(CachedVm {

@@ -1,6 +1,6 @@
 //! Refuses a deployment before its VMs are built. `apply` repeats the checks that a race could defeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
@@ -9,14 +9,14 @@ use blixard_core::deploy::{dry_run, older_commit, references, refusals, replicas
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
-use blixard_core::model::rejection::{Rejection, SecretRejection};
+use blixard_core::model::rejection::Rejection;
 use blixard_core::rules::groups::workloads_of;
 use blixard_core::rules::refuse_first;
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::spec::{Backup, HttpRoute, Protection, Route};
-use blixard_types::{Domain, SecretId, VmId};
+use blixard_types::{Domain, VmId};
 
-use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, size, to_status};
+use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, secrets, size, to_status};
 use crate::gate::Caller;
 
 impl Resolved {
@@ -109,7 +109,7 @@ impl Resolved {
         if vms.iter().any(|vm| vm.spec.has_secret_keys()) {
             // The secret may just have been set through another server.
             self.server.consensus.linearize().await?;
-            store.read(|state| check_secrets(state, vms))?;
+            store.read(|state| secrets::check(state, vms))?;
         }
         store.read(|state| refuse_first(store_shares(state, vms)))?;
         size::check(&self.order, flake, vms, store.read(|state| state.machine_version))
@@ -284,21 +284,6 @@ pub(super) fn check_roles(grants: &Grants, vms: &[ValidatedVm]) -> Result<(), De
     let refused: Vec<VmId> =
         ids.filter(|vm| !grants.has(vm.tenant(), TenantRole::Deployer)).cloned().collect();
     if refused.is_empty() { Ok(()) } else { Err(DeployError::NotDeployer(refused)) }
-}
-
-pub(super) fn check_secrets(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), DeployError> {
-    let mut missing = BTreeMap::new();
-    for ValidatedVm { vm, spec, .. } in vms {
-        let ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());
-        for id in ids.filter(|id| !state.secrets.values.contains_key(id)) {
-            missing.entry(id).or_insert(vm);
-        }
-    }
-    let mut missing = missing.into_iter().map(|(id, vm)| SecretRejection::Missing { vm: vm.clone(), id });
-    if missing.len() > 1 {
-        return Err(DeployError::MissingSecrets(missing.collect()));
-    }
-    missing.next().map_or(Ok(()), |only| Err(Rejection::from(only).into()))
 }
 
 /// The shares of the flake's own files, for which a VM would wait indefinitely.

@@ -60,6 +60,8 @@ pub(crate) enum DeployError {
     StalePlan(String),
     #[error("VM {0} cannot be rehearsed, because the deployment renames its data")]
     RehearsesRename(VmId),
+    #[error("cannot generate a secret: {}", .0.message())]
+    ClusterKey(tonic::Status),
     #[error(transparent)]
     Propose(#[from] ProposeFailure),
     #[error("the request ID was already used by another call")]

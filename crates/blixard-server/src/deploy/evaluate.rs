@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::features::{self, omit_live_migration};
+use blixard_core::deploy::generated_secrets;
 use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
 use blixard_core::model::command::{CacheEvaluation, DeployRollout};
+use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, FlakeName, NamedFlake};
 use blixard_core::ports::nix::{
     self, EvaluateError, EvaluationOptions, NixProgress, PartialResult, ProgressSink,
@@ -110,7 +112,12 @@ impl Resolved {
             .state
             .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
-        let notes = self.describe_data(&mut flake, &vms).await?;
+        let mut notes = self.describe_data(&mut flake, &vms).await?;
+        let planned =
+            self.server.state.read(|state| generated_secrets::plan(state, &vms, &flake.rollout.data));
+        let (new_secrets, about_secrets) = planned.map_err(Rejection::from)?;
+        flake.new_secrets = new_secrets;
+        notes.extend(about_secrets);
         flake.warnings.extend(notes.iter().filter(|note| note.is_warning).cloned());
         let is_cacheable = !is_adjusted && !counts_restarts && omissions.is_empty();
         if is_first_attempt {
@@ -153,6 +160,7 @@ impl Resolved {
             configurations,
             previewed,
             warnings: features::ignored_keys(vms),
+            new_secrets: [].into(),
         })
     }
 

@@ -107,6 +107,7 @@ mod tests {
         let location = "git+https://example.org/machines".parse().unwrap();
         Flake {
             warnings: Vec::new(),
+            new_secrets: [].into(),
             location,
             named: None,
             rollout: DeployRollout::default(),

@@ -222,7 +222,7 @@ fn every_missing_secret_is_named_once() {
     let spec = Spec { secrets: ["key", "token"].map(str::to_owned).into(), ..Spec::minimal(1, 64) };
     let fake = FakeVm::new("web", serde_json::Value::Null).vm;
     let vms = ["shop/web-0", "shop/web-1"].map(|name| validated(name, &fake, spec.clone()));
-    let refused = checks::check_secrets(&blixard_core::model::ClusterState::default(), &vms).unwrap_err();
+    let refused = secrets::check(&blixard_core::model::ClusterState::default(), &vms).unwrap_err();
     insta::assert_snapshot!(crate::deploy::to_status(&refused, &crate::Caller::unrestricted()).message(), @"
     2 secrets do not exist
     VM shop/web-0 needs the secret shop/key, which does not exist

@@ -21,6 +21,7 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
         DeployError::NotUploaded { .. } => {
             hinted(Code::FailedPrecondition, "run `blixard deploy` again to upload the missing path")
         }
+        DeployError::ClusterKey(cause) => Status::new(cause.code(), text),
         DeployError::SourceHash { .. } => Status::failed_precondition(text),
         DeployError::Lock(_) => hinted(
             Code::InvalidArgument,

@@ -40,8 +40,10 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
             let hint = select.unwrap_or_default() + "run `nix flake show` to list the flake's outputs";
             with_hint(Status::invalid_argument(text), &hint)
         }
-        EvaluateError::Failed { position, restriction, .. } => {
-            let status = with_hint(Status::invalid_argument(text), evaluation_hint(*restriction));
+        EvaluateError::Failed { message, position, restriction, .. } => {
+            let fix = if restriction.is_none() { super::mistakes::hint(message) } else { None };
+            let hint = fix.as_deref().unwrap_or(evaluation_hint(*restriction));
+            let status = with_hint(Status::invalid_argument(text), hint);
             match position {
                 Some(at) => with_position(
                     status,

@@ -24,6 +24,11 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
         SecretRejection::Missing { id, .. } | SecretRejection::NoPrevious { id } => {
             precondition(&format!("run `blixard secret set {id} < FILE`"))
         }
+        SecretRejection::EarlierData { id, .. } | SecretRejection::NewerThanBackup { id, .. } => {
+            precondition(&format!(
+                "set the earlier value with `blixard secret set {id} < FILE`; if the data does not depend on it, set any value"
+            ))
+        }
         SecretRejection::InUse { .. } => {
             precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
         }

@@ -66,6 +66,8 @@ fn deployed(state: &ClusterState, written: &Value) -> Result<(Value, BTreeSet<St
     let ValidatedVm { vm, spec, .. } = &vms[0];
     let mut stored = rollout.settings_of(vm).definition(spec);
     stored.replicas = rollout.settings.get(vm).and_then(|settings| settings.replicas);
+    // The deployment itself acts on this key.
+    stored.generated_secrets.clone_from(&vms[0].definition.generated_secrets);
     let Command::Deploy(empty) = deploy(Vec::new()) else { panic!() };
     let mut needed = Feature::of_spec(spec).chain(Command::Deploy(Deploy { rollout, ..empty }).feature());
     assert!(needed.all(|feature| state.has(feature)), "older servers cannot read {written}");

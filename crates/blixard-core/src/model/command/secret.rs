@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use blixard_types::{SecretId, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
+use crate::model::Generated;
+
 /// A change of the cluster key or of a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SecretCommand {
@@ -54,5 +56,12 @@ pub enum ValueCommand {
     /// Rolls the previous value out.
     Rollback {
         id: SecretId,
+    },
+    /// Stores a generated value, unless the secret exists. Needs state machine version 12.
+    Create {
+        id: SecretId,
+        ciphertext: String,
+        key: Sha256Hash,
+        generated: Generated,
     },
 }

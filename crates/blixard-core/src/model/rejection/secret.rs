@@ -17,6 +17,12 @@ pub enum SecretRejection {
     Unknown { id: SecretId },
     #[error("VM {vm} needs the secret {id}, which does not exist")]
     Missing { vm: VmId, id: SecretId },
+    #[error(
+        "secret {id} is not generated, because VM {vm} has data or backups that may need its earlier value"
+    )]
+    EarlierData { vm: VmId, id: SecretId },
+    #[error("VM {vm} uses the generated secret {id}, but the backup was not written with that value")]
+    NewerThanBackup { vm: VmId, id: SecretId },
     #[error("secret {id} is used by VM {vm}")]
     InUse { id: SecretId, vm: VmId },
     #[error("secret {id} is the URL of a receiver, or the credential of a Git repository")]

@@ -8,6 +8,7 @@ use blixard_api::v1::{
 };
 use blixard_convert::{backup_status_view, vm_id};
 use blixard_core::backups::ListedBackup;
+use blixard_core::deploy::generated_secrets;
 use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
@@ -259,6 +260,8 @@ impl VolumeBackupService for DataApi {
             reader.check_unambiguous(&all, self.server.clock.wall())?;
         }
         let found = reader.find(&all, &request.id)?;
+        let usable = self.server.state.read(|state| generated_secrets::check_restore(state, &vm, found));
+        usable.map_err(|refusal| status::rejection(&refusal.into()))?;
         let downloads = reader.downloads(found).await?;
         let restore = self.choose(&vm, downloads.into_iter().map(OperationRequest::RestoreBackup))?;
         self.server

@@ -51,7 +51,7 @@ impl Call {
             let removed = &prune::removed(&unlisted);
             let options =
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
-            let vms = preview(state, flake.identity(), options, vms, now)?;
+            let vms = preview(&flake.with_new_secrets(state), flake.identity(), options, vms, now)?;
             let planned =
                 Planned { vms: blixard_convert::planned_vms(state, &vms, &unbuilt), id: String::new() };
             Ok(Preview { planned, warnings, unlisted })
@@ -87,7 +87,7 @@ impl Call {
             let closures: Vec<ClosurePair> = vms.iter().map(pair).collect();
             let options =
                 DryRunOptions { take_over: resolved.order.take_over, removed, rollout: &flake.rollout };
-            let vms = preview_built(state, flake.identity(), options, vms, now)?;
+            let vms = preview_built(&flake.with_new_secrets(state), flake.identity(), options, vms, now)?;
             let planned = Planned { vms: blixard_convert::planned_vms(state, &vms, &BTreeSet::new()), id };
             Ok((Preview { planned, warnings, unlisted }, closures))
         });

@@ -1,0 +1,121 @@
+//! Decides which secrets a deployment creates, and keeps a new value away from data that was written with another.
+
+use std::collections::BTreeMap;
+
+use blixard_types::{Incarnation, SecretId, VmId};
+
+use super::validate::ValidatedVm;
+use crate::backups::ListedBackup;
+use crate::model::command::{DeployData, Note};
+use crate::model::rejection::SecretRejection;
+use crate::model::{ClusterState, Generated};
+
+/// The secrets that a deployment creates.
+pub type NewSecrets = BTreeMap<SecretId, Generated>;
+
+/// The secrets that the VMs ask to be generated, and that do not exist. Each has whether every VM calls it replaceable.
+#[must_use]
+pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<SecretId, bool> {
+    let mut found = BTreeMap::new();
+    for ValidatedVm { vm, definition, .. } in vms {
+        for (name, secret) in &definition.generated_secrets {
+            let Ok(id) = SecretId::new(vm.tenant().clone(), name) else { continue };
+            if !state.secrets.values.contains_key(&id) && !state.is_secret_of_policy(&id) {
+                *found.entry(id).or_insert(true) &= secret.replaceable;
+            }
+        }
+    }
+    found
+}
+
+/// Returns the secrets to create, and a note about each. Fails if a VM's data may have been written with another value.
+pub fn plan(
+    state: &ClusterState,
+    vms: &[ValidatedVm],
+    data: &DeployData,
+) -> Result<(NewSecrets, Vec<Note>), SecretRejection> {
+    let mut secrets = NewSecrets::new();
+    let mut notes = Vec::new();
+    for (id, is_replaceable) in missing(state, vms) {
+        let users: Vec<_> = vms.iter().filter(|user| uses(user, &id)).collect();
+        let generated =
+            if is_replaceable { Generated::Replaceable } else { timing(state, &id, &users, data)? };
+        let with_volumes =
+            users.iter().find(|user| user.definition.storage().iter().any(|one| one.is_recorded()));
+        let risk = with_volumes.and_then(|user| Some((&user.vm, risk(state, generated)?)));
+        let text = format!("secret {id} gets a random value");
+        notes.extend(match risk {
+            Some((vm, risk)) => {
+                Some(Note { vm: vm.clone(), text: format!("{text}{risk}"), is_warning: true })
+            }
+            None => users.first().map(|user| Note { vm: user.vm.clone(), text, is_warning: false }),
+        });
+        secrets.insert(id, generated);
+    }
+    Ok((secrets, notes))
+}
+
+fn uses(user: &ValidatedVm, id: &SecretId) -> bool {
+    user.vm.tenant() == id.tenant() && user.spec.secrets.iter().any(|name| name == id.name())
+}
+
+fn timing(
+    state: &ClusterState,
+    id: &SecretId,
+    users: &[&ValidatedVm],
+    data: &DeployData,
+) -> Result<Generated, SecretRejection> {
+    let mut generated = Generated::BeforeData;
+    for ValidatedVm { vm, .. } in users {
+        let owner = data.renames.get(vm).unwrap_or(vm);
+        let has_data = state.volumes.contains_key(owner);
+        if data.foreign_backups.contains_key(vm) || has_data && may_have_used(state, owner, id) {
+            return Err(SecretRejection::EarlierData { vm: vm.clone(), id: id.clone() });
+        }
+        if has_data {
+            generated = Generated::AfterData;
+        }
+    }
+    Ok(generated)
+}
+
+/// Nothing is known about volumes that have outlived their VM, or were restored before it.
+fn may_have_used(state: &ClusterState, vm: &VmId, id: &SecretId) -> bool {
+    state.vms.get(vm).is_none_or(|vm| {
+        let mut specs = vm.generations.values().filter_map(|generation| state.specs.get(&generation.spec));
+        specs.any(|spec| spec.secrets.iter().any(|name| name == id.name()))
+    })
+}
+
+fn risk(state: &ClusterState, generated: Generated) -> Option<&'static str> {
+    match generated {
+        Generated::Replaceable => None,
+        Generated::AfterData if state.incarnation() > Incarnation(1) => Some(
+            ", but this cluster was restored from a backup; if the VM's data needs a value that is newer than that backup, set it with `blixard secret set`",
+        ),
+        _ if state.data.policy.own().is_none() => Some(
+            " that only this cluster has, and a restore of the VM's data may need it; schedule the cluster's own backup with `blixard.cluster.backup`",
+        ),
+        _ => None,
+    }
+}
+
+/// Fails if the VM would start on a backup's data with a generated value that did not write it.
+pub fn check_restore(state: &ClusterState, vm: &VmId, backup: &ListedBackup) -> Result<(), SecretRejection> {
+    let is_foreign =
+        backup.cluster.is_some() && backup.cluster != state.identity.map(|identity| identity.cluster);
+    let is_other_value = |id: &SecretId| {
+        state.secrets.values.get(id).is_some_and(|secret| match secret.generated {
+            Some(Generated::BeforeData) => is_foreign || backup.taken < secret.at,
+            Some(Generated::AfterData) => is_foreign,
+            Some(Generated::Replaceable) | None => false,
+        })
+    };
+    let spec = state.vms.get(vm).and_then(|vm| state.target_spec(vm));
+    let names = spec.into_iter().flat_map(|spec| &spec.secrets);
+    let found = names.filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok()).find(is_other_value);
+    found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanBackup { vm: vm.clone(), id }))
+}
+
+#[cfg(test)]
+mod tests;

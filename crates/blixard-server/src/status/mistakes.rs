@@ -1,0 +1,45 @@
+//! Hints for common mistakes in a VM's module, which Nix reports in its own terms.
+
+/// The arguments that every guest's module can take.
+const MODULE_ARGUMENTS: [&str; 5] = ["pkgs", "lib", "config", "modulesPath", "blixard"];
+/// The usual arguments of a flake's `outputs`, which a module gets only through `specialArgs`.
+const FLAKE_ARGUMENTS: [&str; 3] = ["self", "inputs", "nixpkgs"];
+
+/// The fix for an evaluation's error, if the error is a known one.
+pub(super) fn hint(message: &str) -> Option<String> {
+    let is_undefined = |name: &&str| message.contains(&format!("undefined variable '{name}'"));
+    let is_not_passed = |name: &&str| message.contains(&format!("attribute '{name}' missing"));
+    if let Some(name) = MODULE_ARGUMENTS.into_iter().find(is_undefined) {
+        return Some(format!(
+            "a module names what it uses in its first line; begin it with `{{ {name}, ... }}:`, or add `{name}` to that line"
+        ));
+    }
+    if let Some(name) = FLAKE_ARGUMENTS.into_iter().find(|name| is_undefined(name) || is_not_passed(name)) {
+        return Some(format!(
+            "to use `{name}` in a VM's file, pass it with `mkMicrovms {{ specialArgs = {{ inherit {name}; }}; }}`, and begin the file with `{{ {name}, ... }}:`"
+        ));
+    }
+    (message.contains("option `blixard.vm.ports") && message.contains("is not of type")).then(|| {
+        "each port has a name and two numbers, as in `blixard.vm.ports.http = { port = 80; publish = 8080; };`"
+            .to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_errors_get_their_fix() {
+        for (message, fix) in [
+            ("undefined variable 'pkgs'", "`{ pkgs, ... }:`"),
+            ("undefined variable 'blixard'", "`{ blixard, ... }:`"),
+            ("attribute 'self' missing", "specialArgs = { inherit self; }"),
+            ("undefined variable 'inputs'", "specialArgs = { inherit inputs; }"),
+            ("A definition for option `blixard.vm.ports' is not of type `attribute set'", "publish = 8080"),
+        ] {
+            assert!(hint(message).is_some_and(|hint| hint.contains(fix)), "{message}");
+        }
+        assert_eq!(hint("undefined variable 'pkg'"), None);
+    }
+}
