@@ -22,6 +22,8 @@ pub(crate) const ADMIN_SNAPSHOTS: &str = ".snapshots";
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The inode of the root of a btrfs subvolume.
 const SUBVOLUME_INODE: u64 = 256;
+/// The directory in which ZFS shows a dataset's snapshots.
+const ZFS_CONTROL: &str = ".zfs";
 
 /// What is at the absolute path of a share or an image.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -104,7 +106,9 @@ fn search<T>(root: &Path, mut visit: impl FnMut(&fs::DirEntry, fs::FileType) -> 
             if let Some(found) = visit(&entry, kind) {
                 return Some(found);
             }
-            if kind.is_dir() && entry.metadata().is_ok_and(|found| found.dev() == device) {
+            // Opening one of its snapshots would mount it, and until then it has the same device.
+            let is_zfs_control = entry.path() == root.join(ZFS_CONTROL);
+            if kind.is_dir() && !is_zfs_control && entry.metadata().is_ok_and(|found| found.dev() == device) {
                 pending.push(entry.path());
             }
         }
@@ -180,7 +184,7 @@ pub(super) fn survey(path: &Path, is_share: bool, others: &[String]) -> io::Resu
 
 /// Splits the file systems and subvolumes inside a directory into the administrator's snapshots and the first other one.
 fn classify(real: &Path, kind: &str, inside: &[PathBuf]) -> (BTreeSet<String>, Option<String>) {
-    let mut preserved: BTreeSet<String> = (kind == "zfs").then(|| ".zfs".to_owned()).into_iter().collect();
+    let mut preserved: BTreeSet<String> = (kind == "zfs").then(|| ZFS_CONTROL.to_owned()).into_iter().collect();
     if inside.iter().any(|path| path.starts_with(real.join(ADMIN_SNAPSHOTS))) {
         preserved.insert(ADMIN_SNAPSHOTS.to_owned());
     }
@@ -242,6 +246,16 @@ pub(super) fn can_clone_in(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn visible_zfs_snapshots_are_no_data() {
+        let share = tempfile::tempdir().unwrap();
+        fs::create_dir_all(share.path().join(".zfs/snapshot/daily")).unwrap();
+        fs::write(share.path().join(".zfs/snapshot/daily/file"), "").unwrap();
+        assert!(!has_data(share.path()));
+        fs::write(share.path().join("file"), "").unwrap();
+        assert!(has_data(share.path()));
+    }
 
     #[test]
     fn snapshots_directory_is_preserved_only_with_real_snapshots() {
