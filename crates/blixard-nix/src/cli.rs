@@ -80,6 +80,8 @@ pub struct EvaluationLimits {
     pub output_max: u64,
     pub allow_import_from_derivation: bool,
     pub allow_network: bool,
+    /// Nix code that changes each VM: the argument `adapter` of `evaluate.nix`.
+    pub adapter: Option<String>,
 }
 
 /// Limits for the builds of one deployment. Memory is limited by nix-daemon's own unit.
@@ -112,6 +114,7 @@ impl Default for EvaluationLimits {
             output_max: 16 << 20,
             allow_import_from_derivation: true,
             allow_network: false,
+            adapter: None,
         }
     }
 }

@@ -14,6 +14,13 @@
   describe,
   # Whether to list the names of all configurations too. That is cheap, but can fail in a way that cannot be caught here.
   withConfigurations ? false,
+  # Whether a description also has the `runner` itself, for callers in Nix.
+  withRunners ? false,
+  # Adds `modules` to each guest that NixOS has generated, and maps its `spec`. See nix/local/adapter.nix.
+  adapter ? {
+    modules = [ ];
+    spec = spec: spec;
+  },
   microvmNix ? import ../../../modules/guest/from-microvm.nix,
 }:
 outputs:
@@ -57,13 +64,38 @@ let
     if output == "microvms" then microvms ? ${name} else configurations ? ${name};
   missing = builtins.filter (vm: !(isThere vm)) asked;
 
-  description = vm: runner: spec: {
-    inherit (vm) output name;
-    inherit (runner) system;
-    inherit spec;
-    drv = builtins.unsafeDiscardStringContext runner.drvPath;
-    out = builtins.unsafeDiscardStringContext runner.outPath;
-  };
+  description =
+    vm: runner: spec:
+    {
+      inherit (vm) output name;
+      inherit (runner) system;
+      spec = if builtins.isAttrs spec then adapter.spec spec else spec;
+      drv = builtins.unsafeDiscardStringContext runner.drvPath;
+      out = builtins.unsafeDiscardStringContext runner.outPath;
+    }
+    // (if withRunners then { inherit runner; } else { });
+
+  isAdaptable = value: adapter.modules != [ ] && value ? extendModules;
+  adapted = machine: if isAdaptable machine then machine.extendModules { inherit (adapter) modules; } else machine;
+
+  describeRunner =
+    vm: given:
+    let
+      runner = if isAdaptable given then (adapted given).config.blixard.vm.runner else given;
+    in
+    if given ? drvPath then
+      description vm runner (withNewerKeys runner (runner.blixard or null))
+    else if given ? config.system then
+      throw "a NixOS configuration, not a runner; move it to `nixosConfigurations` and list it in `blixard.microvmNix`, or pass its modules to `blixard.lib.mkMicrovms`"
+    else
+      throw "not a runner; if it is a NixOS module, write `microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } { ${vm.name} = …; };`";
+
+  describeMachine =
+    vm: machine: finish:
+    let
+      inherit (adapted machine) config;
+    in
+    description vm config.microvm.declaredRunner (finish (specOf vm.name config));
 
   # Errors do not name the attribute: the caller adds it.
   describeVm =
@@ -76,7 +108,7 @@ let
       );
     in
     if output == "microvms" then
-      description vm microvms.${name} (withNewerKeys microvms.${name} (microvms.${name}.blixard or null))
+      describeRunner vm microvms.${name}
     else if vm.guest or "*" != "*" then
       describeGuest name vm.guest
     else if isHost machine then
@@ -86,7 +118,7 @@ let
     else if vmName name != name && twins != [ ] then
       throw "its VM name ${vmName name} is also that of nixosConfigurations.${builtins.head twins}; rename one of them"
     else
-      description vm machine.config.microvm.declaredRunner (withoutHost (specOf name machine.config));
+      describeMachine vm machine withoutHost;
 
   # Only `describeGuest` may name a guest's host. The parser warns about an empty name, and ignores it.
   withoutHost =
@@ -128,15 +160,12 @@ let
           vm.evaluatedConfig
         else
           vm.config or null;
-      spec = specOf name machine.config;
       # blixard-model/src/codec/labels.rs reads this label.
-      labels = (spec.labels or { }) // {
-        "blixard/declared-in" = host;
-      };
+      label."blixard/declared-in" = host;
     in
     if isGuest machine then
-      description (of "nixosConfigurations" name) machine.config.microvm.declaredRunner (
-        spec // { inherit labels; } // (if vm.autostart or true then { } else { autostart = false; })
+      describeMachine (of "nixosConfigurations" name) machine (
+        spec: spec // { labels = spec.labels or { } // label; } // (if vm.autostart or true then { } else { autostart = false; })
       )
     else
       throw "no guest configuration; set its `config`, `evaluatedConfig` or `flake`";

@@ -27,7 +27,7 @@ use crate::cache::{Messages, SourceCache, Verdicts};
 use crate::internal_json::Interpreter;
 use crate::outputs;
 use crate::query::StoreQueries;
-use expression::{Listing, describing, naming};
+use expression::{Listing, naming};
 use outcome::{Culprit, Search};
 use printed::Described;
 use process::{Failure, Trace};
@@ -159,7 +159,8 @@ impl Evaluation<'_> {
         progress: &ProgressSink,
     ) -> Result<(Vec<EvaluatedVm>, Vec<Wanted>), Stopped> {
         let begun = Instant::now();
-        let (json, messages) = self.print_recorded(&describing(batch), Some(batch), progress).await?;
+        let (json, messages) =
+            self.print_recorded(&self.process.call.describing(batch), Some(batch), progress).await?;
         let elapsed_ms = begun.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         self.count(json.len())?;
         let (mut vms, mut guests) = (Vec::new(), Vec::new());
@@ -241,7 +242,7 @@ impl Evaluation<'_> {
 
     /// Evaluates one VM and returns its error, if any.
     async fn alone(&self, wanted: &Wanted) -> Result<Option<Culprit>, EvaluateError> {
-        let apply = describing(std::slice::from_ref(wanted));
+        let apply = self.process.call.describing(std::slice::from_ref(wanted));
         match self.process.print(&apply, Trace::Full, &silent()).await {
             Ok(_) => Ok(None),
             Err(Failure::Other(error)) => Err(error),
@@ -257,7 +258,7 @@ impl Evaluation<'_> {
     /// Evaluates one VM again without `--show-trace`, for errors that are too long to parse. The trace of a stack
     /// overflow has 10,000 frames.
     async fn alone_without_trace(&self, wanted: &Wanted) -> Result<Culprit, EvaluateError> {
-        let apply = describing(std::slice::from_ref(wanted));
+        let apply = self.process.call.describing(std::slice::from_ref(wanted));
         let attribute = wanted.attribute();
         match self.process.print(&apply, Trace::Short, &silent()).await {
             Err(Failure::Flake(nix_log)) => {

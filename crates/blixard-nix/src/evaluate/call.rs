@@ -9,7 +9,7 @@ use blixard_types::{Sha256Hash, StorePath, nix_string};
 use serde_json::{Map, Value, json};
 
 use super::Trace;
-use super::expression::{Listing, naming};
+use super::expression::{Listing, Wanted, describing, naming};
 use crate::caches::Caches;
 use crate::cli::{BuildLimits, EvaluationLimits};
 use crate::command::NixCommand;
@@ -43,7 +43,8 @@ pub(crate) struct FlakeCall {
 /// leaves out the version of Nix, because a result from another version remains valid.
 pub(crate) fn fingerprint(limits: &EvaluationLimits) -> Sha256Hash {
     let (settings, network) = (settings(limits).join("\n"), limits.allow_network);
-    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}", naming(Listing::All));
+    let adapter = limits.adapter.as_deref().unwrap_or_default();
+    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}{adapter}", naming(Listing::All));
     Sha256Hash::of(text.as_bytes())
 }
 
@@ -63,6 +64,11 @@ fn settings(limits: &EvaluationLimits) -> [&'static str; 9] {
 }
 
 impl FlakeCall {
+    /// The function that evaluates a batch.
+    pub(super) fn describing(&self, batch: &[Wanted]) -> String {
+        describing(batch, self.limits.adapter.as_deref())
+    }
+
     /// The command that applies a function to the flake's outputs and prints the result as JSON.
     pub(super) fn command(&self, nix: &Path, apply: &str, trace: Trace) -> NixCommand {
         let expression =

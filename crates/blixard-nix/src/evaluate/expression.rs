@@ -50,8 +50,9 @@ fn list(wanted: &[Wanted]) -> String {
 }
 
 /// Returns the source of a Nix function that evaluates a batch.
-pub(super) fn describing(batch: &[Wanted]) -> String {
-    format!("({EVALUATE}) {{ microvmNix = {CONVERT}; describe = true; ask = {}; }}", list(batch))
+pub(super) fn describing(batch: &[Wanted], adapter: Option<&str>) -> String {
+    let adapter = adapter.map(|code| format!(" adapter = (\n{code}\n);")).unwrap_or_default();
+    format!("({EVALUATE}) {{ microvmNix = {CONVERT};{adapter} describe = true; ask = {}; }}", list(batch))
 }
 
 /// Returns the source of a Nix function that lists the names of VMs.

@@ -6,7 +6,6 @@ use blixard_core::ports::nix::{BuildError, EvaluateError, NixCommandError, NixPr
 use blixard_core::ports::sandbox::LimitReached;
 use tokio::sync::Notify;
 
-use super::expression::describing;
 use super::outcome::{self, Culprit, NO_MESSAGE, Search};
 use super::{FlakeCall, Wanted, printed};
 use crate::build::disk_runs_out;
@@ -45,7 +44,7 @@ impl Process<'_> {
         vm: &Wanted,
         progress: &ProgressSink,
     ) -> Result<String, EvaluateError> {
-        match self.print(&describing(std::slice::from_ref(vm)), Trace::Short, progress).await {
+        match self.print(&self.call.describing(std::slice::from_ref(vm)), Trace::Short, progress).await {
             Ok(json) => Ok(printed::split(&json, 1)?.concat()),
             Err(Failure::Other(error)) => Err(error),
             Err(Failure::Flake(nix_log)) => Err(self.flake_error(&nix_log)),

@@ -6,7 +6,7 @@ use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixComm
 use blixard_core::ports::sandbox::{Access, LimitReached, Limits, Network};
 use blixard_fakes::sandbox::ChildProcesses;
 
-use super::expression::{Wanted, describing};
+use super::expression::Wanted;
 use super::outcome::{Culprit, Search, failed};
 use super::process::command_error;
 use super::{Evaluation, FlakeCall, Process, Trace, printed, silent};
@@ -117,6 +117,15 @@ fn forbidding_import_from_derivation_invalidates_cached_results() {
 }
 
 #[test]
+fn adapter_reaches_the_evaluation_and_invalidates_cached_results() {
+    let mut call = source();
+    let plain = super::fingerprint(&call.limits);
+    call.limits.adapter = Some("{ } # a comment".to_owned());
+    assert!(call.describing(&[]).contains("adapter = (\n{ } # a comment\n);"));
+    assert_ne!(super::fingerprint(&call.limits), plain);
+}
+
+#[test]
 fn attributes_of_self_are_data_and_never_code() {
     let mut call = source();
     call.source.subdir = "${abort 1}\"".to_owned();
@@ -127,7 +136,7 @@ fn attributes_of_self_are_data_and_never_code() {
 #[test]
 fn names_are_quoted_as_nix_strings() {
     let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned(), guest: None };
-    let apply = describing(&[wanted("a b"), plain]);
+    let apply = source().describing(&[wanted("a b"), plain]);
     let asked = r#"[ { output = null; name = "a b"; } { output = "nixosConfigurations"; name = "\" ]"; } ]"#;
     assert!(apply.ends_with(&format!("; describe = true; ask = {asked}; }}")), "{apply}");
 }

@@ -46,6 +46,8 @@ pub(crate) struct Evaluation {
     pub(crate) allow_import_from_derivation: bool,
     /// Whether a flake evaluation has network access, for builtin fetchers such as `builtins.fetchGit`.
     pub(crate) allow_network: bool,
+    /// Nix code that changes each VM before it is validated.
+    pub(crate) adapter: Option<String>,
 }
 
 /// `[builder]`: limits for builds.
@@ -81,6 +83,7 @@ impl Default for Evaluation {
             user: None,
             allow_import_from_derivation: true,
             allow_network: false,
+            adapter: None,
         }
     }
 }
@@ -113,6 +116,7 @@ impl Evaluation {
             output_max: self.output_max_mib << 20,
             allow_import_from_derivation: self.allow_import_from_derivation,
             allow_network: self.allow_network,
+            adapter: self.adapter.clone(),
         }
     }
 
