@@ -1,5 +1,5 @@
-# PostgreSQL on a local volume. The VM always runs on the host that has the volume, or waits for it. Set
-# `services.postgresql.authentication` to allow remote logins. For hourly backups, add:
+# PostgreSQL on a local volume. The VM always runs on the host that has the volume, or waits for it. Each entry
+# of `databases` has a user who may log in from other VMs. For hourly backups, add:
 #
 #   blixard.vm.backup.to = "offsite";
 #   blixard.vm.backup.schedule.cron = "0 * * * *";
@@ -23,7 +23,10 @@ let
   stateMounts = import ../modules/guest/state/mounts.nix { inherit config lib; };
 in
 {
-  imports = [ ./minimal.nix ];
+  imports = [
+    ./minimal.nix
+    ./database/users.nix
+  ];
 
   options.blixard.profiles.database = {
     volumeKind = lib.mkOption {

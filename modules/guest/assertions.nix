@@ -95,7 +95,7 @@ in
       "blixard.vm.placement.onPartition: \"replace\" may run the VM twice, so it is refused for tasks, for local and shared volumes, and for interfaces with a MAC address on a network; use \"auto\"."
     )
     (check (cfg.hypervisor != "qemu" || cfg.resources.memoryMib != 2048)
-      "blixard.vm.memory: QEMU hangs with exactly 2048 MiB (microvm-nix/microvm.nix issue 171); use 2047 or 2049."
+      "blixard.vm.memory: QEMU hangs with exactly 2048 MiB (microvm-nix/microvm.nix issue 171); set blixard.vm.memory = \"2GiB\", which gives it 2047 MiB."
     )
     (check
       (

@@ -1,6 +1,7 @@
 # The guest module: turns `blixard.vm` into microvm.nix's options, and adds the spec to the runner.
 {
   config,
+  extendModules,
   lib,
   options,
   pkgs,
@@ -129,6 +130,12 @@ let
     inherit lib;
   };
 
+  # QEMU hangs with exactly this much. assertions.nix refuses it in the options that microvm.nix gets unchanged.
+  avoidsHang =
+    cfg.hypervisor == "qemu"
+    && cfg.memory == 2048
+    && options.blixard.vm.memory.highestPrio < (lib.mkOptionDefault null).priority;
+
   # The spec that hosts receive.
   spec = {
     schema = 1;
@@ -219,6 +226,7 @@ let
         // lib.optionalAttrs hasPortableCpu { "blixard/cpu" = cpuModel; }
         // lib.optionalAttrs switches config.system.build.blixardSwitch.labels;
     }
+    // lib.optionalAttrs (cfg.generatedSecrets != { }) { inherit (cfg) generatedSecrets; }
     // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (key: value: value != route.${key}); }
     // {
       update = spec.update // lib.filterAttrs (isSet options.blixard.vm.update) cfg.update;
@@ -253,6 +261,7 @@ let
         passthru = plain.passthru or { } // {
           blixard = cfg.spec;
           inherit (cfg) liveMigration mountPoints;
+          inherit extendModules;
         };
         meta.mainProgram = "microvm-run";
       }
@@ -290,6 +299,7 @@ in
     ./lans.nix
     ./memory.nix
     ./migration.nix
+    ./mistakes.nix
     ./network.nix
     ./replicas.nix
     ./secret-files.nix
@@ -306,7 +316,8 @@ in
       spec = spec // rollout;
       mountPoints = lib.listToAttrs (map (own: lib.nameValuePair own.name (toString own.mountPoint)) cfg.volumes);
       kind = lib.mkIf cfg.task "task";
-      resources.memoryMib = lib.mkDefault cfg.memory;
+      secrets = lib.mkIf (cfg.generatedSecrets != { }) (lib.attrNames cfg.generatedSecrets);
+      resources.memoryMib = lib.mkDefault (if avoidsHang then 2047 else cfg.memory);
       resources.vcpus = lib.mkDefault cfg.vcpus;
       # The page tables of the hypervisor and of KVM also count against the VM: up to 6 MiB per GiB of guest memory. An
       # emulating QEMU keeps up to 1 GiB of translated code.

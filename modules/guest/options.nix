@@ -64,6 +64,10 @@ in
       };
       hypervisor = following "hypervisor" schema.options.hypervisor;
       vsockCid = following "vsock.cid" schema.options.vsockCid;
+      generatedSecrets = schema.options.generatedSecrets // {
+        example.session-key = { };
+        description = "Secrets that the first deployment creates, with 32 random hexadecimal digits. Each name is added to `secrets`.";
+      };
       interfaces = item "interfaces" { };
       volumes = mkOption {
         inherit (schema.root.properties.volumes) description;
@@ -95,8 +99,13 @@ in
       memory = mkOption {
         type = units.size types.ints.positive;
         inherit (following "mem" { }) default defaultText;
-        apply = units.toMebibytes "blixard.vm.memory";
-        description = "Memory of the guest in MiB. Short for `resources.memoryMib`.";
+        apply =
+          value:
+          let
+            size = units.toMebibytes "blixard.vm.memory" value;
+          in
+          lib.throwIf (size < 16) "blixard.vm.memory: ${toString value} means ${toString size} MiB, and the minimum is 16; write a unit, as in \"${toString size}GiB\"." size;
+        description = "Memory of the guest in MiB. Short for `resources.memoryMib`. QEMU hangs with exactly 2 GiB, so it gets 2047 MiB instead.";
       };
       vcpus = mkOption {
         type = types.ints.positive;

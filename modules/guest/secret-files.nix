@@ -28,6 +28,11 @@ let
           default = "0400";
           description = "The permissions of the file.";
         };
+        generate = lib.mkOption {
+          type = lib.types.bool;
+          default = false;
+          description = "Whether the first deployment creates the secret. Short for an entry in `generatedSecrets`.";
+        };
         path = lib.mkOption {
           type = lib.types.strMatching "/.*[^/]";
           default = "${directory}/${name}";
@@ -85,6 +90,7 @@ in
   };
 
   config = lib.mkIf (cfg.secretFiles != { }) {
+    blixard.vm.generatedSecrets = lib.mapAttrs (_: _: { }) (lib.filterAttrs (_: file: file.generate) cfg.secretFiles);
     blixard.vm.secrets = lib.subtractLists (lib.attrNames cfg.credentials) (lib.attrNames cfg.secretFiles);
     assertions = lib.concatLists (lib.mapAttrsToList checks cfg.secretFiles);
 
