@@ -1,4 +1,4 @@
-# The package: `blixardd`, `blixard` and `blixard-lease`, with shell completions and man pages.
+# The package: `blixardd`, `blixard`, `blixard-dev` and `blixard-lease`, with shell completions and man pages.
 {
   lib,
   rustPlatform,
@@ -53,6 +53,7 @@ rustPlatform.buildRustPackage {
       [
         "blixardd"
         "blixard-cli"
+        "blixard-dev"
         "blixard-lease"
       ]
   );

@@ -53,6 +53,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixardd", Layer::App),
     ("blixard-cli", Layer::App),
     ("blixard-lease", Layer::App),
+    ("blixard-dev", Layer::App),
     ("blixard-proto", Layer::Frozen),
     ("blixard-fakes", Layer::Tooling),
     ("blixard-e2e", Layer::Tooling),

@@ -1,0 +1,115 @@
+//! Runs `blixard` for the private node, and for no other.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Command;
+
+use crate::error::{Error, Result};
+use crate::needs::Listing;
+use crate::program;
+
+/// The beginnings of the names of programs that every guest has. Their messages would bury those of the application.
+const SYSTEM_PROGRAMS: [&str; 12] = [
+    "kernel",
+    "systemd",
+    "(",
+    "dbus",
+    "nscd",
+    "nsncd",
+    "blixard-",
+    "firewall",
+    "resolvconf",
+    "dhcpcd",
+    "initrd-",
+    "logrotate",
+];
+
+pub(crate) struct Client {
+    pub(crate) socket: PathBuf,
+}
+
+impl Client {
+    pub(crate) fn of(runtime: &Path) -> Self {
+        Self { socket: runtime.join("node/api/socket") }
+    }
+
+    pub(crate) fn is_served(&self) -> bool {
+        UnixStream::connect(&self.socket).is_ok()
+    }
+
+    pub(crate) fn command(&self) -> Command {
+        let mut command = program::command("blixard");
+        for variable in ["BLIXARD_TOKEN", "BLIXARD_CONTEXT", "BLIXARD_SOCKET", "BLIXARD_FLAKE"] {
+            command.env_remove(variable);
+        }
+        command.arg("--socket").arg(&self.socket);
+        command
+    }
+
+    pub(crate) async fn pass_on(&self, words: &[OsString]) -> Result<u8> {
+        if words.windows(2).next().is_some_and(|command| command == ["cluster", "apply"]) {
+            return Err(Error::Policy);
+        }
+        if !self.is_served() {
+            return Err(Error::NotRunning);
+        }
+        // The command decides what Ctrl-C means.
+        let _interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt());
+        let status = self.command().args(words).stdin(Stdio::inherit()).status().await;
+        status.map(program::exit_code).map_err(program::failed("blixard"))
+    }
+
+    pub(crate) async fn vms(&self) -> Result<Listing> {
+        let json = program::output(self.command().args(["vm", "list", "--json"])).await;
+        let json = json.map_err(program::failed("blixard vm list"))?;
+        serde_json::from_slice(&json).map_err(program::failed("blixard vm list"))
+    }
+
+    /// Prints what the guests' own services have logged in the last `age`, and then follows them.
+    pub(crate) async fn follow_logs(&self, age: Duration) -> Result {
+        let mut command = self.command();
+        // No VM has this label.
+        command.args(["vm", "logs", "--journal", "--follow", "--quiet", "--selector", "!unused", "--since"]);
+        command.arg(format!("{}s", age.as_secs() + 1)).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut logs = command.spawn().map_err(program::failed("blixard vm logs"))?;
+        let Some(output) = logs.stdout.take() else { return Ok(()) };
+        let mut lines = BufReader::new(output).split(b'\n');
+        while let Ok(Some(line)) = lines.next_segment().await {
+            let line = String::from_utf8_lossy(&line);
+            if !is_from_system(&line) {
+                let _ = writeln!(io::stdout(), "{line}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A line is `VM | PROGRAM: TEXT`.
+fn is_from_system(line: &str) -> bool {
+    let entry = line.split_once("| ").map_or(line, |(_, entry)| entry);
+    SYSTEM_PROGRAMS.iter().any(|name| entry.starts_with(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_systems_lines_are_hidden() {
+        assert!(is_from_system("web | systemd-udevd: Using default interface naming scheme"));
+        assert!(!is_from_system("web | app: the kernel | systemd are fine"));
+    }
+
+    #[tokio::test]
+    async fn policy_is_refused() {
+        let refused =
+            Client::of(Path::new("/nonexistent")).pass_on(&["cluster".into(), "apply".into()]).await;
+        assert!(matches!(refused, Err(Error::Policy)));
+    }
+}

@@ -1,0 +1,128 @@
+//! Boots and stops the node's system in its namespaces.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
+
+use crate::error::{Error, Result};
+use crate::{machine, program};
+
+const BOOT: &str = include_str!("boot.sh");
+const LOG_LINES: usize = 20;
+
+/// A directory in the container.
+pub(crate) struct Mount {
+    pub(crate) target: PathBuf,
+    pub(crate) source: Source,
+}
+
+pub(crate) enum Source {
+    /// A directory of the container's own root file system.
+    Private,
+    ReadOnly(PathBuf),
+    Writable(PathBuf),
+}
+
+pub(crate) struct Layout<'a> {
+    pub(crate) system: &'a Path,
+    pub(crate) root: &'a Path,
+    /// Whether `root` is only the mount point of a file system in memory.
+    pub(crate) is_volatile: bool,
+    pub(crate) mounts: Vec<Mount>,
+    pub(crate) log: PathBuf,
+}
+
+pub(crate) struct Container {
+    /// The parent of the container's first process. If it is killed, so is the whole container.
+    keeper: Child,
+    /// That first process's ID on the machine.
+    pub(crate) init: u32,
+    log: PathBuf,
+}
+
+impl Mount {
+    fn words(self) -> [OsString; 3] {
+        let (kind, source) = match self.source {
+            Source::Private => ("private", PathBuf::new()),
+            Source::ReadOnly(source) => ("ro", source),
+            Source::Writable(source) => ("rw", source),
+        };
+        // The script reads the source below another root, where an absolute symlink would lead elsewhere.
+        [kind.into(), source.canonicalize().unwrap_or(source).into(), self.target.into()]
+    }
+}
+
+impl Container {
+    /// Returns once the namespaces exist.
+    pub(crate) async fn boot(layout: Layout<'_>) -> Result<Self> {
+        let Layout { system, root, is_volatile, mounts, log } = layout;
+        let mut command = program::command("setsid");
+        command.args(machine::IN_SCOPE).args([
+            "--expand-environment=no",
+            "bash",
+            "-c",
+            BOOT,
+            "boot.sh",
+            "scope",
+        ]);
+        command.arg(system).arg(root).arg(if is_volatile { "memory" } else { "disk" });
+        command.args(mounts.into_iter().flat_map(Mount::words)).stdout(Stdio::piped());
+        command.stderr(File::create(&log).map_err(Error::file("create", &log))?);
+        let mut keeper = command.spawn().map_err(program::failed("systemd-run"))?;
+        let mut line = String::new();
+        if let Some(output) = keeper.stdout.take() {
+            BufReader::new(output).read_line(&mut line).await.map_err(program::failed("unshare"))?;
+        }
+        let init = line.trim().parse().map_err(|_| failure("did not start", &log))?;
+        Ok(Self { keeper, init, log })
+    }
+
+    /// Completes when the container ends, with the error for the case that nobody has asked for that.
+    pub(crate) async fn ended(&mut self) -> Error {
+        let _ = self.keeper.wait().await;
+        failure("has stopped", &self.log)
+    }
+
+    /// The error for a daemon that does not answer, with the end of its journal.
+    pub(crate) async fn silence(&self) -> Error {
+        let mut journal = program::command("journalctl");
+        journal.arg(format!("--directory=/proc/{}/root/var/log/journal", self.init));
+        journal.args(["--unit=blixardd", "--output=cat", "--lines=10"]);
+        match program::output(&mut journal).await {
+            Ok(lines) if !lines.is_empty() => {
+                Error::Node { what: "does not answer", log: last_lines(&lines) }
+            }
+            _ => failure("does not answer", &self.log),
+        }
+    }
+
+    /// Shuts the system down, and its guests with it.
+    pub(crate) async fn power_off(&mut self) {
+        self.end_with("RTMIN+4").await;
+    }
+
+    /// Sends a signal to the first process, and waits for the container's end.
+    pub(crate) async fn end_with(&mut self, signal: &str) {
+        if matches!(self.keeper.try_wait(), Ok(None)) {
+            let mut kill = program::command("kill");
+            if program::output(kill.args(["-s", signal, &self.init.to_string()])).await.is_ok() {
+                let _ = self.keeper.wait().await;
+            }
+        }
+    }
+}
+
+fn failure(what: &'static str, log: &Path) -> Error {
+    Error::Node { what, log: last_lines(&fs::read(log).unwrap_or_default()) }
+}
+
+fn last_lines(log: &[u8]) -> String {
+    let log = String::from_utf8_lossy(log);
+    let lines: Vec<_> = log.lines().filter(|line| !line.is_empty()).collect();
+    let last = lines.iter().skip(lines.len().saturating_sub(LOG_LINES)).map(|line| format!("  {line}"));
+    last.collect::<Vec<_>>().join("\n")
+}

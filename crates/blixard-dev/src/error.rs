@@ -1,0 +1,80 @@
+//! The errors, each with its fix, and the messages on standard error.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0} is not set")]
+    NotFromApp(&'static str),
+    #[error("this login has no systemd user session: {0}")]
+    NoSession(String),
+    #[error("cannot create a user namespace: {0}")]
+    NoNamespaces(String),
+    #[error("cannot use subordinate user and group IDs: {0}")]
+    NoSubordinateIds(String),
+    #[error("the private node of this flake is running")]
+    Running,
+    #[error("the private node of this flake is not running")]
+    NotRunning,
+    #[error(
+        "the flake's policy names production's backups, certificates and repositories, so the private node has none"
+    )]
+    Policy,
+    #[error("the private node {what}:\n{log}")]
+    Node { what: &'static str, log: String },
+    #[error("cannot connect the private node to the network: {0}")]
+    Network(String),
+    #[error("no port from {0} upwards is free on 127.0.0.1")]
+    NoFreePort(u16),
+    #[error("the guest did not start")]
+    Guest,
+    #[error("cannot {action} {}: {cause}", path.display())]
+    File { action: &'static str, path: PathBuf, cause: io::Error },
+    #[error("`{program}` failed: {reason}")]
+    Program { program: String, reason: String },
+}
+
+impl Error {
+    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.to_owned();
+        move |cause| Self::File { action, path, cause }
+    }
+
+    const fn hint(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::NotFromApp(_) => {
+                "use `nix run .#dev` in a flake that has `apps = blixard.lib.deployApps self;`"
+            }
+            Self::NoSession(_) => {
+                "log in as this user directly or over SSH, not with su or sudo; Debian also needs `sudo apt install dbus-user-session`"
+            }
+            Self::NoNamespaces(_) => {
+                "on Ubuntu, run `sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0`; on NixOS, set `security.allowUserNamespaces = true`; elsewhere, run `sudo sysctl user.max_user_namespaces=16384`"
+            }
+            Self::NoSubordinateIds(_) => {
+                "install newuidmap (`sudo apt install uidmap`), and run `sudo usermod --add-subuids 2000000-2065535 --add-subgids 2000000-2065535 $USER`; on NixOS, set `users.users.NAME.autoSubUidGidRange = true`"
+            }
+            Self::Running => "stop the other `nix run .#dev` with Ctrl-C",
+            Self::NotRunning => "start `nix run .#dev` in another terminal",
+            Self::Policy => "run `blixard cluster apply` for a real cluster",
+            Self::Node { .. } => "`nix run .#dev -- --reset` deletes the node's state",
+            Self::Guest => {
+                "this guest has no stored secrets; use `blixard.vm.generatedSecrets`, or `blixard.vm.credentials` as docs/manual/dev.md describes"
+            }
+            Self::Network(_) | Self::NoFreePort(_) | Self::File { .. } | Self::Program { .. } => return None,
+        })
+    }
+
+    pub(crate) fn report(&self) -> String {
+        let hint = self.hint().map(|hint| format!("\nhint: {hint}"));
+        format!("error: {self}{}", hint.unwrap_or_default())
+    }
+}
+
+/// A closed terminal must not keep the node from stopping, so a failed write is ignored.
+pub(crate) fn say(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
+}

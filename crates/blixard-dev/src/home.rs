@@ -1,0 +1,95 @@
+//! The directories of a flake's private node.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use blixard_types::Sha256Hash;
+
+use crate::error::{Error, Result, say};
+use crate::{machine, program};
+
+const NAME: &str = "blixard-dev";
+
+pub(crate) struct Home {
+    /// Kept between runs.
+    pub(crate) state: PathBuf,
+    /// Has the sockets.
+    pub(crate) runtime: PathBuf,
+    /// The files for `blixard.vm.credentials`. They belong to the user, so every flake has the same and a reset keeps them.
+    pub(crate) credentials: PathBuf,
+}
+
+impl Home {
+    pub(crate) fn of(flake: &Path) -> Result<Self> {
+        let runtime = variable("XDG_RUNTIME_DIR")
+            .ok_or_else(|| Error::NoSession("XDG_RUNTIME_DIR is not set".into()))?;
+        let below_home = |name, default| {
+            let found = variable(name).or_else(|| Some(variable("HOME")?.join(default)));
+            found.ok_or_else(|| Error::NoSession("HOME is not set".into()))
+        };
+        let id = id(flake);
+        Ok(Self {
+            state: below_home("XDG_STATE_HOME", ".local/state")?.join(NAME).join(&id),
+            runtime: runtime.join(NAME).join(&id),
+            credentials: below_home("XDG_CONFIG_HOME", ".config")?.join(NAME).join("credentials"),
+        })
+    }
+
+    /// The node is this process's until the file is closed.
+    pub(crate) fn lock(&self) -> Result<File> {
+        create_private(&self.state)?;
+        let path = self.state.with_added_extension("lock");
+        let file = File::create(&path).map_err(Error::file("create", &path))?;
+        match file.try_lock() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => Err(Error::Running),
+            Err(TryLockError::Error(cause)) => Err(Error::file("lock", &path)(cause)),
+        }
+    }
+
+    /// Some of the files belong to subordinate IDs, so only the root of a namespace can delete them.
+    pub(crate) async fn reset(&self) -> Result {
+        let _lock = self.lock()?;
+        machine::check_namespaces().await?;
+        let mut remove = machine::as_root();
+        remove.args(["rm", "--recursive", "--force", "--one-file-system", "--"]).arg(&self.state);
+        program::output(&mut remove).await.map_err(program::failed("rm"))?;
+        say(&format!("deleted {}", self.state.display()));
+        Ok(())
+    }
+}
+
+fn variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
+}
+
+/// Short enough for the path of a socket.
+fn id(flake: &Path) -> String {
+    let name = flake.file_name().unwrap_or_default().to_string_lossy();
+    let name: String = name.chars().filter(char::is_ascii_alphanumeric).take(16).collect();
+    let Sha256Hash([a, b, c, d, ..]) = Sha256Hash::of(flake.as_os_str().as_bytes());
+    format!("{name}-{:08x}", u32::from_be_bytes([a, b, c, d]))
+}
+
+pub(crate) fn create_private(directory: &Path) -> Result {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(Error::file("create", directory))
+}
+
+pub(crate) fn write(path: &Path, text: &str) -> Result {
+    fs::write(path, text).map_err(Error::file("write", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_of_the_same_name_have_their_own_short_ids() {
+        let [first, second] = ["/a/my app, with a very long name", "/b/my app, with a very long name"]
+            .map(|path| id(Path::new(path)));
+        assert_ne!(first, second);
+        assert!(first.starts_with("myappwithaverylo-") && first.len() == 25, "{first}");
+    }
+}

@@ -1,0 +1,49 @@
+//! Checks what the machine must provide.
+
+use std::fs::File;
+use std::io::ErrorKind;
+
+use tokio::process::Command;
+
+use crate::error::{Error, Result, say};
+use crate::program;
+
+/// The words that run a program in a cgroup that the user may manage.
+pub(crate) const IN_SCOPE: [&str; 6] =
+    ["systemd-run", "--user", "--scope", "--quiet", "--collect", "--property=Delegate=yes"];
+
+/// Runs the program in the arguments as root of a user namespace with the user's subordinate IDs.
+pub(crate) fn as_root() -> Command {
+    let mut command = program::command("unshare");
+    command.args(["--map-root-user", "--map-auto"]);
+    command
+}
+
+pub(crate) async fn check_namespaces() -> Result {
+    let mut plain = program::command("unshare");
+    program::output(plain.args(["--map-root-user", "--mount", "true"])).await.map_err(Error::NoNamespaces)?;
+    // The node's users need the IDs up to that of `nobody`.
+    let mut with_ids = as_root();
+    with_ids.args(["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "true"]);
+    program::output(&mut with_ids).await.map(drop).map_err(Error::NoSubordinateIds)
+}
+
+pub(crate) async fn check() -> Result {
+    check_namespaces().await?;
+    let mut scope = program::command("env");
+    program::output(scope.args(IN_SCOPE).arg("true")).await.map(drop).map_err(Error::NoSession)
+}
+
+/// Whether the guests must be emulated. Says why.
+pub(crate) fn lacks_kvm() -> bool {
+    let Err(cause) = File::options().read(true).write(true).open("/dev/kvm") else { return false };
+    let reason = match cause.kind() {
+        ErrorKind::NotFound => "this machine has no /dev/kvm".to_owned(),
+        ErrorKind::PermissionDenied => {
+            "you may not open /dev/kvm (join the group kvm, and log in again)".to_owned()
+        }
+        _ => format!("/dev/kvm does not open ({cause})"),
+    };
+    say(&format!("warning: {reason}, so QEMU emulates the guests, and each needs minutes to boot"));
+    true
+}

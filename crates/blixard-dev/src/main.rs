@@ -1,0 +1,121 @@
+//! `nix run .#dev`: runs a flake's VMs on a private node, without root and without installing anything.
+//!
+//! ```text
+//! main → watch, sandbox → node → container, ports, store, client → needs, home, machine, sources → program, error
+//! ```
+//! The node is a NixOS container with the ordinary module, in a user namespace. This program starts it, connects it to
+//! the machine's Nix and loopback address, and uses it through the `blixard` command. See docs/design/dev.md.
+
+mod client;
+mod container;
+mod error;
+mod home;
+mod machine;
+mod needs;
+mod node;
+mod ports;
+mod program;
+mod sandbox;
+mod sources;
+mod store;
+mod watch;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+
+use crate::client::Client;
+use crate::error::{Error, Result, say};
+use crate::home::Home;
+use crate::node::Template;
+
+/// Run this flake's VMs on this machine, and deploy again when a file is saved.
+///
+/// The VMs run on a private node that ends with this command. Their volumes and secrets are kept for the next run.
+#[derive(Debug, Parser)]
+#[command(
+    name = "nix run .#dev --",
+    bin_name = "nix run .#dev --",
+    args_conflicts_with_subcommands = true,
+    after_help = "Any other command is passed to `blixard`, for the running node:\n  nix run .#dev -- vm exec db\n  nix run .#dev -- secret set api-key < key.txt"
+)]
+struct Arguments {
+    /// Run only this VM. May be repeated.
+    #[arg(long, value_name = "VM")]
+    only: Vec<String>,
+    /// Delete the private node with its volumes and secrets, and exit.
+    #[arg(long, conflicts_with = "only")]
+    reset: bool,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a shell or a command in a fresh guest that has the current directory at /work, and discard the guest.
+    ///
+    /// The exit code is that of the command, or 125 if the guest could not be started.
+    Run {
+        /// The VM's name in the flake.
+        vm: String,
+        /// The program and its arguments, after `--`.
+        #[arg(last = true)]
+        command: Vec<String>,
+    },
+    #[command(external_subcommand)]
+    Blixard(Vec<OsString>),
+}
+
+/// Unlike 1, it is unlikely to be the status of a command in a guest.
+const FAILED: u8 = 125;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    ExitCode::from(Box::pin(run(Arguments::parse())).await.unwrap_or_else(|error| {
+        say(&error.report());
+        FAILED
+    }))
+}
+
+async fn run(arguments: Arguments) -> Result<u8> {
+    let flake = from_app("BLIXARD_DEV_FLAKE")?;
+    let home = Home::of(&flake)?;
+    match arguments.command {
+        Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
+        Some(Command::Run { vm, command }) => sandbox::run(template()?, &flake, &home, &vm, &command).await,
+        None if arguments.reset => home.reset().await.map(|()| 0),
+        None => watch::run(template()?, &flake, &home, &arguments.only).await.map(|()| 0),
+    }
+}
+
+fn template() -> Result<Template> {
+    Template::read(&from_app("BLIXARD_DEV_NODE")?)
+}
+
+fn from_app(variable: &'static str) -> Result<PathBuf> {
+    std::env::var_os(variable).map(PathBuf::from).ok_or(Error::NotFromApp(variable))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Option<Command> {
+        Arguments::try_parse_from(line.split(' ')).unwrap().command
+    }
+
+    #[test]
+    fn words_after_the_separator_belong_to_the_guest() {
+        let Some(Command::Run { vm, command }) = parse("dev run box -- make --reset") else { panic!() };
+        assert_eq!(vm, "box");
+        assert_eq!(command, ["make", "--reset"]);
+    }
+
+    #[test]
+    fn unknown_command_keeps_its_flags() {
+        let Some(Command::Blixard(words)) = parse("dev vm exec db -- ls -l") else { panic!() };
+        assert_eq!(words, ["vm", "exec", "db", "--", "ls", "-l"]);
+    }
+}

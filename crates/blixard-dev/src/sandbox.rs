@@ -1,0 +1,51 @@
+//! `run`: one command in a fresh guest, on a node of its own that is in memory.
+
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
+use std::process::Stdio;
+
+use crate::error::{Error, Result};
+use crate::home::{self, Home};
+use crate::node::{Deployment, Node, Site, Template, reference};
+use crate::program::{self, Interrupts};
+
+const INTERRUPTED: u8 = 130;
+/// A login shell sets the environment that the guest's configuration declares.
+const IN_WORK: &str =
+    r#"cd /work || exit 125; [ $# != 0 ] || set -- "$(getent passwd root | cut -d: -f7)" -l; exec "$@""#;
+
+pub(crate) async fn run(
+    template: Template,
+    flake: &Path,
+    home: &Home,
+    vm: &str,
+    command: &[String],
+) -> Result<u8> {
+    let mut interrupts = Interrupts::catch()?;
+    let work = std::env::current_dir().map_err(Error::file("find", Path::new(".")))?;
+    home::create_private(&home.runtime)?;
+    let directory = tempfile::tempdir_in(&home.runtime).map_err(Error::file("write to", &home.runtime))?;
+    let path = directory.path().to_owned();
+    let site =
+        Site { state: path.clone(), runtime: path, credentials: home.credentials.clone(), work: Some(work) };
+    let mut node = Node::prepare(template, site).await?;
+    let result = tokio::select! {
+        result = execute(&mut node, reference(flake, Some(vm)), command) => result,
+        () = interrupts.next() => Ok(INTERRUPTED),
+    };
+    node.kill().await;
+    result
+}
+
+async fn execute(node: &mut Node, reference: String, command: &[String]) -> Result<u8> {
+    node.boot().await?;
+    if node.deploy(&[reference], std::future::pending()).await? != Deployment::Succeeded {
+        return Err(Error::Guest);
+    }
+    let vm = node.client.vms().await?.vms.pop().ok_or(Error::Guest)?;
+    let mut exec = node.client.command();
+    exec.args(["vm", "exec", &vm.id]);
+    exec.args((io::stdin().is_terminal() && io::stdout().is_terminal()).then_some("--tty"));
+    exec.args(["--", "sh", "-lc", IN_WORK, "sh"]).args(command).stdin(Stdio::inherit());
+    exec.status().await.map(program::exit_code).map_err(program::failed("blixard vm exec"))
+}

@@ -1,0 +1,81 @@
+//! Notices that a file of the flake has been saved.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use walkdir::WalkDir;
+
+use crate::program;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+/// A large tree is read less often, so that watching takes at most this fraction of a core.
+const IDLE_FACTOR: u32 = 30;
+
+/// The size and the time of change of each file that Nix would see.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Sources(BTreeMap<PathBuf, (u64, i64, i64)>);
+
+impl Sources {
+    pub(crate) async fn read(flake: &Path) -> Self {
+        let state = |path: PathBuf| {
+            let file = path.symlink_metadata().ok().filter(|file| !file.is_dir())?;
+            Some((path, (file.len(), file.ctime(), file.ctime_nsec())))
+        };
+        Self(files(flake).await.into_iter().filter_map(state).collect())
+    }
+
+    pub(crate) async fn changed(&self, flake: &Path) {
+        let mut pause = INTERVAL;
+        loop {
+            sleep(pause).await;
+            let begun = Instant::now();
+            if Self::read(flake).await != *self {
+                return;
+            }
+            pause = (begun.elapsed() * IDLE_FACTOR).clamp(INTERVAL, INTERVAL * 10);
+        }
+    }
+}
+
+async fn files(flake: &Path) -> Vec<PathBuf> {
+    let mut git = program::command("git");
+    // `:/` is the whole repository, which Nix copies also for a flake in a subdirectory.
+    match program::output(git.arg("-C").arg(flake).args(["ls-files", "-z", "--recurse-submodules", ":/"]))
+        .await
+    {
+        Ok(names) => names.split(|byte| *byte == 0).map(|name| flake.join(OsStr::from_bytes(name))).collect(),
+        Err(_) => {
+            let is_visible = |entry: &walkdir::DirEntry| {
+                entry.depth() == 0 || !entry.file_name().as_bytes().starts_with(b".")
+            };
+            WalkDir::new(flake)
+                .into_iter()
+                .filter_entry(is_visible)
+                .flatten()
+                .map(walkdir::DirEntry::into_path)
+                .collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn saved_file_is_a_change_and_an_editors_swap_file_is_not() {
+        let flake = tempfile::tempdir().unwrap();
+        let flake = flake.path();
+        std::fs::write(flake.join("web.nix"), "{ }").unwrap();
+        let before = Sources::read(flake).await;
+        std::fs::write(flake.join(".web.nix.swp"), "").unwrap();
+        assert_eq!(Sources::read(flake).await, before);
+        std::fs::write(flake.join("web.nix"), "{ a = 1; }").unwrap();
+        assert_ne!(Sources::read(flake).await, before);
+    }
+}

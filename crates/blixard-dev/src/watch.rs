@@ -1,0 +1,78 @@
+//! The edit loop: deploys, prints the addresses, follows the logs, and begins again when a file is saved.
+
+use std::path::Path;
+
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::error::{Result, say};
+use crate::home::Home;
+use crate::node::{Deployment, Node, Site, Template, reference};
+use crate::program::Interrupts;
+use crate::sources::Sources;
+
+pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[String]) -> Result {
+    let _lock = home.lock()?;
+    let mut interrupts = Interrupts::catch()?;
+    let Home { state, runtime, credentials } = home;
+    let site =
+        Site { state: state.clone(), runtime: runtime.clone(), credentials: credentials.clone(), work: None };
+    let mut node = Node::prepare(template, site).await?;
+    say(&format!("starting a private node in {}", state.display()));
+    let mut result = Ok(());
+    tokio::select! {
+        booted = node.boot() => booted?,
+        () = interrupts.next() => return Ok(()),
+    }
+    tokio::select! {
+        failed = serve(&mut node, flake, only) => result = failed,
+        () = interrupts.next() => {}
+    }
+    say("shutting the VMs down; press Ctrl-C to kill them");
+    tokio::select! {
+        () = node.stop() => {}
+        () = interrupts.next() => {}
+    }
+    result
+}
+
+async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
+    let mut arguments: Vec<_> = only.iter().map(|vm| reference(flake, Some(vm))).collect();
+    if only.is_empty() {
+        arguments = vec![reference(flake, None), "--prune".to_owned()];
+    }
+    // The node has one flake, whose ID changes with `git init` or a `blixard.name`.
+    arguments.push("--take-over".to_owned());
+    let client = Client { socket: node.client.socket.clone() };
+    loop {
+        let sources = Sources::read(flake).await;
+        let begun = Instant::now();
+        let deployment = node.deploy(&arguments, sources.changed(flake)).await?;
+        if deployment != Deployment::Abandoned {
+            report(node, &deployment).await?;
+            let logs = async {
+                client.follow_logs(begun.elapsed()).await?;
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = sources.changed(flake) => {}
+                failed = logs => return failed,
+                error = node.ended() => return Err(error),
+            }
+        }
+        say("\na file has changed; deploying again");
+    }
+}
+
+async fn report(node: &Node, deployment: &Deployment) -> Result {
+    say("");
+    for line in node.client.vms().await?.addresses(&node.network.forwarded) {
+        say(&line);
+    }
+    say(if *deployment == Deployment::Failed {
+        "the deployment has failed; save a file to try again. For a hint's command, type `nix run .#dev --` in place of `blixard`."
+    } else {
+        "watching the flake's files; Ctrl-C stops the VMs. `nix run .#dev -- vm list` and other commands reach this node."
+    });
+    Ok(())
+}
