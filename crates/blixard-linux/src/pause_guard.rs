@@ -8,6 +8,10 @@ use blixard_core::ports::sandbox::{Access, Input, Limits, Network, SandboxedProg
 /// Shorter than the time after which a guard resumes the guest.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(8);
 
+pub(crate) fn too_long() -> std::io::Error {
+    std::io::Error::other(format!("it would be paused for more than {} s", PAUSE_MAX.as_secs()))
+}
+
 /// A shell script with one argument, whose standard input is a connection to the hypervisor.
 pub(crate) fn guard(script: &str, argument: &str, connection: Input) -> SandboxedProgram {
     SandboxedProgram {

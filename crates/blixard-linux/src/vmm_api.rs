@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::control_socket;
-use crate::pause_guard::{PAUSE_MAX, guard};
+use crate::pause_guard::{PAUSE_MAX, guard, too_long};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// cloud-hypervisor describes the whole VM with its state.
@@ -200,8 +200,6 @@ impl Guest {
             self.call(Call::Pause).await?;
             self.run_paused(work).await
         };
-        let too_long =
-            || io::Error::other(format!("it would be paused for more than {} s", PAUSE_MAX.as_secs()));
         let result = timeout(PAUSE_MAX, paused).await.unwrap_or_else(|_| Err(too_long()));
         if let Err(error) = self.call(Call::Resume).await {
             drop(guard.await);

@@ -5,6 +5,7 @@ mod changes;
 
 use std::io;
 use std::os::fd::AsFd as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
 use super::{Qmp, QmpSession};
-use crate::pause_guard::{PAUSE_MAX, guard};
+use crate::pause_guard::{PAUSE_MAX, guard, too_long};
 
 /// The name of a job, its target node and its file descriptor, before the number of the disk.
 const PREFIX: &str = "blixard-copy-";
@@ -30,6 +31,7 @@ const BUFFER_BYTES: u64 = 1 << 20;
 const BUSY_IDLE_MAX: Duration = Duration::from_millis(100);
 /// Longer than the longest pause.
 const TIMEOUT: Duration = Duration::from_secs(20);
+const RESUME_TIMEOUT: Duration = Duration::from_mins(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
@@ -89,14 +91,19 @@ impl Mirrors for QmpMirrors {
         let mut seals = self.seals.lock().unwrap_or_else(PoisonError::into_inner);
         while seals.try_join_next().is_some() {}
         seals.spawn(async move {
-            drop(
-                sender.send(
-                    qmp.call(guest, TIMEOUT, async move |session| {
-                        session.seal(count, meanwhile, sandbox).await
-                    })
-                    .await,
-                ),
-            );
+            let may_be_paused = Arc::new(AtomicBool::new(false));
+            let flag = Arc::clone(&may_be_paused);
+            let result = qmp
+                .call(guest.clone(), TIMEOUT, async move |session| {
+                    session.seal(count, meanwhile, sandbox, flag).await
+                })
+                .await;
+            // A `stop` that waits for a slow disk takes effect even after its connection has ended, and the `cont` that
+            // was queued behind it is dropped.
+            if may_be_paused.load(Ordering::Relaxed) {
+                drop(qmp.call(guest, RESUME_TIMEOUT, QmpSession::resume).await);
+            }
+            drop(sender.send(result));
         });
         Box::pin(async {
             sealed.await.unwrap_or_else(|lost| Err(HypervisorError::Failed { reason: lost.to_string() }))
@@ -269,12 +276,13 @@ impl QmpSession {
         count: usize,
         meanwhile: Option<InPause>,
         sandbox: Arc<dyn Sandbox>,
+        may_be_paused: Arc<AtomicBool>,
     ) -> io::Result<()> {
         // One mirror ends at one instant by itself.
         if count == 1 && meanwhile.is_none() {
             self.complete(count).await?;
         } else if self.is_running().await? {
-            return self.seal_in_pause(count, meanwhile, &*sandbox).await;
+            return self.seal_in_pause(count, meanwhile, &*sandbox, &may_be_paused).await;
         } else {
             self.complete_while_paused(count, meanwhile).await?;
         }
@@ -290,6 +298,7 @@ impl QmpSession {
         count: usize,
         meanwhile: Option<InPause>,
         sandbox: &dyn Sandbox,
+        may_be_paused: &AtomicBool,
     ) -> io::Result<()> {
         let started = Notify::new();
         let mut output = |_: &[u8]| started.notify_one();
@@ -304,14 +313,15 @@ impl QmpSession {
             }
             () = started.notified() => {}
         }
+        may_be_paused.store(true, Ordering::Relaxed);
         let stopped = self.execute::<IgnoredAny>("stop").await;
         let completed = async { stopped.and(self.complete_while_paused(count, meanwhile).await) };
-        let completed =
-            tokio::time::timeout(PAUSE_MAX, completed).await.unwrap_or_else(|late| Err(late.into()));
+        let completed = tokio::time::timeout(PAUSE_MAX, completed).await.unwrap_or_else(|_| Err(too_long()));
         if let Err(error) = self.resume().await {
             drop(guard.await);
             return Err(error);
         }
+        may_be_paused.store(false, Ordering::Relaxed);
         completed?;
         self.remove_mirrors().await?;
         // Otherwise the guard would be killed, which systemd logs as a failure.

@@ -4,6 +4,8 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use blixard_core::ports::mirror::Mirrors as _;
+use blixard_core::ports::sandbox::{Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink};
 use blixard_fakes::hypervisor::contract;
 use blixard_types::unit::RunUnitName;
 use tokio::net::UnixListener;
@@ -170,4 +172,42 @@ async fn seal_that_fails_still_resumes_the_guest() {
         let (result, commands) = seal(end, resumes_early).await;
         assert!(result.is_err() && commands.ends_with(" cont"), "{result:?} after {commands}");
     }
+}
+
+/// A guard that starts, and then ends without resuming the guest.
+#[derive(Debug)]
+struct IdleGuard;
+
+impl Sandbox for IdleGuard {
+    fn run<'a>(
+        &'a self,
+        _: SandboxedProgram,
+        stderr: StderrSink<'a>,
+    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
+        Box::pin(async move {
+            stderr(b".");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            Err(SandboxError::Lost { reason: String::new() })
+        })
+    }
+}
+
+#[tokio::test]
+async fn guest_resumes_although_the_connection_of_its_pause_has_failed() {
+    let is_paused = Arc::new(AtomicBool::new(false));
+    let paused = Arc::clone(&is_paused);
+    let has_lost_one = AtomicBool::new(false);
+    let machine = Machine::serving(move |command| match command {
+        "query-status" => r#"{"return": {"status": "running"}}"#.to_owned(),
+        "cont" if !has_lost_one.swap(true, Relaxed) => "lost".to_owned(),
+        "stop" | "cont" => {
+            paused.store(command == "stop", Relaxed);
+            DONE.to_owned()
+        }
+        _ => DONE.to_owned(),
+    });
+    let mirrors = QmpMirrors::new(machine.qmp.clone(), Arc::new(IdleGuard));
+    let error = mirrors.seal(machine.guest.clone(), 2, None).await.unwrap_err();
+    assert!(!error.to_string().contains("guards the pause"), "{error}");
+    assert!(!is_paused.load(Relaxed));
 }

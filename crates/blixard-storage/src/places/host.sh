@@ -50,7 +50,8 @@ freeze() {
     read -r || exit 0
     echo "$EPOCHSECONDS"
     for step in "${steps[@]}"; do eval "$step"; done
-    echo >&0
+    # If the daemon has stopped waiting, it knows the reason.
+    echo >&0 || exit 0
     echo "$EPOCHSECONDS"
 }
 

@@ -184,7 +184,8 @@ pub(super) fn survey(path: &Path, is_share: bool, others: &[String]) -> io::Resu
 
 /// Splits the file systems and subvolumes inside a directory into the administrator's snapshots and the first other one.
 fn classify(real: &Path, kind: &str, inside: &[PathBuf]) -> (BTreeSet<String>, Option<String>) {
-    let mut preserved: BTreeSet<String> = (kind == "zfs").then(|| ZFS_CONTROL.to_owned()).into_iter().collect();
+    let mut preserved: BTreeSet<String> =
+        (kind == "zfs").then(|| ZFS_CONTROL.to_owned()).into_iter().collect();
     if inside.iter().any(|path| path.starts_with(real.join(ADMIN_SNAPSHOTS))) {
         preserved.insert(ADMIN_SNAPSHOTS.to_owned());
     }
