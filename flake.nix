@@ -76,6 +76,10 @@
           path = ./templates/default;
           description = "One VM on one node";
         };
+        app = {
+          path = ./templates/app;
+          description = "An application with a database and a test, without a host";
+        };
         fleet = {
           path = ./templates/fleet;
           description = "A cluster of three nodes, and its VMs";

@@ -47,7 +47,7 @@ let
       ) outputs.nixosConfigurations;
     in
     {
-      derivations = machines ++ lib.attrValues (outputs.microvms or { });
+      derivations = machines ++ lib.attrValues outputs.checks.x86_64-linux;
       app = outputs.apps.${system}.deploy;
     };
 

@@ -15,7 +15,7 @@ in
     `mkMicrovms { } { web = { imports = [ blixard.vmProfiles.web ]; }; }`
 
     The first argument accepts `nixpkgs` (default: Blixard's), `system` (default: "x86_64-linux"),
-    `modules` (added to every VM), `specialArgs` and `sharePackages`.
+    `modules` (added to every VM), `specialArgs` and `sharePackages`. Every module can take the argument `blixard`.
 
     With `sharePackages = true`, the VMs that set no `nixpkgs.*` option of their own use one package set. Such options
     in `modules` must then be the same for every VM.
@@ -33,7 +33,8 @@ in
       machine =
         name: ownModules:
         nixpkgs.lib.nixosSystem {
-          inherit system specialArgs;
+          inherit system;
+          specialArgs = { blixard = self; } // specialArgs;
           # By default, errors locate inline modules in the flake.nix of nixpkgs. These wrappers replace the default
           # ones, because another level of imports would reorder list options, such as a guest's disks.
           modulesLocation = null;
@@ -72,7 +73,7 @@ in
   };
 
   /**
-    `apps.<system>.deploy` for a flake with VMs: `apps = blixard.lib.deployApps self;`
+    `apps.<system>.deploy` and, on Linux, `apps.<system>.dev` for a flake with VMs: `apps = blixard.lib.deployApps self;`
 
     Arguments after `--` are passed on to `blixard deploy`: `nix run .#deploy -- --show-trace`. In the flake's own directory, the app deploys that directory, which keeps its
     source ID across changes. Elsewhere it deploys the flake's copy in the store, never a different flake in the current directory.
@@ -83,32 +84,46 @@ in
     flake:
     assert lib.assertMsg (flake ? microvms || flake ? blixard.microvmNix || flake ? blixard.cluster)
       "deployApps: the flake has neither the output `microvms` nor `blixard.microvmNix`, so there is nothing to deploy";
-    lib.genAttrs clientSystems (system: {
-      deploy = {
-        type = "app";
-        program = lib.getExe (
-          nixpkgs.legacyPackages.${system}.writeShellApplication {
-            name = "deploy";
-            runtimeInputs = [ self.packages.${system}.default ];
-            text = ''
-              # Search the parent directories for flake.nix, as Nix does.
-              dir=$PWD
-              while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir=''${dir%/*}; done
-              if [[ ! -f $dir/flake.nix || $(<"$dir/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
-                export BLIXARD_FLAKE=path:${flake}
-              fi
-              others=()
-              for argument; do
-                if [[ $argument != --apply-policy ]]; then others+=("$argument"); fi
-              done
-              if ((''${#others[@]} < $#)); then
-                exec blixard cluster apply "''${BLIXARD_FLAKE:-.}" "''${others[@]}"
-              fi
-              exec blixard deploy "$@"
-            '';
-          }
-        );
-        meta.description = "Deploy the VMs of this flake";
-      };
-    });
+    lib.genAttrs clientSystems (
+      system:
+      import ./apps.nix {
+        inherit nixpkgs flake system;
+        blixard = self;
+      }
+    );
+
+  /**
+    Makes `nix flake check` build the flake's VMs and check its policy: `checks = blixard.lib.deployChecks self;`
+
+    Each VM is `checks.<system>.vm-<name>`, and `blixard.cluster` is `checks.<system>.policy`.
+  */
+  deployChecks =
+    flake:
+    let
+      vms = import ./vms.nix { inherit lib; } flake { };
+      check =
+        system: name: value:
+        nixpkgs.legacyPackages.${system}.writeText name (builtins.toJSON value);
+    in
+    lib.genAttrs (lib.filter (lib.hasSuffix "-linux") clientSystems) (
+      system:
+      lib.mapAttrs' (
+        name: vm: lib.nameValuePair "vm-${name}" (check system "vm-${name}.json" { inherit (vm) runner spec; })
+      ) (lib.filterAttrs (_: vm: vm.system == system) vms)
+      // lib.optionalAttrs (flake ? blixard.cluster) {
+        policy = check system "policy.json" (self.lib.mkCluster flake.blixard.cluster);
+      }
+    );
+
+  /**
+    A NixOS test that deploys the flake's VMs to one machine, restarts each, and then runs `testScript`.
+
+    `checks.x86_64-linux.default = mkTest self { testScript = ''machine.succeed("curl --fail localhost:8080")''; };`
+
+    It also accepts `secrets`, `only`, `guestModules` and `machineModules`. See docs/manual/testing.md.
+  */
+  mkTest = import ./local/test.nix {
+    inherit nixpkgs;
+    blixard = self;
+  };
 }

@@ -17,5 +17,6 @@ assert lib.assertMsg (refusals == [ ]) (lib.concatLines refusals);
     _: machine: machine.config.system.build.toplevel.drvPath
   ) outputs.nixosConfigurations or { };
   app = if outputs ? apps then outputs.apps.x86_64-linux.deploy.program else null;
+  checks = lib.mapAttrs (_: check: check.drvPath) outputs.checks.x86_64-linux or { };
   cluster = outputs.blixard.cluster or null;
 }

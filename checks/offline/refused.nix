@@ -309,7 +309,18 @@ in
     placement.onPartition = "keep";
     volumes = [ (volume // { kind = "shared"; }) ];
   } "blixard.vm.placement.onPartition: a VM that keeps running";
-  two-gigabytes = ofGuest { memory = 2048; } "blixard.vm.memory: QEMU hangs";
+  two-gigabytes = ofGuestModule { microvm.mem = 2048; } "blixard.vm.memory: QEMU hangs";
+  memory-without-unit = ofGuest { memory = 2; } "blixard.vm.memory: 2 means 2 MiB";
+  root-of-a-host = ofGuestModule {
+    fileSystems."/" = {
+      device = "/dev/disk/by-uuid/0b1c";
+      fsType = "ext4";
+    };
+  } "Do not import a host's hardware-configuration.nix";
+  reserved-database = ofGuestModule {
+    imports = [ blixard.vmProfiles.database ];
+    blixard.profiles.database.databases.postgres = { };
+  } "is reserved or invalid";
   two-gigabytes-with-unit = ofGuest { memory = "2GiB"; } "blixard.vm.memory: QEMU hangs";
   device-for-another-hypervisor = ofGuest {
     hypervisor = "firecracker";
@@ -446,6 +457,21 @@ in
   error-in-an-inline-guest = {
     value = (blixard.lib.mkMicrovms { } { site.blixard.vm.memory = true; }).site.drvPath;
     expectedError = "In `microvms.site': true";
+  };
+  module-in-place-of-a-runner = {
+    value = (blixard.lib.deployChecks { microvms.web.services.nginx.enable = true; }).x86_64-linux;
+    expectedError = "write `microvms = blixard.lib.mkMicrovms";
+  };
+  checked-policy = {
+    value = (blixard.lib.deployChecks { blixard.cluster.users.admin = { }; }).x86_64-linux.policy.drvPath;
+    expectedError = "the user admin is built in";
+  };
+  test-of-a-service-that-never-starts = {
+    value =
+      (blixard.lib.mkTest {
+        microvms = blixard.lib.mkMicrovms { } { web.systemd.services.app.script = "sleep infinity"; };
+      } { }).drvPath;
+    expectedError = "nothing starts systemd.services.app";
   };
   nothing-to-deploy = {
     value = (blixard.lib.deployApps { }).x86_64-linux.deploy.program;

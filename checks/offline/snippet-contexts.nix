@@ -15,6 +15,8 @@ in
   "docs/manual/dashboard.md".host.security.acme.acceptTerms = true;
   # With dhcpcd, NixOS warns about the bridge.
   "docs/manual/install.md".host.networking.useDHCP = false;
+  # The page says that these blocks are in flake.nix.
+  "docs/manual/monitoring.md".scope = { inherit blixard; };
   "docs/manual/plain-microvm-nix.md".outputs.nixosConfigurations = {
     web = lib.nixosSystem {
       system = "x86_64-linux";
@@ -40,4 +42,5 @@ in
   };
   "docs/manual/shares.md".guest = plain;
   "docs/manual/storage.md".guest.system.stateVersion = lib.mkDefault "26.05";
+  "docs/manual/testing.md".outputs.microvms = blixard.lib.mkMicrovms { } { web = blixard.vmProfiles.web; };
 }

@@ -33,24 +33,30 @@ let
       code = lib.replaceStrings (map (name: "./${name}") names) (map (
         name: ''files."${name}"''
       ) names) block.code;
+      # A whole module names its own arguments.
+      isWhole = lib.hasPrefix "{" (lib.trim code);
       scope = {
-        inherit blixard nixpkgs files;
+        inherit files;
       }
       // contexts.${page}.scope or { }
-      // arguments;
+      // lib.optionalAttrs (!isWhole) arguments;
       source = ''
         { ${lib.concatStringsSep ", " (lib.attrNames scope)} }:
-        ${if lib.hasPrefix "{" (lib.trim code) then code else "{\n${code}\n}"}
+        ${if isWhole then code else "{\n${code}\n}"}
       '';
     in
     import (builtins.toFile "snippet.nix" source) scope;
 
+  # The body of a module has only what the module system passes: `blixard` in a guest, but not on a host.
   moduleOf =
     page: block:
-    { config, pkgs, ... }:
+    { config, pkgs, ... }@passed:
     {
-      imports = [ (valueOf page block { inherit config lib pkgs; }) ];
+      imports = [
+        (valueOf page block ({ inherit config lib pkgs; } // builtins.intersectAttrs { blixard = null; } passed))
+      ];
     };
+  inFlake = { inherit blixard nixpkgs; };
   runnersOf = modules: blixard.lib.mkMicrovms { modules = [ sharedPackages ] ++ modules; };
   flakeOutputs = makeOutputs: evaluateOutputs (lib.fix (self: makeOutputs self // { outPath = blixard; }));
 
@@ -61,7 +67,7 @@ let
       evaluateOutputs { microvms = runnersOf [ context ] { web = moduleOf page block; }; };
     vms =
       page: block: context:
-      evaluateOutputs { microvms = runnersOf [ context ] (valueOf page block { }); };
+      evaluateOutputs { microvms = runnersOf [ context ] (valueOf page block inFlake); };
     host =
       page: block: context:
       (host [
@@ -71,7 +77,7 @@ let
       ]).config.system.build.toplevel.drvPath;
     outputs =
       page: block: context:
-      flakeOutputs (self: lib.recursiveUpdate context (valueOf page block { inherit self; }));
+      flakeOutputs (self: lib.recursiveUpdate context (valueOf page block (inFlake // { inherit self; })));
     flake =
       page: block: _:
       let

@@ -1,5 +1,5 @@
 # The script of each NixOS test, after the type hints that the test driver puts before it for `ty` and `ruff`.
-{ nixpkgs, blixard, ... }:
+{ nixpkgs, blixard, ... }@inputs:
 let
   inherit (nixpkgs) lib;
   hints = builtins.readFile (nixpkgs + "/nixos/lib/test-script-prepend.py");
@@ -12,4 +12,9 @@ let
     in
     hints + lib.concatMapStrings declare machines + test.config.testScript;
 in
-lib.mapAttrs typedScript (lib.filterAttrs (name: _: lib.hasPrefix "vm-" name) blixard.checks.x86_64-linux)
+lib.mapAttrs typedScript (
+  lib.filterAttrs (name: _: lib.hasPrefix "vm-" name) blixard.checks.x86_64-linux
+  // {
+    template-app = (import (blixard + "/checks/template.nix") { inherit (inputs) nixpkgs microvm blixard; } "app").checks.x86_64-linux.default;
+  }
+)

@@ -16,9 +16,13 @@
       nixpkgs,
       blixard,
     }:
+    let
+      # Lets a VM's file use this flake's packages.
+      specialArgs = { inherit self; };
+    in
     {
       # `nix run .#deploy` on a machine with Blixard, then `blixard vm list` and `curl localhost:8080`.
-      microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } {
+      microvms = blixard.lib.mkMicrovms { inherit nixpkgs specialArgs; } {
         # With a file for each VM, an edit evaluates only that VM.
         web.imports = [
           blixard.vmProfiles.web
@@ -26,6 +30,8 @@
         ];
       };
       apps = blixard.lib.deployApps self;
+      # `nix flake check` builds the VMs.
+      checks = blixard.lib.deployChecks self;
       # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.
       # blixard.name = "infra";
 

@@ -8,6 +8,8 @@
     blixard.url = "git+file:///path/to/blixard";
     # If your branch has Rust 1.95 or newer (nixos-25.11 does not), this avoids a second nixpkgs:
     # blixard.inputs.nixpkgs.follows = "nixpkgs";
+    # For ./new-machine.nix:
+    # disko = { url = "github:nix-community/disko"; inputs.nixpkgs.follows = "nixpkgs"; };
   };
 
   outputs =
@@ -15,9 +17,12 @@
       self,
       nixpkgs,
       blixard,
-    }:
+      ...
+    }@inputs:
     let
       inherit (nixpkgs) lib;
+      # Lets a VM's file use this flake's packages.
+      specialArgs = { inherit self; };
       machine =
         name: roles:
         lib.nixosSystem {
@@ -26,6 +31,7 @@
             # The machine's existing configuration. Run once on each: `cp /etc/nixos/*.nix machines/NAME/`.
             (./machines + "/${name}/configuration.nix")
             blixard.nixosModules.blixard
+            (inputs.disko.nixosModules.disko or { })
             ./blixard.nix
             {
               # Overrides that configuration, because the other nodes connect to this name.
@@ -40,7 +46,7 @@
         };
     in
     {
-      microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } {
+      microvms = blixard.lib.mkMicrovms { inherit nixpkgs specialArgs; } {
         # With a file for each VM, an edit evaluates only that VM.
         web.imports = [
           blixard.vmProfiles.web
@@ -52,6 +58,8 @@
         ];
       };
       apps = blixard.lib.deployApps self;
+      # `nix flake check` builds the VMs.
+      checks = blixard.lib.deployChecks self;
       # With a name of its own, every clone of this flake deploys the same VMs, from any machine or path.
       # blixard.name = "infra";
       # For HTTPS, read Let's Encrypt's terms, uncomment this, and run `blixard cluster apply`.

@@ -33,5 +33,7 @@
       # The configurations to deploy. They need no changes.
       blixard.microvmNix = [ "web" ];
       apps = blixard.lib.deployApps self;
+      # `nix flake check` builds the VMs.
+      checks = blixard.lib.deployChecks self;
     };
 }

@@ -22,6 +22,7 @@ in
       (volume "second" // (if isRenamed then rename else { }))
     ];
     volumesWithFixedOwners = builtins.catAttrs "name" volumes;
+    generatedSecrets.key = { };
     update.rollbackData = true;
     backup.to = "local";
     backup.schedule = null;

@@ -59,6 +59,9 @@ with subtest("a renamed VM and volume keep their data, snapshots and backups"):
     machine.succeed("blixard backup create ledger && blixard backup create ledger")
     machine.succeed("blixard backup list ledger | grep pinned")
 
+with subtest("all these deployments have generated one value of the secret"):
+    machine.succeed("blixard secret list | grep -E '^default/key +1 '")
+
 with subtest("a VM waits for a replaced image until that is accepted"):
     image = "/var/lib/blixard/vms/default/ledger/first.img"
     machine.succeed(f"blixard vm stop ledger && cp {image} /root/moved.img && rm {image} && cp /root/moved.img {image}")

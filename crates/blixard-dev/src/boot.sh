@@ -13,8 +13,8 @@ next() {
 scope() {
     cgroup=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)
     export cgroup
-    mkdir "$cgroup"/{keeper,node}
-    echo 0 >"$cgroup/keeper/cgroup.procs"
+    mkdir "$cgroup"/{supervisor,node}
+    echo 0 >"$cgroup/supervisor/cgroup.procs"
     for controller in $(<"$cgroup/cgroup.controllers"); do
         echo "+$controller" >"$cgroup/cgroup.subtree_control"
     done

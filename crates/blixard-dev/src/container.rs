@@ -38,7 +38,7 @@ pub(crate) struct Layout<'a> {
 
 pub(crate) struct Container {
     /// The parent of the container's first process. If it is killed, so is the whole container.
-    keeper: Child,
+    supervisor: Child,
     /// That first process's ID on the machine.
     pub(crate) init: u32,
     log: PathBuf,
@@ -72,18 +72,18 @@ impl Container {
         command.arg(system).arg(root).arg(if is_volatile { "memory" } else { "disk" });
         command.args(mounts.into_iter().flat_map(Mount::words)).stdout(Stdio::piped());
         command.stderr(File::create(&log).map_err(Error::file("create", &log))?);
-        let mut keeper = command.spawn().map_err(program::failed("systemd-run"))?;
+        let mut supervisor = command.spawn().map_err(program::failed("systemd-run"))?;
         let mut line = String::new();
-        if let Some(output) = keeper.stdout.take() {
+        if let Some(output) = supervisor.stdout.take() {
             BufReader::new(output).read_line(&mut line).await.map_err(program::failed("unshare"))?;
         }
         let init = line.trim().parse().map_err(|_| failure("did not start", &log))?;
-        Ok(Self { keeper, init, log })
+        Ok(Self { supervisor, init, log })
     }
 
-    /// Completes when the container ends, with the error for the case that nobody has asked for that.
+    /// Completes when the container ends, with the error to report if that was not requested.
     pub(crate) async fn ended(&mut self) -> Error {
-        let _ = self.keeper.wait().await;
+        let _ = self.supervisor.wait().await;
         failure("has stopped", &self.log)
     }
 
@@ -107,10 +107,10 @@ impl Container {
 
     /// Sends a signal to the first process, and waits for the container's end.
     pub(crate) async fn end_with(&mut self, signal: &str) {
-        if matches!(self.keeper.try_wait(), Ok(None)) {
+        if matches!(self.supervisor.try_wait(), Ok(None)) {
             let mut kill = program::command("kill");
             if program::output(kill.args(["-s", signal, &self.init.to_string()])).await.is_ok() {
-                let _ = self.keeper.wait().await;
+                let _ = self.supervisor.wait().await;
             }
         }
     }

@@ -61,10 +61,11 @@ impl Error {
             Self::NotRunning => "start `nix run .#dev` in another terminal",
             Self::Policy => "run `blixard cluster apply` for a real cluster",
             Self::Node { .. } => "`nix run .#dev -- --reset` deletes the node's state",
-            Self::Guest => {
-                "this guest has no stored secrets; use `blixard.vm.generatedSecrets`, or `blixard.vm.credentials` as docs/manual/dev.md describes"
-            }
-            Self::Network(_) | Self::NoFreePort(_) | Self::File { .. } | Self::Program { .. } => return None,
+            Self::Guest
+            | Self::Network(_)
+            | Self::NoFreePort(_)
+            | Self::File { .. }
+            | Self::Program { .. } => return None,
         })
     }
 

@@ -62,8 +62,9 @@ impl Template {
     }
 }
 
-/// Where a node keeps its files.
+/// Where a node has its flake and its files.
 pub(crate) struct Site {
+    pub(crate) flake: PathBuf,
     pub(crate) state: PathBuf,
     pub(crate) runtime: PathBuf,
     pub(crate) credentials: PathBuf,
@@ -203,7 +204,7 @@ impl Node {
         loop {
             let mut command = self.client.command();
             // Standard output is for the guests' logs and commands.
-            command.arg("deploy").args(arguments).stdout(std::io::stderr());
+            command.current_dir(&self.site.flake).arg("deploy").args(arguments).stdout(std::io::stderr());
             let mut deploy = command.spawn().map_err(program::failed("blixard deploy"))?;
             let needed = loop {
                 let status = tokio::select! {
@@ -245,10 +246,11 @@ impl Node {
     }
 }
 
-/// The reference to a VM of the flake, or to all of them.
+/// The reference to a VM of the flake, or to all of them. It is relative, because Nix reads `#` and `?` in a path as syntax.
 pub(crate) fn reference(flake: &Path, vm: Option<&str>) -> String {
-    let scheme = if flake.starts_with(blixard_types::STORE_DIR) { "path:" } else { "" };
-    format!("{scheme}{}{}", flake.display(), vm.map(|vm| format!("#{vm}")).unwrap_or_default())
+    let is_in_store = flake.starts_with(blixard_types::STORE_DIR);
+    let directory = if is_in_store { format!("path:{}", flake.display()) } else { ".".to_owned() };
+    directory + &vm.map(|vm| format!("#{vm}")).unwrap_or_default()
 }
 
 #[cfg(test)]

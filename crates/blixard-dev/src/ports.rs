@@ -98,18 +98,18 @@ fn choose(
 /// only if what is sent to it arrives.
 fn is_free(port: Port) -> bool {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.number));
-    let patience = Duration::from_millis(200);
+    let timeout = Duration::from_millis(200);
     let arrives = || -> std::io::Result<()> {
         match port.protocol {
             Protocol::Tcp => {
                 let listener = TcpListener::bind(address)?;
                 listener.set_nonblocking(true)?;
-                let _client = TcpStream::connect_timeout(&address, patience)?;
+                let _client = TcpStream::connect_timeout(&address, timeout)?;
                 listener.accept().map(drop)
             }
             Protocol::Udp => {
                 let socket = UdpSocket::bind(address)?;
-                socket.set_read_timeout(Some(patience))?;
+                socket.set_read_timeout(Some(timeout))?;
                 socket.send_to(&[], address)?;
                 socket.recv(&mut [0]).map(drop)
             }

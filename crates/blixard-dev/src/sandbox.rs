@@ -26,8 +26,13 @@ pub(crate) async fn run(
     home::create_private(&home.runtime)?;
     let directory = tempfile::tempdir_in(&home.runtime).map_err(Error::file("write to", &home.runtime))?;
     let path = directory.path().to_owned();
-    let site =
-        Site { state: path.clone(), runtime: path, credentials: home.credentials.clone(), work: Some(work) };
+    let site = Site {
+        flake: flake.to_owned(),
+        state: path.clone(),
+        runtime: path,
+        credentials: home.credentials.clone(),
+        work: Some(work),
+    };
     let mut node = Node::prepare(template, site).await?;
     let result = tokio::select! {
         result = execute(&mut node, reference(flake, Some(vm)), command) => result,

@@ -15,8 +15,13 @@ pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[S
     let _lock = home.lock()?;
     let mut interrupts = Interrupts::catch()?;
     let Home { state, runtime, credentials } = home;
-    let site =
-        Site { state: state.clone(), runtime: runtime.clone(), credentials: credentials.clone(), work: None };
+    let site = Site {
+        flake: flake.to_owned(),
+        state: state.clone(),
+        runtime: runtime.clone(),
+        credentials: credentials.clone(),
+        work: None,
+    };
     let mut node = Node::prepare(template, site).await?;
     say(&format!("starting a private node in {}", state.display()));
     let mut result = Ok(());

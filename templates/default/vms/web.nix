@@ -1,3 +1,4 @@
+# To use packages, begin this file with `{ pkgs, ... }:`.
 {
   blixard.vm = {
     memory = 768;

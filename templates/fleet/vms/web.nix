@@ -1,3 +1,4 @@
+# To use packages, begin this file with `{ pkgs, ... }:`.
 {
   # Port 8080 opens on every address of every host, including public ones.
   blixard.vm.ports.http = {

@@ -1,0 +1,57 @@
+# The apps `deploy` and `dev` of a user's flake, for one system.
+{
+  nixpkgs,
+  blixard,
+  flake,
+  system,
+}:
+let
+  inherit (nixpkgs) lib;
+  app = description: script: {
+    type = "app";
+    program = lib.getExe (nixpkgs.legacyPackages.${system}.writeShellApplication script);
+    meta = { inherit description; };
+  };
+  # Sets `dir` to this flake's directory, or to nothing if the app was started elsewhere.
+  findFlake = ''
+    # Search the parent directories for flake.nix, as Nix does.
+    dir=$PWD
+    while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir=''${dir%/*}; done
+    if [[ ! -f $dir/flake.nix || $(<"$dir/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
+      dir=
+    else
+      dir=''${dir:-/}
+    fi
+  '';
+  dev = import ./local/dev.nix { inherit nixpkgs blixard system; };
+in
+{
+  deploy = app "Deploy the VMs of this flake" {
+    name = "deploy";
+    runtimeInputs = [ blixard.packages.${system}.default ];
+    text = ''
+      ${findFlake}
+      if [[ -z $dir ]]; then export BLIXARD_FLAKE=path:${flake}; fi
+      others=()
+      for argument; do
+        if [[ $argument != --apply-policy ]]; then others+=("$argument"); fi
+      done
+      if ((''${#others[@]} < $#)); then
+        exec blixard cluster apply "''${BLIXARD_FLAKE:-.}" "''${others[@]}"
+      fi
+      exec blixard deploy "$@"
+    '';
+  };
+}
+// lib.optionalAttrs (lib.hasSuffix "-linux" system) {
+  dev = app "Run the VMs of this flake on this machine, without root" {
+    name = "dev";
+    runtimeInputs = dev.programs;
+    text = ''
+      ${findFlake}
+      BLIXARD_DEV_FLAKE=$(realpath "''${dir:-${flake}}")
+      export BLIXARD_DEV_FLAKE BLIXARD_DEV_NODE=${dev.node}
+      exec blixard-dev "$@"
+    '';
+  };
+}
