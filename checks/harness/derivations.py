@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 
 # These compile through a hook or a wrapper, although their stdenv has no compiler.
-ALSO_COMPILED = ("perl-*-env",)
+ALSO_COMPILED = ("perl-*-env", "python3-*-env")
 
 
 @dataclass(frozen=True)

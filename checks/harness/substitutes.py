@@ -54,6 +54,7 @@ PROGRAMS = {
     "libxslt-*": ["xsltproc"],
     "nftables-*": ["nftables"],
     "openssl-[0-9]*": ["openssl"],
+    "passt-*": ["passt"],
     "patch-*": ["patch"],
     "pebble-*": ["pebble"],
     "procps-*": ["procps"],
@@ -174,7 +175,10 @@ def util_linux(output: Output) -> Files:
             # A new system has nothing to import.
             "lib/systemd/system/lastlog2-import.service": Link("/dev/null"),
         }
-    return programs("util-linux", "util-linux-extra", "mount", "bsdutils", "login") | units_of(output, "util-linux")
+    files = programs("util-linux", "util-linux-extra", "mount", "bsdutils", "login") | units_of(output, "util-linux")
+    # The new root of `nix run .#dev` needs the links to the runtime too.
+    pivot = script('cp -a --remove-destination /usr /lib /lib64 "$1"\nexec "${0%/*}/../libexec/pivot_root" "$@"')
+    return files | {"bin/pivot_root": pivot, "libexec/pivot_root": Path("/usr/bin/pivot_root")}
 
 
 def nix(output: Output) -> Files:
@@ -277,6 +281,7 @@ def supervisor() -> Files:
 
 
 def python(output: Output) -> Files:
+    """Also an environment with packages: the runtime has those of Debian."""
     [version] = re.findall(r"-(3\.\d+)", output.derivation.name)
     return {f"bin/python{suffix}": Link("/usr/libexec/python3") for suffix in ("3", version)}
 
@@ -286,18 +291,20 @@ def remarshal() -> Files:
 
 
 def mounted(*names: str) -> Recipe:
-    return fixed(lambda: {f"bin/{name}": MOUNTED_PROGRAMS / name for name in names})
+    paths = [MOUNTED_PROGRAMS / name for name in names]
+    return fixed(lambda: {f"bin/{path.name}": path for path in paths if path.exists()})
 
 
 RECIPES: dict[str, Recipe] = {
     "blixard-guest-*": mounted("blixard-guest"),
     "blixard-client-*": mounted("blixard"),
-    "blixard-[0-9]*": mounted("blixard", "blixardd", "blixard-lease"),
+    "blixard-[0-9]*": mounted("blixard", "blixardd", "blixard-dev", "blixard-lease"),
     "gitea-[0-9]*": lambda output: mounted("gitea")(output) if output.name == "out" else {},
     "ntfy-sh-[0-9]*": mounted("ntfy"),
     "replace-secret": replace_secret,
     "*-supervisor-*": fixed(supervisor),
     "python3-3*[0-9]": python,
+    "python3-3*-env": python,
     "*remarshal-*": fixed(remarshal),
     "systemd-*[0-9]": systemd,
     "linux-[0-9]*": kernel,

@@ -14,6 +14,8 @@ in
   edit = import ./edit inputs "scenario";
   editBench = import ./edit inputs "bench";
   switch = import ./switch inputs;
+  dev = import ./app/dev.nix inputs;
+  userTest = import ./app/user-test.nix inputs machinesOf;
   tutorial = import ./tutorial.nix inputs;
   # The machines of each test in checks/nixos.
   tests = lib.mapAttrs' (

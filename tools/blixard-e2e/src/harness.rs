@@ -58,6 +58,11 @@ impl Systems {
         self.paths.get(name).map(String::as_str).with_context(|| format!("the harness did not build {name}"))
     }
 
+    /// The place of `SET.MEMBER` on this machine.
+    pub(crate) fn file(&self, name: &str) -> anyhow::Result<PathBuf> {
+        Ok(self.root.join(self.path(name)?.trim_start_matches('/')))
+    }
+
     /// An image whose hosts boot these machines.
     pub(crate) fn image(&self, machines: &[&str]) -> anyhow::Result<Image> {
         let inits = machines.iter().map(|machine| self.path(machine).map(str::to_owned));
@@ -145,8 +150,9 @@ fn enter(workspace: &Workspace, dir: &Path, sources: &Sources) -> Vec<String> {
             &format!("/mnt/sources/blixard/{name}"),
         ));
     }
-    let Binaries { blixard, blixardd, lease, guest, .. } = &sources.binaries;
-    for program in [blixard, blixardd, lease, guest].into_iter().chain(&sources.programs) {
+    let Binaries { blixard, blixardd, lease, guest, dev, .. } = &sources.binaries;
+    let dev = dev.exists().then_some(dev);
+    for program in [blixard, blixardd, lease, guest].into_iter().chain(dev).chain(&sources.programs) {
         let name = program.file_name().unwrap_or_default().display();
         argv.extend(mount("--ro-bind", program, &format!("/mnt/programs/{name}")));
     }

@@ -47,6 +47,7 @@ mod nixos_tests;
 mod no_capacity;
 mod observability;
 mod orphan_cleanup;
+mod own_app;
 mod parallel_evaluation;
 mod plain_microvm_nix;
 mod plan;
@@ -170,6 +171,10 @@ const UNGROUPED: &[Scenario] = &[
     real_nixos::SCENARIO,
     real_apps::SCENARIO,
     tutorial::SCENARIO,
+    own_app::DEV,
+    own_app::DEV_ISOLATION,
+    own_app::USER_TEST,
+    own_app::GENERATED_SECRETS,
     nix_package::BUILDS,
     nix_package::TESTS,
     garbage::SCENARIO,

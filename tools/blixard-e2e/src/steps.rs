@@ -18,7 +18,7 @@ pub(crate) fn run(host: &Host, dir: &str, words: &str) -> anyhow::Result<()> {
         host.copy_in(&entry.path(), &format!("/root/{}", entry.file_name().display()), 0o644)?;
     }
     let argv: Vec<_> = ["bash", "/root/steps.sh"].into_iter().chain(words.split(' ')).collect();
-    let printed = host.run_within(Duration::from_mins(40), &argv, &[])?.ok()?;
+    let printed = host.run_within(Duration::from_hours(1), &argv, &[])?.ok()?;
     printed.lines().filter(|line| line.starts_with("figure: ")).for_each(|line| println!("{line}"));
     Ok(())
 }

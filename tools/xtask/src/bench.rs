@@ -6,6 +6,7 @@ mod api;
 mod backup;
 mod closure;
 mod deploy_overhead;
+mod dev;
 mod edit_loop;
 mod edit_to_live;
 mod evaluation;
@@ -55,6 +56,7 @@ const ALL: &[Bench] = &[
     closure::update::LARGE,
     edit_loop::BENCH,
     edit_to_live::BENCH,
+    dev::BENCH,
     evaluation::BENCH,
     evaluation::LARGE,
     raft_bytes::BENCH,

@@ -17,7 +17,7 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 use crate::step;
 
 /// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
-const ALONE: [&str; 14] = [
+const ALONE: [&str; 16] = [
     "systemd_adapter",
     "all_killed_under_load",
     "fence_under_load",
@@ -32,6 +32,8 @@ const ALONE: [&str; 14] = [
     "real_nixos",
     "real_nixos_tests",
     "tutorial",
+    "dev",
+    "user_test",
 ];
 /// Exit code of a skipped scenario, as in automake.
 const SKIPPED: u8 = 77;

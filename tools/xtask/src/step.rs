@@ -79,7 +79,7 @@ pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
 
 /// Builds the installed programs, the scenario helpers, and the tests that need a real systemd or Nix.
 pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
-    let helpers = ["blixard-bench", "blixard-closure-lab", "blixard-otlp-receiver"];
+    let helpers = ["blixard-bench", "blixard-closure-lab", "blixard-dev", "blixard-otlp-receiver"];
     build_debug(workspace, &[&INSTALLED[..], &helpers].concat(), &["real_systemd", "real_nix"])
 }
 

@@ -22,6 +22,8 @@ pub struct Binaries {
     pub writers: PathBuf,
     /// `blixard-closure-lab`. May not be built.
     pub closure_lab: PathBuf,
+    /// `blixard-dev`. May not be built.
+    pub dev: PathBuf,
 }
 
 impl Binaries {
@@ -54,6 +56,7 @@ impl Binaries {
             guest: built("blixard-guest")?,
             writers: dir.join("blixard-bench"),
             closure_lab: dir.join("blixard-closure-lab"),
+            dev: dir.join("blixard-dev"),
         })
     }
 }

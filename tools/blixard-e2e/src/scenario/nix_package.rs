@@ -67,7 +67,7 @@ struct Profile {
 fn builds(context: &mut Context) -> anyhow::Result<()> {
     let host = &prepare(context)?;
     scenario_edit_keeps_derivation(host)?;
-    let package_files = "bin/blixard bin/blixardd bin/blixard-lease share/man/man1/blixard.1 \
+    let package_files = "bin/blixard bin/blixardd bin/blixard-dev bin/blixard-lease share/man/man1/blixard.1 \
         share/bash-completion/completions/blixard.bash share/fish/vendor_completions.d/blixard.fish \
         share/zsh/site-functions/_blixard share/doc/blixard/blixardd.toml share/blixard/alerts.yml";
     for (name, files) in [("agent", "bin/blixard-guest"), ("package", package_files)] {

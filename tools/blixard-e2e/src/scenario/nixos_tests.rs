@@ -4,6 +4,8 @@
 //! `real_nixos_tests` boots a test's own machines as containers. `nixos_tests` has stand-ins for the NixOS of hosts and
 //! guests, so it verifies a test's claims about Blixard but nothing about NixOS.
 
+use std::path::Path;
+
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
@@ -177,17 +179,22 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
 }
 
 fn drive(hosts: &[Host], test: &Test) -> anyhow::Result<()> {
-    let checks = Workspace::here()?.root().join("checks");
-    let script = checks.join(format!("nixos/{}/test.py", test.name));
+    let script = Workspace::here()?.root().join(format!("checks/nixos/{}/test.py", test.name));
+    run_script(&script, hosts, test.machines)
+}
+
+/// Runs the script of a NixOS test, in which each host has the name of a machine.
+pub(super) fn run_script(script: &Path, hosts: &[Host], machines: &[&str]) -> anyhow::Result<()> {
+    let driver = Workspace::here()?.root().join("checks/offline/driver.py");
     let mut argv = vec!["python3".to_owned()];
-    argv.extend([&checks.join("offline/driver.py"), &script].map(|path| path.display().to_string()));
-    for (host, machine) in hosts.iter().zip(test.machines) {
+    argv.extend([&driver, script].map(|path| path.display().to_string()));
+    for (host, machine) in hosts.iter().zip(machines) {
         argv.push(format!("{machine}={}", json!({ "enter": host.entrance()?, "end": host.end_file() })));
     }
     let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
-    let output = process::capture(&argv, &format!("driver.py {}", test.name), &[])?;
+    let output = process::capture(&argv, "driver.py", &[])?;
     let started = output.stdout.matches("subtest: ").count();
-    let written = std::fs::read_to_string(&script)?.matches("with subtest(").count();
+    let written = std::fs::read_to_string(script)?.matches("with subtest(").count();
     output.ok()?;
     ensure!(started >= written, "only {started} of {written} subtests ran");
     Ok(())

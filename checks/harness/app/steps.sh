@@ -1,0 +1,201 @@
+# shellcheck shell=bash disable=SC2016
+# The steps of the scenarios `dev` and `dev_isolation`, and of `cargo xtask bench dev`. The argument names one.
+# shellcheck source=/dev/null
+. /root/lib.sh
+log=/root/dev.log
+directory=/home/alice/app
+reaches_outside='timeout 20 bash -c ": </dev/tcp/10.77.0.1/8099"'
+
+# become USER SCRIPT: runs the script in the flake's directory, in place of this process.
+become() {
+    exec setpriv --reuid "$1" --regid users --init-groups env --ignore-environment HOME="/home/$1" USER="$1" \
+        XDG_RUNTIME_DIR="/run/user/$(id -u "$1")" /run/current-system/sw/bin/bash -lec "cd $directory; $2"
+}
+alice() { (become alice "$1"); }
+# within SECONDS COMMAND...
+within() {
+    local end=$((SECONDS + $1))
+    until "${@:2}" >/dev/null 2>&1; do
+        [ $SECONDS -lt $end ] || { tail -n 40 $log >&2 && "${@:2}"; }
+        sleep 0.5
+    done
+}
+says() { grep -qF -- "$1" $log; }
+# Waits for the end of a deployment, which must have these words.
+settles() {
+    within 2400 grep -qE 'watching the flake|the deployment has failed|^error: the private' $log
+    says "${1:-watching the flake}" || { tail -n 40 $log >&2 && false; }
+}
+# start [ASSIGNMENTS]: a background job of a script would ignore SIGINT.
+start() {
+    : >$log
+    become alice "exec env --default-signal ${1:-} nix run .#dev" >>$log 2>&1 </dev/null &
+    dev=$!
+}
+has_no_process() { ! pgrep -fa 'blixard-dev|pasta' && [ -z "$(find /sys/fs/cgroup -path '*user@*/node/*' -name cgroup.procs -exec cat {} +)" ]; }
+stop() {
+    kill "-${1:-INT}" "$dev"
+    wait "$dev" || [ "${1:-}" = KILL ]
+    within 10 has_no_process
+}
+edit() {
+    : >$log
+    alice "$1"
+}
+page() { curl --silent --fail --max-time 60 "$@"; }
+
+prepare() {
+    # The test host hides parts of these, and a user namespace may mount only what is fully visible.
+    mount --mkdir -t proc proc /run/whole/proc
+    mount --mkdir -t sysfs sysfs /run/whole/sys
+    soon systemctl is-active "user@$(id -u alice)"
+    soon blixard status
+    systemd-run -q --unit=outside /usr/libexec/python3 -m http.server --bind 10.77.0.1 8099
+}
+
+from_template() {
+    install -d -o alice $directory
+    alice 'nix flake init -t "$(cat /etc/blixard-flake)#app"
+        sed -i -e "/^  inputs = {/,/^  };/d" -e "/^  description/r /etc/flake-inputs" flake.nix
+        git init -q; git add .; nix flake lock'
+}
+
+readme() {
+    from_template
+    # Something else has the published port.
+    systemd-run -q --unit=squatter /usr/libexec/python3 -m http.server --bind 127.0.0.1 8080
+    start
+    settles
+    says "QEMU emulates the guests"
+    says "default/web: http://localhost:8081"
+    is "Hello! You are visitor 1." page localhost:8081
+    is 127.0.0.1:8081 sh -c "ss -Hltn 'sport = 8081' | awk '{ print \$4 }'"
+    within 60 says '"GET / HTTP/1.1" 200'
+    has default/db alice 'nix run .#dev -- vm list'
+    has "password authentication failed" alice 'nix run .#dev -- vm exec db -- env PGPASSWORD=guess psql -h db -U app -c ""'
+    alice "nix run .#dev -- vm exec db -- $reaches_outside"
+
+    edit 'sed -i "s/publish = 8080;/& domains = [ \"app.example.org\" ];/" vms/web.nix'
+    settles
+    says "default/web: http://app.example.org.localhost:8082"
+    within 60 page app.example.org.localhost:8082/
+    edit 'echo "{" >>vms/web.nix'
+    settles "the deployment has failed"
+    is "Hello! You are visitor 3." page localhost:8081
+
+    edit 'git checkout vms; sed -i s/Hello/Greetings/ app.py'
+    settles
+    is "Greetings! You are visitor 4." page localhost:8081
+    stop
+    lacks web blixard vm list
+}
+
+sandbox() {
+    local status=0
+    echo "cat; ! $reaches_outside || exit; chmod 777 .; runuser -u nobody -- touch made; exit 7" >$directory/script
+    alice 'sed -i "s/^}/blixard.vm.network.egress = \"none\"; }/" vms/web.nix'
+    echo input | alice 'nix run .#dev -- run web -- sh script' >/root/output 2>$log || status=$?
+    [ $status = 7 ] || { tail -n 40 $log >&2 && false; }
+    is input cat /root/output
+    is alice stat -c %U $directory/made
+    within 10 has_no_process
+}
+
+isolation() {
+    local key production='BLIXARD_SOCKET=/run/blixard/blixardd.sock BLIXARD_CONTEXT=production BLIXARD_TOKEN=production'
+    install -d -o alice $directory /srv/{data,media,images,backups}
+    install -o alice production.nix $directory
+    alice 'echo precious | tee /srv/data/orders /srv/images/shop.img >/dev/null; echo song >/srv/media/song
+        echo "{ $(cat /etc/flake-inputs) outputs = inputs: import ./production.nix inputs; }" >flake.nix; nix flake lock
+        blixard context add production ssh://localhost:9; blixard context use production'
+    # The device of /dev/null, which only the group may open.
+    mknod -m 660 /dev/kvm c 1 3
+    chgrp kvm /dev/kvm
+    shop() { alice 'nix run .#dev -- vm logs shop'; }
+
+    start "$production"
+    settles
+    lacks emulates cat $log
+    has "version one: boots 1 song" shop
+    has "has KVM" shop
+    key=$(shop | grep -oE 'key [0-9a-f]{32}' | tail -n 1)
+    has "is running" alice 'nix run .#dev'
+    has "so the private node has none" alice 'nix run .#dev -- cluster apply'
+    lacks infra alice 'nix run .#dev -- gitops list; nix run .#dev -- notification list'
+    is '[null,null,"stopped"]' alice 'nix run .#dev -- vm list --json | jq -c "[.vms[].spec.schedule, .vms[0].status]"'
+    alice 'nix run .#dev -- vm start mailer'
+    soon has "sent the invoices" alice 'nix run .#dev -- vm logs mailer'
+
+    for key_and_name in 'devices = [ "0000:01:00.0" ]|a PCI device' 'network.mode = "lan"|a LAN' \
+        'volumes = [ { name = "a"; image = "a.img"; sizeMib = 8; kind = "rbd"; } ]|a volume on Ceph'; do
+        edit "sed -i 's/.*# more/other = vm \"\" { ${key_and_name%|*}; }; # more/' production.nix"
+        settles "it uses ${key_and_name#*|}"
+    done
+    edit 'sed -i -e "s/.*# more/# more/" -e "s/version one/version two/" production.nix'
+    settles
+    has "version two: boots 2" shop
+
+    # The machine's Nix keeps the runner of the earlier generation too, which no process uses.
+    is 0 sh -c 'nix-store --gc --print-dead 2>/dev/null | grep -cFxf <(find /home/alice/.local/state/blixard-dev/*/roots -type l -printf "%l\n")'
+    is 3 sh -c 'nix-store --gc --print-roots 2>/dev/null | grep -c "/kept/.*microvm-run$"'
+    stop KILL
+
+    start
+    settles
+    has "version two: boots 3" shop
+    is "$key" alice 'nix run .#dev -- vm logs shop | grep -oE "key [0-9a-f]{32}" | tail -n 1'
+    stop
+    has "is not running" alice 'nix run .#dev -- vm list'
+    alice 'nix run .#dev -- --reset'
+    is "" find /home/alice/.local/state/blixard-dev -mindepth 1 -type d
+
+    is "orders precious precious song" sh -c 'echo $(ls /srv/data /srv/backups | grep -v /) $(cat /srv/data/orders /srv/images/shop.img /srv/media/song)'
+    is "" sh -c 'blixard vm list --quiet; blixard secret list --quiet; blixard deployment list --quiet'
+    chmod 755 /home/alice
+    has --add-subuids bash -c "$(declare -p directory; declare -f become); become bob 'nix run .#dev'"
+}
+
+now() { date +%s.%2N; }
+since() { awk "BEGIN { print $(now) - $1 }"; }
+shows() { page "localhost:$1" | grep -q "$2"; }
+
+# Builds both greetings for both sides, and gives each database its first start.
+bench_prepare() {
+    from_template
+    alice 'sed -i "s|inherit nixpkgs system;|& modules = [ (blixard + \"/checks/patient.nix\") ];|" flake.nix; git add .'
+    bench_dev
+    bench_deploy
+}
+# measure START SETTLE DEPLOY: prints the times to the first page and to the changed one.
+measure() {
+    local begun first
+    alice 'git checkout -q app.py'
+    begun=$(now)
+    $1
+    within 1500 shows 8080 Hello
+    first=$(since "$begun")
+    $2
+    begun=$(now)
+    alice 'sed -i s/Hello/Greetings/ app.py'
+    $3
+    within 1500 shows 8080 Greetings
+    figures="$first $(since "$begun")"
+}
+deploy() {
+    become alice 'nix run .#deploy' >$log 2>&1 </dev/null &
+}
+# Both sides begin without VMs, and with the database's volume.
+bench_dev() {
+    measure start settles :
+    alice 'nix run .#dev -- vm delete web db --confirm'
+    stop
+    echo "$figures"
+}
+bench_deploy() {
+    measure deploy wait deploy
+    wait
+    blixard vm delete web db --confirm
+    echo "$figures"
+}
+
+"$@"

@@ -1,0 +1,85 @@
+//! A user's own application: `nix run .#dev`, `mkTest` and generated secrets. `checks/harness/app` has the systems.
+
+use anyhow::{Context as _, ensure};
+
+use super::{Area, Context, Needs, Scenario, Tier, nixos_tests};
+use crate::host::Host;
+use crate::steps;
+
+const fn long(
+    name: &'static str,
+    shows: &'static str,
+    run: fn(&mut Context) -> anyhow::Result<()>,
+) -> Scenario {
+    Scenario { name, shows, tier: Tier::Long, area: Area::Nix, needs: Needs::Blixard, run }
+}
+
+pub(super) const DEV: Scenario = long(
+    "dev",
+    "an ordinary user follows the README from the template `app` to a changed page, and runs a command in a fresh guest",
+    |context| run_steps(context, &["readme", "sandbox"]),
+);
+
+pub(super) const DEV_ISOLATION: Scenario = long(
+    "dev_isolation",
+    "`nix run .#dev` leaves an installed node, the policy and the machine's files alone, survives a garbage collection, and leaves no process",
+    |context| run_steps(context, &["isolation"]),
+);
+
+pub(super) const USER_TEST: Scenario = long(
+    "user_test",
+    "`mkTest` passes for the template `app`, and fails for a service that never starts, a port on loopback and a crash loop",
+    user_test,
+);
+
+pub(super) const GENERATED_SECRETS: Scenario = long(
+    "generated_secrets",
+    "a secret is generated once, never by a plan, and not for data that was written with another value",
+    |context| {
+        let host = &context.host()?;
+        host.install_blixard_with(&context.binaries()?, "")?;
+        steps::run(host, "checks/fixtures/generated-secrets", "all")
+    },
+);
+
+/// Each variant of the template, with the words of its failure.
+const MISTAKES: [(&str, &str); 2] =
+    [("loopback", "port 8000 does not answer"), ("crashLoop", "worker.service")];
+
+impl Context {
+    /// A NixOS machine with an installed node and the user `alice`, whose steps are in /root/steps.sh.
+    pub fn laptop(&mut self) -> anyhow::Result<Host> {
+        let systems = self.build_nixos(&["dev"])?;
+        let host = self.nixos_cluster(&systems, &["dev.laptop"])?.host(0)?.clone();
+        // Stands in for a binary cache.
+        host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+        steps::run(&host, "checks/harness/app", "prepare")?;
+        Ok(host)
+    }
+}
+
+fn run_steps(context: &mut Context, names: &[&str]) -> anyhow::Result<()> {
+    let host = context.laptop()?;
+    names.iter().try_for_each(|name| steps::run(&host, "checks/harness/app", name))
+}
+
+fn user_test(context: &mut Context) -> anyhow::Result<()> {
+    let systems = context.build_nixos(&["userTest"])?;
+    let refusal = std::fs::read_to_string(systems.file("userTest.neverStarts")?)?;
+    ensure!(refusal == "refused", "a service that never starts was {refusal}");
+    let script = systems.file("userTest.script")?;
+    let mut run = |variant: &str| {
+        let hosts = context.nixos_cluster(&systems, &[&format!("userTest.{variant}")])?.hosts();
+        let result = nixos_tests::run_script(&script, hosts, &["machine"]);
+        context.end_clusters().map(|()| result)
+    };
+    run("template")?.context("the template's test")?;
+    for (variant, expected) in MISTAKES {
+        let error =
+            run(variant)?.err().with_context(|| format!("the test passes with the mistake {variant}"))?;
+        let text = format!("{error:#}");
+        let assertion = text.rsplit_once("AssertionError").map_or("", |(_, message)| message);
+        ensure!(assertion.contains(expected), "the mistake {variant} fails for another reason: {text}");
+    }
+    Ok(())
+}
