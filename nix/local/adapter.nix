@@ -51,7 +51,7 @@ let
       ];
       # NixOS allows two minutes, which include `initdb`.
       systemd.services = lib.mkIf config.services.postgresql.enable {
-        postgresql.serviceConfig.TimeoutSec = lib.mkForce 600;
+        postgresql.serviceConfig.TimeoutSec = lib.mkForce 1800;
       };
     };
 

@@ -71,7 +71,8 @@ in
 
     systemd.services.postgresql-passwords = {
       description = "Set the passwords of the databases' owners";
-      wantedBy = [ "multi-user.target" ];
+      # Also after a first start of the server has failed.
+      wantedBy = [ "postgresql.service" ];
       requires = [ "postgresql.service" ];
       after = [
         "postgresql.service"
