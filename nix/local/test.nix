@@ -73,7 +73,9 @@ let
         memory_overcommit_percent = 200;
       };
     };
-    systemd.tmpfiles.settings."10-test" = lib.genAttrs (shares ++ images) (_: { d.mode = "0755"; });
+    # A VM writes to a 9p share under its own account.
+    systemd.tmpfiles.settings."10-test" =
+      lib.genAttrs images (_: { d.mode = "0755"; }) // lib.genAttrs shares (_: { d.mode = "0777"; });
     environment = {
       etc.flake.source = built;
       etc.test-secrets.source = pkgs.linkFarm "test-secrets" (
@@ -83,7 +85,13 @@ let
     };
     # NixOS tests panic on OOM by default. A unit that reaches its memory limit must be killed without a panic.
     boot.kernel.sysctl."vm.panic_on_oom" = 0;
-    nix.settings.substituters = lib.mkForce [ ];
+    nix.settings = {
+      experimental-features = [
+        "nix-command"
+        "flakes"
+      ];
+      substituters = lib.mkForce [ ];
+    };
     virtualisation = {
       cores = lib.mkDefault 2;
       memorySize = lib.mkDefault (1024 + lib.foldl' (sum: spec: sum + memoryOf spec) 0 specs * 2 / 3);
