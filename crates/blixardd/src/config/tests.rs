@@ -36,6 +36,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.host.bridge = Some("br0".to_owned());
     expected.node.labels = [("zone".to_owned(), "a".to_owned())].into();
     expected.host.disk_mib = Some(102_400);
+    expected.evaluation.adapter = Some("{ modules = [ ]; spec = spec: spec; }".to_owned());
     expected.host.memory_reserve_mib = Some(2048);
     expected.host.tenants = ["default".parse().unwrap()].into();
     expected.host.hypervisors = [Hypervisor::Qemu].into();
