@@ -45,22 +45,18 @@ impl Sources {
 async fn files(flake: &Path) -> Vec<PathBuf> {
     let mut git = program::command("git");
     // `:/` is the whole repository, which Nix copies also for a flake in a subdirectory.
-    match program::output(git.arg("-C").arg(flake).args(["ls-files", "-z", "--recurse-submodules", ":/"]))
-        .await
-    {
-        Ok(names) => names.split(|byte| *byte == 0).map(|name| flake.join(OsStr::from_bytes(name))).collect(),
-        Err(_) => {
-            let is_visible = |entry: &walkdir::DirEntry| {
-                entry.depth() == 0 || !entry.file_name().as_bytes().starts_with(b".")
-            };
-            WalkDir::new(flake)
-                .into_iter()
-                .filter_entry(is_visible)
-                .flatten()
-                .map(walkdir::DirEntry::into_path)
-                .collect()
-        }
+    git.arg("-C").arg(flake).args(["ls-files", "-z", "--recurse-submodules", ":/"]);
+    if let Ok(names) = program::output(&mut git).await {
+        return names.split(|byte| *byte == 0).map(|name| flake.join(OsStr::from_bytes(name))).collect();
     }
+    let is_visible =
+        |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().as_bytes().starts_with(b".");
+    WalkDir::new(flake)
+        .into_iter()
+        .filter_entry(is_visible)
+        .flatten()
+        .map(walkdir::DirEntry::into_path)
+        .collect()
 }
 
 #[cfg(test)]

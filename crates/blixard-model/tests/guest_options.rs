@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 45] = [
+    const OF_THE_MODULE: [&str; 48] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -59,6 +59,7 @@ mod guest_options {
         "secretFiles.*.group",
         "secretFiles.*.mode",
         "secretFiles.*.path",
+        "secretFiles.*.generate",
         "spec",
         "spec.*",
         "runner",
@@ -69,6 +70,8 @@ mod guest_options {
         "stateShares",
         "stateShares[]",
         "adopted",
+        "unstartedServices",
+        "unstartedServices[]",
         "identity.comesLast",
         "agent.addsVsock",
         "drives",

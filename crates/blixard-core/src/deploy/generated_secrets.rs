@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::definition::Storage;
 use blixard_types::{Incarnation, SecretId, VmId};
 
 use super::validate::ValidatedVm;
@@ -41,7 +42,7 @@ pub fn plan(
         let generated =
             if is_replaceable { Generated::Replaceable } else { timing(state, &id, &users, data)? };
         let with_volumes =
-            users.iter().find(|user| user.definition.storage().iter().any(|one| one.is_recorded()));
+            users.iter().find(|user| user.definition.storage().iter().any(Storage::is_recorded));
         let risk = with_volumes.and_then(|user| Some((&user.vm, risk(state, generated)?)));
         let text = format!("secret {id} gets a random value");
         notes.extend(match risk {
