@@ -174,9 +174,9 @@ async fn seal_that_fails_still_resumes_the_guest() {
     }
 }
 
-/// A guard that starts, and then ends without resuming the guest.
+/// A guard that starts, and ends without resuming the guest once it is notified.
 #[derive(Debug)]
-struct IdleGuard;
+struct IdleGuard(Arc<tokio::sync::Notify>);
 
 impl Sandbox for IdleGuard {
     fn run<'a>(
@@ -186,7 +186,7 @@ impl Sandbox for IdleGuard {
     ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
         Box::pin(async move {
             stderr(b".");
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            self.0.notified().await;
             Err(SandboxError::Lost { reason: String::new() })
         })
     }
@@ -197,16 +197,21 @@ async fn guest_resumes_although_the_connection_of_its_pause_has_failed() {
     let is_paused = Arc::new(AtomicBool::new(false));
     let paused = Arc::clone(&is_paused);
     let has_lost_one = AtomicBool::new(false);
+    let lost = Arc::new(tokio::sync::Notify::new());
+    let guard = IdleGuard(Arc::clone(&lost));
     let machine = Machine::serving(move |command| match command {
         "query-status" => r#"{"return": {"status": "running"}}"#.to_owned(),
-        "cont" if !has_lost_one.swap(true, Relaxed) => "lost".to_owned(),
+        "cont" if !has_lost_one.swap(true, Relaxed) => {
+            lost.notify_one();
+            "lost".to_owned()
+        }
         "stop" | "cont" => {
             paused.store(command == "stop", Relaxed);
             DONE.to_owned()
         }
         _ => DONE.to_owned(),
     });
-    let mirrors = QmpMirrors::new(machine.qmp.clone(), Arc::new(IdleGuard));
+    let mirrors = QmpMirrors::new(machine.qmp.clone(), Arc::new(guard));
     let error = mirrors.seal(machine.guest.clone(), 2, None).await.unwrap_err();
     assert!(!error.to_string().contains("guards the pause"), "{error}");
     assert!(!is_paused.load(Relaxed));
