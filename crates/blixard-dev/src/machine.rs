@@ -22,7 +22,7 @@ pub(crate) fn as_root() -> Command {
 pub(crate) async fn check_namespaces() -> Result {
     let mut plain = program::command("unshare");
     program::output(plain.args(["--map-root-user", "--mount", "true"])).await.map_err(Error::NoNamespaces)?;
-    // The node's users need the IDs up to that of `nobody`.
+    // The node's users need all IDs up to 65534.
     let mut with_ids = as_root();
     with_ids.args(["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "true"]);
     program::output(&mut with_ids).await.map(drop).map_err(Error::NoSubordinateIds)
