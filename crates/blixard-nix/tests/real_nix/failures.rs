@@ -30,7 +30,7 @@ async fn each_failing_vm_reports_its_own_error() {
     insta::assert_snapshot!(failure(&fixture, &source, Selection::All).await, @"
     microvms.b-throws: memory must be positive
     microvms.c-missing: attribute 'nonesuch' missing
-    microvms.d-none: expected a set but found an integer: 5
+    microvms.d-none: not a runner; if it is a NixOS module, write `microvms = blixard.lib.mkMicrovms { inherit nixpkgs; } { d-none = …; };`
     microvms.e-aborts: evaluation aborted with the following error message: 'on purpose'
     at sub/bad.nix:2
     ");
