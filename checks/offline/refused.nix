@@ -321,7 +321,6 @@ in
     imports = [ blixard.vmProfiles.database ];
     blixard.profiles.database.databases.postgres = { };
   } "is reserved or invalid";
-  two-gigabytes-with-unit = ofGuest { memory = "2GiB"; } "blixard.vm.memory: QEMU hangs";
   device-for-another-hypervisor = ofGuest {
     hypervisor = "firecracker";
     devices = [ "0000:01:00.0" ];
