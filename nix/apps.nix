@@ -17,11 +17,16 @@ let
     # Search the parent directories for flake.nix, as Nix does.
     dir=$PWD
     while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir=''${dir%/*}; done
-    if [[ ! -f $dir/flake.nix || $(<"$dir/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
-      dir=
-    else
-      dir=''${dir:-/}
-    fi
+    dir=''${dir:-/}
+    # Nix does not say where the flake came from. Two copies of a template can have the same flake.nix.
+    shopt -s globstar
+    for file in ${flake}/**/*.nix; do
+      here=$dir/''${file#${flake}/}
+      if [[ -f $file && ( ! -f $here || $(<"$here") != "$(<"$file")" ) ]]; then
+        dir=
+        break
+      fi
+    done
   '';
   dev = import ./local/dev.nix { inherit nixpkgs blixard system; };
 in
