@@ -9,6 +9,8 @@ pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
 pub(crate) enum Error {
     #[error("{0} is not set")]
     NotFromApp(&'static str),
+    #[error("the current directory does not have the flake that Nix has evaluated")]
+    Elsewhere,
     #[error("this login has no systemd user session: {0}")]
     NoSession(String),
     #[error("cannot create a user namespace: {0}")]
@@ -47,6 +49,9 @@ impl Error {
         Some(match self {
             Self::NotFromApp(_) => {
                 "use `nix run .#dev` in a flake that has `apps = blixard.lib.deployApps self;`"
+            }
+            Self::Elsewhere => {
+                "change to the flake's directory, and use `nix run .#dev` there; if you have just saved a file, run the command again"
             }
             Self::NoSession(_) => {
                 "log in as this user directly or over SSH, not with su or sudo; Debian also needs `sudo apt install dbus-user-session`"

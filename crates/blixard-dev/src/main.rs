@@ -39,6 +39,7 @@ use crate::node::Template;
     name = "nix run .#dev --",
     bin_name = "nix run .#dev --",
     args_conflicts_with_subcommands = true,
+    disable_help_subcommand = true,
     after_help = "Any other command is passed to `blixard`, for the running node:\n  nix run .#dev -- vm exec db\n  nix run .#dev -- secret set api-key < key.txt"
 )]
 struct Arguments {
@@ -83,8 +84,10 @@ async fn run(arguments: Arguments) -> Result<u8> {
     let flake = from_app("BLIXARD_DEV_FLAKE")?;
     let home = Home::of(&flake)?;
     match arguments.command {
-        Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
         Some(Command::Run { vm, command }) => sandbox::run(template()?, &flake, &home, &vm, &command).await,
+        // Such a copy cannot be edited, and each version of it would get a node of its own.
+        _ if flake.starts_with(blixard_types::STORE_DIR) => Err(Error::Elsewhere),
+        Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
         None if arguments.reset => home.reset().await.map(|()| 0),
         None => watch::run(template()?, &flake, &home, &arguments.only).await.map(|()| 0),
     }
