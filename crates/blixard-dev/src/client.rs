@@ -53,7 +53,8 @@ impl Client {
     }
 
     pub(crate) async fn pass_on(&self, words: &[OsString]) -> Result<u8> {
-        if words.windows(2).next().is_some_and(|command| command == ["cluster", "apply"]) {
+        // Flags may stand between the two words.
+        if words.first().is_some_and(|word| word == "cluster") && words.iter().any(|word| word == "apply") {
             return Err(Error::Policy);
         }
         if !self.is_served() {
@@ -108,8 +109,10 @@ mod tests {
 
     #[tokio::test]
     async fn policy_is_refused() {
-        let refused =
-            Client::of(Path::new("/nonexistent")).pass_on(&["cluster".into(), "apply".into()]).await;
-        assert!(matches!(refused, Err(Error::Policy)));
+        for line in ["cluster apply", "cluster --output json apply ."] {
+            let words: Vec<_> = line.split(' ').map(OsString::from).collect();
+            let refused = Client::of(Path::new("/nonexistent")).pass_on(&words).await;
+            assert!(matches!(refused, Err(Error::Policy)), "{line}");
+        }
     }
 }
