@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 
+use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -15,6 +16,9 @@ use walkdir::WalkDir;
 
 use crate::error::{Error, Result, say};
 use crate::{home, program};
+
+/// An evaluation sends whole source trees.
+const UPLOAD_BUFFER: usize = 256 * 1024;
 
 pub(crate) struct Roots {
     /// The node's `gcroots`, which the machine's Nix does not read.
@@ -94,9 +98,10 @@ async fn serve(mut client: UnixStream, roots: &Roots) -> Result {
         .process_group(0);
     let mut nix = command.spawn().map_err(program::failed("nix-daemon"))?;
     if let Some((requests, replies)) = nix.stdin.as_mut().zip(nix.stdout.as_mut()) {
-        let (mut from_client, mut to_client) = client.split();
+        let (from_client, mut to_client) = client.split();
+        let mut from_client = BufReader::with_capacity(UPLOAD_BUFFER, from_client);
         tokio::select! {
-            _ = tokio::io::copy(&mut from_client, requests) => {}
+            _ = tokio::io::copy_buf(&mut from_client, requests) => {}
             _ = tokio::io::copy(replies, &mut to_client) => {}
         }
     }
