@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use blixard_model::definition::Storage;
-use blixard_types::{Incarnation, SecretId, VmId};
+use blixard_types::{Incarnation, SecretId, SnapshotName, VmId};
 
 use super::validate::ValidatedVm;
 use crate::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
 use crate::model::{ClusterState, Generated};
+use crate::time::UnixMillis;
 
 /// The secrets that a deployment creates.
 pub type NewSecrets = BTreeMap<SecretId, Generated>;
@@ -105,9 +106,24 @@ fn risk(state: &ClusterState, generated: Generated) -> Option<&'static str> {
 pub fn check_restore(state: &ClusterState, vm: &VmId, backup: &ListedBackup) -> Result<(), SecretRejection> {
     let is_foreign =
         backup.cluster.is_some() && backup.cluster != state.identity.map(|identity| identity.cluster);
+    check_data(state, vm, backup.taken, is_foreign)
+}
+
+/// Like [`check_restore`], for a snapshot. Snapshots outlive their VM and its volumes.
+pub fn check_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Result<(), SecretRejection> {
+    let snapshot = state.data.snapshots.get(vm).and_then(|all| all.get(name));
+    snapshot.map_or(Ok(()), |snapshot| check_data(state, vm, snapshot.taken, false))
+}
+
+fn check_data(
+    state: &ClusterState,
+    vm: &VmId,
+    taken: UnixMillis,
+    is_foreign: bool,
+) -> Result<(), SecretRejection> {
     let is_other_value = |id: &SecretId| {
         state.secrets.values.get(id).is_some_and(|secret| match secret.generated {
-            Some(Generated::BeforeData) => is_foreign || backup.taken < secret.at,
+            Some(Generated::BeforeData) => is_foreign || taken < secret.at,
             Some(Generated::AfterData) => is_foreign,
             Some(Generated::Replaceable) | None => false,
         })
@@ -115,7 +131,7 @@ pub fn check_restore(state: &ClusterState, vm: &VmId, backup: &ListedBackup) -> 
     let spec = state.vms.get(vm).and_then(|vm| state.target_spec(vm));
     let names = spec.into_iter().flat_map(|spec| &spec.secrets);
     let found = names.filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok()).find(is_other_value);
-    found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanBackup { vm: vm.clone(), id }))
+    found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanData { vm: vm.clone(), id }))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
         SecretRejection::Missing { id, .. } | SecretRejection::NoPrevious { id } => {
             precondition(&format!("run `blixard secret set {id} < FILE`"))
         }
-        SecretRejection::EarlierData { id, .. } | SecretRejection::NewerThanBackup { id, .. } => {
+        SecretRejection::EarlierData { id, .. } | SecretRejection::NewerThanData { id, .. } => {
             precondition(&format!(
                 "set the earlier value with `blixard secret set {id} < FILE`; if the data does not depend on it, set any value"
             ))

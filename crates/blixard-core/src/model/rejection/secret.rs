@@ -21,8 +21,10 @@ pub enum SecretRejection {
         "secret {id} is not generated, because VM {vm} has data or backups that may need its earlier value"
     )]
     EarlierData { vm: VmId, id: SecretId },
-    #[error("VM {vm} uses the generated secret {id}, but the backup was not written with that value")]
-    NewerThanBackup { vm: VmId, id: SecretId },
+    #[error(
+        "VM {vm} uses the generated secret {id}, but the data to restore was not written with that value"
+    )]
+    NewerThanData { vm: VmId, id: SecretId },
     #[error("secret {id} is used by VM {vm}")]
     InUse { id: SecretId, vm: VmId },
     #[error("secret {id} is the URL of a receiver, or the credential of a Git repository")]

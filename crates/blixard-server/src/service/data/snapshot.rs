@@ -7,6 +7,7 @@ use blixard_api::v1::{
     ListSnapshotsResponse, Operation, Restore, RestoreSnapshotRequest,
 };
 use blixard_convert::{snapshot_view, vm_id};
+use blixard_core::deploy::generated_secrets;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, OperationRequest};
@@ -15,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::{DataApi, refused};
 use crate::service::parse_optional;
+use crate::status;
 
 fn snapshot_name(text: &str) -> Result<SnapshotName, Status> {
     parse_optional(text)?.ok_or_else(|| Status::invalid_argument("the name of a snapshot is required"))
@@ -89,7 +91,12 @@ impl SnapshotService for DataApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         server.linearize().await?;
         let (name, generation) = match source {
-            Source::Snapshot(name) => (snapshot_name(&name)?, None),
+            Source::Snapshot(name) => {
+                let name = snapshot_name(&name)?;
+                let usable = server.state.read(|state| generated_secrets::check_snapshot(state, &vm, &name));
+                usable.map_err(|refusal| status::rejection(&refusal.into()))?;
+                (name, None)
+            }
             Source::Rollback(rollback) => {
                 let found = server.state.read(|state| {
                     state.snapshot_for_rollback(&vm, rollback.generation.map(GenerationNumber))
