@@ -19,6 +19,12 @@ pub(super) fn hint(message: &str) -> Option<String> {
             "to use `{name}` in a VM's file, pass it with `mkMicrovms {{ specialArgs = {{ inherit {name}; }}; }}`, and begin the file with `{{ {name}, ... }}:`"
         ));
     }
+    if message.contains("option `blixard.profiles' does not exist") {
+        return Some(
+            "a profile's options exist only with its import, such as `imports = [ blixard.vmProfiles.database ];`"
+                .to_owned(),
+        );
+    }
     (message.contains("option `blixard.vm.ports") && message.contains("is not of type")).then(|| {
         "each port has a name and two numbers, as in `blixard.vm.ports.http = { port = 80; publish = 8080; };`"
             .to_owned()
@@ -36,6 +42,7 @@ mod tests {
             ("undefined variable 'blixard'", "`{ blixard, ... }:`"),
             ("attribute 'self' missing", "specialArgs = { inherit self; }"),
             ("undefined variable 'inputs'", "specialArgs = { inherit inputs; }"),
+            ("The option `blixard.profiles' does not exist.", "imports = ["),
             ("A definition for option `blixard.vm.ports' is not of type `attribute set'", "publish = 8080"),
         ] {
             assert!(hint(message).is_some_and(|hint| hint.contains(fix)), "{message}");
