@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,11 +23,20 @@ pub(crate) struct Sources(BTreeMap<PathBuf, (u64, i64, i64)>);
 
 impl Sources {
     pub(crate) async fn read(flake: &Path) -> Self {
+        // Otherwise `nix run .#dev >log` would deploy at each of its own lines.
+        let outputs =
+            ["/dev/stdout", "/dev/stderr"].map(|path| fs::metadata(path).ok().as_ref().map(identity));
+        let is_source = |file: &Metadata| !file.is_dir() && !outputs.contains(&Some(identity(file)));
         let state = |path: PathBuf| {
-            let file = path.symlink_metadata().ok().filter(|file| !file.is_dir())?;
+            let file = path.symlink_metadata().ok().filter(is_source)?;
             Some((path, (file.len(), file.ctime(), file.ctime_nsec())))
         };
         Self(files(flake).await.into_iter().filter_map(state).collect())
+    }
+
+    /// A file that was added, changed or removed since `earlier`.
+    pub(crate) fn difference<'a>(&'a self, earlier: &'a Self) -> Option<&'a PathBuf> {
+        self.0.keys().chain(earlier.0.keys()).find(|path| self.0.get(*path) != earlier.0.get(*path))
     }
 
     pub(crate) async fn changed(&self, flake: &Path) {
@@ -40,6 +50,10 @@ impl Sources {
             pause = (begun.elapsed() * IDLE_FACTOR).clamp(INTERVAL, INTERVAL * 10);
         }
     }
+}
+
+fn identity(file: &Metadata) -> (u64, u64) {
+    (file.dev(), file.ino())
 }
 
 async fn files(flake: &Path) -> Vec<PathBuf> {
@@ -67,11 +81,11 @@ mod tests {
     async fn saved_file_is_a_change_and_an_editors_swap_file_is_not() {
         let flake = tempfile::tempdir().unwrap();
         let flake = flake.path();
-        std::fs::write(flake.join("web.nix"), "{ }").unwrap();
+        fs::write(flake.join("web.nix"), "{ }").unwrap();
         let before = Sources::read(flake).await;
-        std::fs::write(flake.join(".web.nix.swp"), "").unwrap();
+        fs::write(flake.join(".web.nix.swp"), "").unwrap();
         assert_eq!(Sources::read(flake).await, before);
-        std::fs::write(flake.join("web.nix"), "{ a = 1; }").unwrap();
-        assert_ne!(Sources::read(flake).await, before);
+        fs::write(flake.join("web.nix"), "{ a = 1; }").unwrap();
+        assert_eq!(Sources::read(flake).await.difference(&before), Some(&flake.join("web.nix")));
     }
 }
