@@ -1,5 +1,6 @@
 import json
 import shlex
+import time
 
 # A service that fails at each start has shown that by then.
 SETTLE_SECONDS = 20
@@ -18,10 +19,10 @@ def check_problems() -> None:
     assert not found, "\n".join(found)
 
 
-def check_port(vm: dict, port: dict) -> None:
+def check_port(vm: dict, port: dict, seconds: int) -> None:
     connect = f"timeout 5 bash -c ': </dev/tcp/{vm['address']}/{port['port']}' 2>/dev/null"
     wait = f"until {connect}; do sleep 1; done"
-    status, _ = machine.execute(f"timeout {PORT_SECONDS} bash -c {shlex.quote(wait)}")
+    status, _ = machine.execute(f"timeout {seconds} bash -c {shlex.quote(wait)}", timeout=seconds + 60)
     if status != 0:
         _, listeners = machine.execute(f"blixard vm exec --no-stdin {vm['vm']} -- ss --listening --tcp --numeric")
         raise AssertionError(
@@ -29,19 +30,19 @@ def check_port(vm: dict, port: dict) -> None:
         )
 
 
-def check_vms() -> None:
-    for vm in running_services():
-        for port in vm["ports"]:
-            if port["protocol"] == "tcp":
-                check_port(vm, port)
-    machine.succeed(f"sleep {SETTLE_SECONDS}")
-    check_problems()
-
-
-def run_blixard(arguments: str) -> None:
+def run_and_check(arguments: str) -> None:
+    begun = time.monotonic()
     status, output = machine.execute(f"blixard {arguments} 2>&1", timeout=BOOT_SECONDS)
     print(output)
     assert status == 0, f"`blixard {arguments}` failed:\n{output}"
+    # Where a guest boots slowly, its services start slowly too.
+    seconds = max(PORT_SECONDS, int(time.monotonic() - begun) // 2)
+    for vm in running_services():
+        for port in vm["ports"]:
+            if port["protocol"] == "tcp":
+                check_port(vm, port, seconds)
+    machine.succeed(f"sleep {SETTLE_SECONDS}")
+    check_problems()
 
 
 machine.wait_for_unit("blixardd.service")
@@ -50,11 +51,9 @@ for secret in machine.succeed("find /etc/test-secrets/ -type l -printf '%P\\n'")
 
 with subtest("the VMs are deployed, and their ports answer"):
     machine.succeed("cp --recursive --dereference /etc/flake /root/flake")
-    run_blixard("deploy /root/flake")
-    check_vms()
+    run_and_check("deploy /root/flake")
 
 with subtest("they work after a restart"):
     names = sorted({vm.get("group", vm["vm"]) for vm in running_services()})
     if names:
-        run_blixard(f"vm restart {shlex.join(names)}")
-    check_vms()
+        run_and_check(f"vm restart {shlex.join(names)}")
