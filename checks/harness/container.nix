@@ -60,6 +60,16 @@ in
         exec ${toplevel}/init
       '';
     }
+    # A user with a session runs `nix run .#dev`.
+    (lib.mkIf (lib.any (user: user.linger == true) (lib.attrValues config.users.users)) {
+      # Debian's PAM module has this path compiled in.
+      systemd.tmpfiles.rules = [ "L /usr/sbin/unix_chkpwd - - - - /run/wrappers/bin/unix_chkpwd" ];
+      # The test host hides parts of these, and a user namespace may mount only what is fully visible.
+      boot.postBootCommands = ''
+        mount --mkdir -t proc proc /run/whole/proc
+        mount --mkdir -t sysfs sysfs /run/whole/sys
+      '';
+    })
     # A machine of a NixOS test expects QEMU's disks, consoles and guest agent.
     (lib.optionalAttrs isTestMachine {
       harness.storePaths = config.virtualisation.additionalPaths;

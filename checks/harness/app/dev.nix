@@ -38,8 +38,6 @@ let
         autoSubUidGidRange = false;
       };
     };
-    # Debian's PAM module has this path compiled in.
-    systemd.tmpfiles.rules = [ "L /usr/sbin/unix_chkpwd - - - - /run/wrappers/bin/unix_chkpwd" ];
     environment.systemPackages = [
       pkgs.gitMinimal
       pkgs.jq

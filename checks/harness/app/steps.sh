@@ -45,9 +45,6 @@ edit() {
 page() { curl --silent --fail --max-time 60 "$@"; }
 
 prepare() {
-    # The test host hides parts of these, and a user namespace may mount only what is fully visible.
-    mount --mkdir -t proc proc /run/whole/proc
-    mount --mkdir -t sysfs sysfs /run/whole/sys
     soon systemctl is-active "user@$(id -u alice)"
     soon blixard status
     systemd-run -q --unit=outside /usr/libexec/python3 -m http.server --bind 10.77.0.1 8099
