@@ -26,7 +26,7 @@ settles() {
     within 2400 grep -qE 'watching the flake|the deployment has failed|^error: the private' $log
     says "${1:-watching the flake}" || { tail -n 40 $log >&2 && false; }
 }
-# start [ASSIGNMENTS]: a background job of a script would ignore SIGINT.
+# start [ASSIGNMENTS [ARGUMENTS]]: a background job of a script would ignore SIGINT.
 start() {
     : >$log
     become alice "exec env --default-signal ${1:-} nix run .#dev" >>$log 2>&1 </dev/null &
@@ -141,6 +141,10 @@ isolation() {
     settles
     has "version two: boots 3" shop
     is "$key" alice 'nix run .#dev -- vm logs shop | grep -oE "key [0-9a-f]{32}" | tail -n 1'
+    stop
+    start "" "--only mailer"
+    settles
+    soon is default/mailer alice 'nix run .#dev -- vm list --quiet'
     stop
     has "is not running" alice 'nix run .#dev -- vm list'
     alice 'nix run .#dev -- --reset'

@@ -72,6 +72,18 @@ impl Client {
         serde_json::from_slice(&json).map_err(program::failed("blixard vm list"))
     }
 
+    /// Deletes all other VMs, and keeps their volumes.
+    pub(crate) async fn keep_only(&self, names: &[String]) -> Result {
+        let listing = self.vms().await?;
+        let others = listing.other_than(names);
+        if !others.is_empty() {
+            let deleted =
+                program::output(self.command().args(["vm", "delete", "--no-wait"]).args(others)).await;
+            deleted.map_err(program::failed("blixard vm delete"))?;
+        }
+        Ok(())
+    }
+
     /// Prints what the guests' own services have logged in the last `age`, and then follows them.
     pub(crate) async fn follow_logs(&self, age: Duration) -> Result {
         let mut command = self.command();

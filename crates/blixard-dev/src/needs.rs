@@ -125,6 +125,12 @@ impl Listing {
         paths
     }
 
+    /// The VMs and groups that have none of these names.
+    pub(crate) fn other_than(&self, names: &[String]) -> BTreeSet<&str> {
+        let all = self.vms.iter().map(|vm| vm.group.as_deref().unwrap_or(&vm.id));
+        all.filter(|id| !names.iter().any(|name| id.rsplit('/').next() == Some(name))).collect()
+    }
+
     pub(crate) fn ports(&self) -> BTreeSet<Port> {
         let all = self.vms.iter().flat_map(|vm| &vm.ports);
         all.flat_map(|port| [port.published(), (!port.urls.is_empty()).then_some(INGRESS)])
@@ -225,6 +231,8 @@ mod tests {
         ]);
         let replica = |id| json!({ "vm": id, "group": "default/web", "ports": ports, "spec": {} });
         let listing = listing(&[replica("default/web-0"), replica("default/web-1")]);
+        assert_eq!(Vec::from_iter(listing.other_than(&["web-0".to_owned()])), ["default/web"]);
+        assert!(listing.other_than(&["web".to_owned()]).is_empty());
         let forwarded = listing.ports().into_iter().map(|port| (port, port.number + 1000)).collect();
         assert_eq!(
             Vec::from_iter(listing.addresses(&forwarded)),

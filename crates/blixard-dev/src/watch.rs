@@ -45,12 +45,14 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
     let mut arguments: Vec<_> = only.iter().map(|vm| reference(flake, Some(vm))).collect();
     if only.is_empty() {
         arguments = vec![reference(flake, None), "--prune".to_owned()];
+    } else {
+        node.client.keep_only(only).await?;
     }
     // The node has one flake, whose ID changes with `git init` or a `blixard.name`.
     arguments.push("--take-over".to_owned());
     let client = Client { socket: node.client.socket.clone() };
+    let mut sources = Sources::read(flake).await;
     loop {
-        let sources = Sources::read(flake).await;
         let begun = Instant::now();
         let deployment = node.deploy(&arguments, sources.changed(flake)).await?;
         if deployment != Deployment::Abandoned {
@@ -65,7 +67,10 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
                 error = node.ended() => return Err(error),
             }
         }
-        say("\na file has changed; deploying again");
+        let earlier = std::mem::replace(&mut sources, Sources::read(flake).await);
+        let file =
+            sources.difference(&earlier).map_or(flake, |path| path.strip_prefix(flake).unwrap_or(path));
+        say(&format!("\n{} has changed; deploying again", file.to_string_lossy().escape_debug()));
     }
 }
 
