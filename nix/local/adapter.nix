@@ -135,7 +135,9 @@ let
   sandboxSpec =
     spec:
     if spec.kind or "service" != "service" then
-      throw "`run` needs a guest that stays up, and this is a task; start `nix run .#dev`, and use `nix run .#dev -- task run`"
+      throw "`run` needs a guest that stays up, and this is a task; start `nix run .#dev`, and use `nix run .#dev -- task run VM`, or `vm start VM` if it has a schedule"
+    else if spec.agent or null == null then
+      throw "`run` needs the guest agent; build the VM with `blixard.lib.mkMicrovms`, and leave `blixard.vm.agent.enable` on"
     else
       removeAttrs spec [
         "autostart"

@@ -66,11 +66,10 @@ impl Error {
             Self::NotRunning => "start `nix run .#dev` in another terminal",
             Self::Policy => "run `blixard cluster apply` for a real cluster",
             Self::Node { .. } => "`nix run .#dev -- --reset` deletes the node's state",
-            Self::Guest
-            | Self::Network(_)
-            | Self::NoFreePort(_)
-            | Self::File { .. }
-            | Self::Program { .. } => return None,
+            Self::Guest => {
+                "its node has ended, so the hints above do not apply; `nix run .#dev -- --only VM` keeps a guest for inspection"
+            }
+            Self::Network(_) | Self::NoFreePort(_) | Self::File { .. } | Self::Program { .. } => return None,
         })
     }
 
