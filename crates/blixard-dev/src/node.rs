@@ -21,7 +21,8 @@ use crate::ports::Network;
 use crate::store::{self, Roots};
 use crate::{home, machine, program};
 
-const BOOT_LIMIT: Duration = Duration::from_mins(1);
+/// A boot takes seconds, but more than a minute on an emulated machine.
+const BOOT_LIMIT: Duration = Duration::from_mins(3);
 /// How often the node's ports and paths are compared with the VMs' during a deployment.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Where the node has the directory that `run` shares.
