@@ -11,11 +11,16 @@
       storage.keep_generations = 3;
       evaluation.time_limit_s = "20min";
       host = {
-        accounts = lib.singleton {
-          user = "root";
-          group = "root";
-        };
-        credentials_dir = "/run/blixard-dev-credentials";
+        accounts = [
+          {
+            user = "root";
+            group = "root";
+          }
+          {
+            user = "vm";
+            group = "root";
+          }
+        ];
         # Volumes are sparse, and have the sizes of production.
         disk_mib = "64TiB";
       };

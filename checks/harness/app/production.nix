@@ -48,6 +48,7 @@ in
           shares = [
             (share "data" false)
             (share "media" true)
+            (share "missing" true)
             {
               tag = "cache";
               source = "/srv/cache";

@@ -113,10 +113,14 @@ isolation() {
     start "$production"
     settles
     lacks emulates cat $log
+    says "/srv/missing is not a directory on this machine"
+    has "needs the guest agent" alice 'nix run .#dev -- run shop'
     has "version one: boots 1 song" shop
     has "has KVM" shop
     key=$(shop | grep -oE 'key [0-9a-f]{32}' | tail -n 1)
     has "is running" alice 'nix run .#dev'
+    # Another flake with the same flake.nix.
+    has "does not have the flake" alice 'cp -r . ../copy; echo \# >>../copy/production.nix; nix run ../copy#dev -- --reset'
     has "so the private node has none" alice 'nix run .#dev -- cluster apply'
     lacks infra alice 'nix run .#dev -- gitops list; nix run .#dev -- notification list'
     is '[null,null,"stopped"]' alice 'nix run .#dev -- vm list --json | jq -c "[.vms[].spec.schedule, .vms[0].status]"'
@@ -128,6 +132,14 @@ isolation() {
         edit "sed -i 's/.*# more/other = vm \"\" { ${key_and_name%|*}; }; # more/' production.nix"
         settles "it uses ${key_and_name#*|}"
     done
+    edit "sed -i 's|.*# more|other = vm \"\" { shares = [ (share \"a\" true // { source = \"/var/lib\"; }) ]; }; # more|' production.nix"
+    settles "overlaps Blixard's own directory"
+    edit "sed -i 's/.*# more/other = vm \"\" { credentials.token = \"token\"; }; # more/' production.nix"
+    within 300 says "write it to /home/alice/.config/blixard-dev/credentials/default/token"
+    alice 'install -D -m 600 /srv/media/song ~/.config/blixard-dev/credentials/default/token'
+    edit 'touch production.nix'
+    settles
+    says "production.nix has changed"
     edit 'sed -i -e "s/.*# more/# more/" -e "s/version one/version two/" production.nix'
     settles
     has "version two: boots 2" shop

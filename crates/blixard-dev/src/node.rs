@@ -44,7 +44,7 @@ impl Template {
         fs::read(path).and_then(parse).map_err(Error::file("read", path))
     }
 
-    fn configuration(&self, emulates: bool, is_sandbox: bool, paths: &Paths) -> Value {
+    fn configuration(&self, emulates: bool, is_sandbox: bool, paths: &Paths, credentials: &str) -> Value {
         let sandbox = if is_sandbox { json!(WORK) } else { Value::Null };
         let adapter = format!("({}) {{ emulates = {emulates}; sandbox = {sandbox}; }}", self.adapter);
         let entry = |(path, access): (_, &Access)| (path, json!({ "writable": *access != Access::Read }));
@@ -52,6 +52,7 @@ impl Template {
         let mut settings = self.settings.clone();
         for (table, key, value) in [
             ("evaluation", "adapter", json!(adapter)),
+            ("host", "credentials_dir", json!(credentials)),
             ("host", "shared_directories", json!(shares)),
             ("host", "image_directories", json!(paths.images)),
         ] {
@@ -85,6 +86,8 @@ pub(crate) struct Node {
     site: Site,
     emulates: bool,
     paths: Paths,
+    /// The last paths that the daemon has refused.
+    refused: Option<Paths>,
     roots: Arc<Roots>,
     container: Option<Container>,
     pub(crate) network: Network,
@@ -96,6 +99,7 @@ impl Node {
     pub(crate) async fn prepare(template: Template, site: Site) -> Result<Self> {
         machine::check().await?;
         home::create_private(&site.state.join("root"))?;
+        home::create_private(&site.credentials)?;
         // The node's users must pass these. The directory above keeps the machine's other users out.
         for shared in ["nix", "node"].map(|name| site.runtime.join(name)) {
             home::create_private(&shared)?;
@@ -111,6 +115,7 @@ impl Node {
         Ok(Self {
             emulates: machine::lacks_kvm(),
             paths: known.unwrap_or_default(),
+            refused: None,
             container: None,
             network: Network::default(),
             client: Client::of(&site.runtime),
@@ -119,6 +124,14 @@ impl Node {
             site,
             roots,
         })
+    }
+
+    /// With the machine's path, an error names the user's file. The daemon refuses a share that overlaps the directory.
+    fn credentials_in_node(&self, paths: &Paths) -> &str {
+        let path = &self.site.credentials;
+        let overlaps = |other: &String| path.starts_with(other) || Path::new(other).starts_with(path);
+        let is_free = !paths.shares.keys().chain(&paths.images).any(overlaps);
+        path.to_str().filter(|_| is_free).unwrap_or("/run/blixard-dev-credentials")
     }
 
     fn mounts(&self) -> Vec<Mount> {
@@ -130,15 +143,39 @@ impl Node {
             (Access::Write, Some(work)) => (&**path, Source::Writable(work.clone())),
             _ => (&**path, Source::Private),
         });
+        let keys = self.credentials_in_node(&self.paths);
         let fixed = [
             ("/nix/var/nix/daemon-socket", Source::Writable(runtime.join("nix"))),
             ("/nix/var/nix/gcroots", Source::Writable(self.roots.inner.clone())),
             ("/run/blixard-dev", Source::Writable(runtime.join("node"))),
-            ("/run/blixard-dev-credentials", readable(credentials)),
+            (keys, Source::ReadOnly(credentials.clone())),
         ];
         let images = self.paths.images.iter().map(|path| (&**path, Source::Private));
         let all = fixed.into_iter().chain(images).chain(shares);
         all.map(|(target, source)| Mount { target: target.into(), source }).collect()
+    }
+
+    /// Writes the daemon's configuration to a file of the runtime directory.
+    fn configure(&self, paths: &Paths, name: &str) -> Result<PathBuf> {
+        let is_sandbox = self.site.work.is_some();
+        let settings =
+            self.template.configuration(self.emulates, is_sandbox, paths, self.credentials_in_node(paths));
+        let file = self.site.runtime.join(name);
+        home::write(&file, &toml::to_string(&settings).map_err(program::failed("toml"))?)?;
+        Ok(file)
+    }
+
+    /// With paths that its daemon refuses, the node could not even take the edit that removes them.
+    async fn accepts(&mut self, paths: &Paths) -> Result<bool> {
+        if self.refused.as_ref() == Some(paths) {
+            return Ok(false);
+        }
+        let mut check = program::command("blixardd");
+        check.arg("--check-config").arg("--config").arg(self.configure(paths, "candidate.toml")?);
+        let Err(reason) = program::output(&mut check).await else { return Ok(true) };
+        say(&format!("no node can have the directories that these VMs name:\n{reason}"));
+        self.refused = Some(paths.clone());
+        Ok(false)
     }
 
     pub(crate) async fn boot(&mut self) -> Result {
@@ -146,9 +183,13 @@ impl Node {
         if is_sandbox {
             self.paths.shares.insert(WORK.to_owned(), Access::Write);
         }
-        let settings = self.template.configuration(self.emulates, is_sandbox, &self.paths);
-        let text = toml::to_string(&settings).map_err(program::failed("toml"))?;
-        home::write(&self.site.runtime.join("node/blixardd.toml"), &text)?;
+        let readable = self.paths.shares.iter().filter(|(_, access)| **access == Access::Read);
+        for (path, _) in readable.filter(|(path, _)| !Path::new(path).is_dir()) {
+            say(&format!(
+                "warning: {path} is not a directory on this machine, so the VMs get an empty one; create it, and start this command again"
+            ));
+        }
+        self.configure(&self.paths, "node/blixardd.toml")?;
         let layout = Layout {
             system: &self.template.system,
             root: &self.site.state.join("root"),
@@ -215,8 +256,9 @@ impl Node {
                 };
                 // The deployment reports a daemon that does not answer.
                 if let Ok(listing) = self.client.vms().await {
-                    if !self.paths.covers(&listing.paths()) {
-                        break listing.paths();
+                    let needed = listing.paths();
+                    if !self.paths.covers(&needed) && self.accepts(&needed).await? {
+                        break needed;
                     }
                     self.open_ports(&listing).await?;
                 }
@@ -264,7 +306,7 @@ mod tests {
         let template = Template { system: PathBuf::new(), settings, adapter: "_: { }\n".to_owned() };
         let path = "/srv/\"a\"\n[ingress]";
         let paths = Paths { shares: [(path.to_owned(), Access::Read)].into(), ..Paths::default() };
-        let text = toml::to_string(&template.configuration(true, false, &paths)).unwrap();
+        let text = toml::to_string(&template.configuration(true, false, &paths, "/keys")).unwrap();
         let read: Value = toml::from_str(&text).unwrap();
         assert_eq!(read["host"]["shared_directories"], json!({ path: { "writable": false } }));
         assert_eq!(read["evaluation"]["adapter"], "(_: { }\n) { emulates = true; sandbox = null; }");
