@@ -5,9 +5,9 @@
   emulates,
   # For `run`: the node's directory that the guest gets at /work.
   sandbox ? null,
-  # The account of every VM. In a user namespace, only its root has the user's access to /dev/kvm.
+  # The account of the VMs; see node.nix.
   account ? {
-    user = "root";
+    user = "vm";
     group = "root";
   },
 }:
@@ -111,7 +111,8 @@ let
       # No restore can bring older data here.
       generatedSecrets = builtins.mapAttrs (_: _: { replaceable = true; }) spec.generatedSecrets or { };
     }
-    // when (account != null) { inherit account; }
+    # A runner that starts as root changes its user itself.
+    // when (account != null && spec.account.user or null != "root") { inherit account; }
     # Without its schedule, a task would run at once.
     // when (spec.schedule or null != null) { autostart = false; };
 

@@ -26,6 +26,14 @@
       };
     };
   };
+  # Only the namespace's root has the user's access to /dev/kvm and to the user's files. Under another name than `root`,
+  # the units of a VM still lose their capabilities.
+  users.enforceIdUniqueness = false;
+  users.users.vm = {
+    uid = 0;
+    group = "root";
+    isSystemUser = true;
+  };
   # `blixard-dev` adds the flake's paths to the settings above.
   environment.etc."blixard/blixardd.toml".source = lib.mkForce "/run/blixard-dev/blixardd.toml";
 

@@ -40,6 +40,7 @@ in
           echo boot >>/srv/data/boots
           echo "version one: $(ls /srv/data | tr '\n' ' ')$(wc -l </srv/data/boots) $(cat /srv/media/song)"
           echo "key $(cat "$CREDENTIALS_DIRECTORY/key")"
+          tr -d '\t' </proc/self/status
           if : <>/dev/kvm; then echo "has KVM"; fi
           echo changed >/srv/media/song
           printf dev | dd of=/srv/images/shop.img conv=notrunc status=none

@@ -117,6 +117,7 @@ isolation() {
     has "needs the guest agent" alice 'nix run .#dev -- run shop'
     has "version one: boots 1 song" shop
     has "has KVM" shop
+    has CapEff:0000000000000000 shop
     key=$(shop | grep -oE 'key [0-9a-f]{32}' | tail -n 1)
     has "is running" alice 'nix run .#dev'
     # Another flake with the same flake.nix.
