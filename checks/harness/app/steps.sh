@@ -29,7 +29,7 @@ settles() {
 # start [ASSIGNMENTS [ARGUMENTS]]: a background job of a script would ignore SIGINT.
 start() {
     : >$log
-    become alice "exec env --default-signal ${1:-} nix run .#dev" >>$log 2>&1 </dev/null &
+    become alice "exec env --default-signal ${1:-} nix run .#dev -- ${2:-}" >>$log 2>&1 </dev/null &
     dev=$!
 }
 has_no_process() { ! pgrep -fa 'blixard-dev|pasta' && [ -z "$(find /sys/fs/cgroup -path '*user@*/node/*' -name cgroup.procs -exec cat {} +)" ]; }
@@ -173,12 +173,21 @@ now() { date +%s.%2N; }
 since() { awk "BEGIN { print $(now) - $1 }"; }
 shows() { page "localhost:$1" | grep -q "$2"; }
 
-# Builds both greetings for both sides, and gives each database its first start.
+# Removes the database, whose boot would only hide the difference. Gives both sides the same kind of machine, and builds
+# both greetings for each.
 bench_prepare() {
+    local greeting
     from_template
-    alice 'sed -i "s|inherit nixpkgs system;|& modules = [ (blixard + \"/checks/patient.nix\") ];|" flake.nix; git add .'
-    bench_dev
-    bench_deploy
+    alice 'sed -i -e "/db = /d" -e "s|inherit nixpkgs system;|& modules = [ (blixard + \"/checks/harness/app/bench.nix\") ];|" flake.nix
+        sed -i -e /db-app/d -e /update.after/d vms/web.nix
+        sed -i -e /^PASSWORD/d -e "s/{count_visit()}/1/" app.py; git add .'
+    # The node stays up after a failed deployment.
+    start "" "--only missing"
+    settles "the deployment has failed"
+    for greeting in Greetings Hello; do
+        alice "sed -i 's/Hello\|Greetings/$greeting/' app.py; blixard plan; nix run .#dev -- plan"
+    done
+    stop
 }
 # measure START SETTLE DEPLOY: prints the times to the first page and to the changed one.
 measure() {
@@ -198,17 +207,17 @@ measure() {
 deploy() {
     become alice 'nix run .#deploy' >$log 2>&1 </dev/null &
 }
-# Both sides begin without VMs, and with the database's volume.
+# Both sides begin without VMs.
 bench_dev() {
     measure start settles :
-    alice 'nix run .#dev -- vm delete web db --confirm'
+    alice 'nix run .#dev -- vm delete web --confirm'
     stop
     echo "$figures"
 }
 bench_deploy() {
     measure deploy wait deploy
     wait
-    blixard vm delete web db --confirm
+    blixard vm delete web --confirm
     echo "$figures"
 }
 
