@@ -57,45 +57,49 @@ from_template() {
         git init -q; git add .; nix flake lock'
 }
 
+visitor() { page "$1" | grep -oP "^$2! You are visitor \K[0-9]+"; }
+
 readme() {
-    from_template
+    local before
     # Something else has the published port.
     systemd-run -q --unit=squatter /usr/libexec/python3 -m http.server --bind 127.0.0.1 8080
     start
     settles
     says "QEMU emulates the guests"
     says "default/web: http://localhost:8081"
-    is "Hello! You are visitor 1." page localhost:8081
+    # An emulated guest is healthy before Python has started.
+    within 900 visitor localhost:8081 Hello
     is 127.0.0.1:8081 sh -c "ss -Hltn 'sport = 8081' | awk '{ print \$4 }'"
-    within 60 says '"GET / HTTP/1.1" 200'
+    within 300 says '"GET / HTTP/1.1" 200'
     has default/db alice 'nix run .#dev -- vm list'
     has "password authentication failed" alice 'nix run .#dev -- vm exec db -- env PGPASSWORD=guess psql -h db -U app -c ""'
     alice "nix run .#dev -- vm exec db -- $reaches_outside"
 
-    edit 'sed -i "s/publish = 8080;/& domains = [ \"app.example.org\" ];/" vms/web.nix'
-    settles
-    says "default/web: http://app.example.org.localhost:8082"
-    within 60 page app.example.org.localhost:8082/
     edit 'echo "{" >>vms/web.nix'
     settles "the deployment has failed"
-    is "Hello! You are visitor 3." page localhost:8081
+    before=$(visitor localhost:8081 Hello)
 
-    edit 'git checkout vms; sed -i s/Hello/Greetings/ app.py'
+    edit 'git show :vms/web.nix | sed "s/publish = 8080;/& domains = [ \"app.example.org\" ];/" >~/web.nix
+        sed -i s/Hello/Greetings/ app.py; mv ~/web.nix vms'
     settles
-    is "Greetings! You are visitor 4." page localhost:8081
+    says "default/web: http://app.example.org.localhost:8082"
+    within 900 visitor localhost:8081 Greetings
+    [ "$(visitor app.example.org.localhost:8082 Greetings)" -gt "$before" ]
     stop
     lacks web blixard vm list
 }
 
 sandbox() {
     local status=0
-    echo "cat; ! $reaches_outside || exit; chmod 777 .; runuser -u nobody -- touch made; exit 7" >$directory/script
-    alice 'sed -i "s/^}/blixard.vm.network.egress = \"none\"; }/" vms/web.nix'
+    echo "cat; ip -4 address | grep -q 10.213 && ! $reaches_outside || exit
+        chmod 777 .; runuser -u nobody -- sh -c ': >made'; exit 7" >$directory/script
+    alice 'sed -i "\$s/}/blixard.vm.network.egress = \"none\"; }/" vms/web.nix'
     echo input | alice 'nix run .#dev -- run web -- sh script' >/root/output 2>$log || status=$?
     [ $status = 7 ] || { tail -n 40 $log >&2 && false; }
     is input cat /root/output
     is alice stat -c %U $directory/made
     within 10 has_no_process
+    alice 'git checkout -q vms'
 }
 
 isolation() {

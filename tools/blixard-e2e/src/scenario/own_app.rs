@@ -17,7 +17,7 @@ const fn long(
 pub(super) const DEV: Scenario = long(
     "dev",
     "an ordinary user follows the README from the template `app` to a changed page, and runs a command in a fresh guest",
-    |context| run_steps(context, &["readme", "sandbox"]),
+    |context| run_steps(context, &["from_template", "sandbox", "readme"]),
 );
 
 pub(super) const DEV_ISOLATION: Scenario = long(
