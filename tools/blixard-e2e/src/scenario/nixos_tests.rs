@@ -27,7 +27,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
     name: "real_nixos_tests",
-    shows: "the tests `single-host`, `network`, `data`, `moves`, `ingress`, `gitops` and `apps` pass on machines and guests that real NixOS generated",
+    shows: "the tests `single-host`, `network`, `data`, `moves`, `ingress`, `gitops`, `apps` and `dev` pass on machines and guests that real NixOS generated",
     tier: Tier::Long,
     area: Area::Nix,
     needs: Needs::Blixard,
@@ -35,7 +35,7 @@ pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
 };
 
 /// The tests that `real_nixos_tests` runs by default, and that `nixos_tests` therefore leaves out.
-const REAL: [&str; 7] = ["network", "single-host", "data", "moves", "ingress", "gitops", "apps"];
+const REAL: [&str; 8] = ["network", "single-host", "data", "moves", "ingress", "gitops", "apps", "dev"];
 
 /// A test and its machines.
 struct Test {
@@ -43,7 +43,8 @@ struct Test {
     machines: &'static [&'static str],
 }
 
-const TESTS: [Test; 16] = [
+const TESTS: [Test; 17] = [
+    Test { name: "dev", machines: &["machine"] },
     Test { name: "apps", machines: &["machine"] },
     Test { name: "gitops", machines: &["machine"] },
     Test { name: "moves", machines: &["alpha", "beta"] },
