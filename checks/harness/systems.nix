@@ -15,6 +15,7 @@ in
   editBench = import ./edit inputs "bench";
   switch = import ./switch inputs;
   dev = import ./app/dev.nix inputs;
+  devKvm = import ./app/kvm.nix inputs;
   userTest = import ./app/user-test.nix inputs machinesOf;
   tutorial = import ./tutorial.nix inputs;
   # The machines of each test in checks/nixos.

@@ -13,12 +13,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::fs::FlockOperation;
 use sha2::{Digest as _, Sha256};
 
-use crate::host::Binaries;
+use crate::host::{Binaries, Host};
 use crate::image::{self, Image};
 use crate::{Workspace, checkouts, process};
 
@@ -61,6 +62,29 @@ impl Systems {
     /// The place of `SET.MEMBER` on this machine.
     pub(crate) fn file(&self, name: &str) -> anyhow::Result<PathBuf> {
         Ok(self.root.join(self.path(name)?.trim_start_matches('/')))
+    }
+
+    /// Adds the paths of a `closureInfo` to a Debian host's store. Their programs run only in a root file system that
+    /// has the links to the runtime, which are put in the directory `links`.
+    pub(crate) fn copy_closure(&self, name: &str, host: &Host, links: &str) -> anyhow::Result<()> {
+        let info = self.file(name)?;
+        let runtime = fs::read_link(self.root.join("usr/debian"))?.display().to_string();
+        let closure = fs::read_to_string(info.join("store-paths"))?;
+        host.run_ok(&["nix-store", "--init"])?;
+        let (store, into_links) = (host.see("/nix/store")?, host.see(links)?);
+        fs::create_dir_all(&into_links)?;
+        let copy = |mut paths: Vec<&str>, to: &Path| {
+            paths.sort_unstable();
+            paths.dedup();
+            let mut argv =
+                vec!["cp".to_owned(), "-a".to_owned(), format!("--target-directory={}", to.display())];
+            argv.extend(paths.iter().map(|path| format!("{}{path}", self.root.display())));
+            process::capture(&argv, "cp", &[])?.ok()
+        };
+        copy(closure.lines().chain([runtime.as_str()]).collect(), &store)?;
+        copy(vec!["/usr", "/lib", "/lib64"], &into_links)?;
+        let registration = fs::read(info.join("registration"))?;
+        host.run_within(Duration::from_mins(1), &["nix-store", "--load-db"], &registration)?.ok().map(drop)
     }
 
     /// An image whose hosts boot these machines.

@@ -54,6 +54,11 @@ impl Image {
         self.variant("zfs", recipe::mmdebstrap_zfs())
     }
 
+    /// This image with what `nix run .#dev` needs on Debian.
+    pub(crate) fn with_user_sessions(&self) -> anyhow::Result<Self> {
+        self.variant("sessions", recipe::mmdebstrap_user_sessions())
+    }
+
     /// A variant is built at its first use, and is removed with this image.
     fn variant(&self, name: &str, argv: Vec<String>) -> anyhow::Result<Self> {
         let dir = self.dir.with_extension(name);

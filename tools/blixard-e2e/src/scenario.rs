@@ -173,6 +173,7 @@ const UNGROUPED: &[Scenario] = &[
     tutorial::SCENARIO,
     own_app::DEV,
     own_app::DEV_ISOLATION,
+    own_app::DEV_KVM,
     own_app::USER_TEST,
     own_app::GENERATED_SECRETS,
     nix_package::BUILDS,

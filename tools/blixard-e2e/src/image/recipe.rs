@@ -183,6 +183,13 @@ pub(super) fn mmdebstrap_ceph() -> Vec<String> {
     argv
 }
 
+/// Like [`mmdebstrap`], with user sessions, subordinate IDs and pasta.
+pub(super) fn mmdebstrap_user_sessions() -> Vec<String> {
+    let mut argv = mmdebstrap();
+    argv.insert(2, "--include=dbus-user-session,uidmap,passt".to_owned());
+    argv
+}
+
 /// Installs OpenZFS's module. The programs are only unpacked, because their installation would try to load it here.
 const INSTALL_ZFS: &str = r#"chroot "$1" sh -euc '
 apt-get install --yes --no-install-recommends linux-headers-cloud-amd64 zfs-dkms libzfs6linux libzpool6linux

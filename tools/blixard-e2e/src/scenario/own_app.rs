@@ -3,6 +3,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::{Area, Context, Needs, Scenario, Tier, nixos_tests};
+use crate::emulated::{EmulatedHost, LOAD_KVM};
 use crate::host::Host;
 use crate::steps;
 
@@ -24,6 +25,12 @@ pub(super) const DEV_ISOLATION: Scenario = long(
     "dev_isolation",
     "`nix run .#dev` leaves an installed node, the policy and the machine's files alone, survives a garbage collection, and leaves no process",
     |context| run_steps(context, &["isolation"]),
+);
+
+pub(super) const DEV_KVM: Scenario = long(
+    "dev_kvm",
+    "on an emulated Debian machine, a guest of `nix run .#dev` has KVM through its user's group",
+    dev_kvm,
 );
 
 pub(super) const USER_TEST: Scenario = long(
@@ -61,6 +68,30 @@ impl Context {
 fn run_steps(context: &mut Context, names: &[&str]) -> anyhow::Result<()> {
     let host = context.laptop()?;
     names.iter().try_for_each(|name| steps::run(&host, "checks/harness/app", name))
+}
+
+fn dev_kvm(context: &mut Context) -> anyhow::Result<()> {
+    let systems = context.build_nixos(&["devKvm"])?;
+    let binaries = context.binaries()?;
+    context.image = context.image.with_user_sessions()?;
+    let [client, emulator] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    systems.copy_closure("devKvm.closure", emulator, "/var/lib/dev-kvm/links")?;
+    emulator.copy_in(&systems.file("devKvm.paths")?, "/var/lib/dev-kvm/paths", 0o644)?;
+    emulator.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755)?;
+    emulator.copy_in(&binaries.dev, "/usr/local/bin/blixard-dev", 0o755)?;
+    steps::run(emulator, "checks/fixtures/dev-kvm", "prepare")?;
+
+    let machine = EmulatedHost::install(emulator, client)?;
+    machine.power_on("")?;
+    machine.await_success("cp /var/lib/dev-kvm/*.sh /root")?;
+    let run = || {
+        machine.shell(&format!("{LOAD_KVM}; bash /root/steps.sh start"))?;
+        let end = machine.await_success("bash /root/steps.sh has_settled")?;
+        ensure!(end.contains("watching the flake"), "the deployment has failed");
+        machine.await_success("bash /root/steps.sh has_booted")?;
+        machine.shell("bash /root/steps.sh uses_kvm").map(drop)
+    };
+    run().with_context(|| machine.shell("cat /root/dev.log").unwrap_or_else(|_| machine.console()))
 }
 
 fn user_test(context: &mut Context) -> anyhow::Result<()> {
