@@ -11,11 +11,11 @@
         derivation {
           name = "microvm-${name}";
           inherit (vm) system;
-          builder = "${present coreutils}/bin/cp";
+          # Nix kills a builder that closes its output before it exits, as `cp` does. So the shell must outlive it.
+          builder = "/bin/sh";
           args = [
-            "--recursive"
-            (present vm.runner)
-            (builtins.placeholder "out")
+            "-ec"
+            "${present coreutils}/bin/cp --recursive ${present vm.runner} $out; exit 0"
           ];
         };
     in
