@@ -56,7 +56,13 @@
         flake = { inherit source; };
         dev.source = apps.${system}.dev.program;
       };
-      nix.settings.substituters = lib.mkForce [ ];
+      nix.settings = {
+        experimental-features = [
+          "nix-command"
+          "flakes"
+        ];
+        substituters = lib.mkForce [ ];
+      };
       virtualisation = {
         cores = 2;
         memorySize = 4096;
