@@ -115,7 +115,9 @@ let
   hostsDisk =
     path:
     "fileSystems.\"${path}\": the guest has no disk ${config.fileSystems.${path}.device}. Do not import a host's hardware-configuration.nix; keep data with blixard.vm.state.";
-  hasHostsRoot = config.fileSystems ? "/" && isByUuid config.fileSystems."/";
+  # microvm.nix cannot list the file systems of a guest that has everything in its initrd.
+  hasStore = microvm.storeOnDisk || lib.any (share: share.source == "/nix/store") microvm.shares;
+  hasHostsRoot = hasStore && config.fileSystems ? "/" && isByUuid config.fileSystems."/";
   mountedVolumes = map toString (lib.catAttrs "mountPoint" microvm.volumes);
 
   isBareNumber = limit: option: lib.any (value: lib.isInt value && value < limit) option.definitions;
