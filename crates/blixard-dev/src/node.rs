@@ -27,6 +27,8 @@ const BOOT_LIMIT: Duration = Duration::from_mins(3);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Where the node has the directory that `run` shares.
 const WORK: &str = "/mnt/work";
+/// Where the node has the credentials if it cannot use their path on the machine.
+const CREDENTIALS: &str = "/run/blixard-dev-credentials";
 
 /// What nix/local/dev.nix has built.
 #[derive(Debug, Deserialize)]
@@ -126,12 +128,16 @@ impl Node {
         })
     }
 
-    /// With the machine's path, an error names the user's file. The daemon refuses a share that overlaps the directory.
+    /// The node has the credentials at the machine's own path if it can, so that an error names the user's file.
     fn credentials_in_node(&self, paths: &Paths) -> &str {
-        let path = &self.site.credentials;
-        let overlaps = |other: &String| path.starts_with(other) || Path::new(other).starts_with(path);
-        let is_free = !paths.shares.keys().chain(&paths.images).any(overlaps);
-        path.to_str().filter(|_| is_free).unwrap_or("/run/blixard-dev-credentials")
+        let credentials = &self.site.credentials;
+        let overlaps =
+            |path: &String| credentials.starts_with(path) || Path::new(path).starts_with(credentials);
+        if paths.shares.keys().chain(&paths.images).any(overlaps) {
+            // The daemon would refuse that share or image.
+            return CREDENTIALS;
+        }
+        credentials.to_str().unwrap_or(CREDENTIALS)
     }
 
     fn mounts(&self) -> Vec<Mount> {
@@ -143,12 +149,11 @@ impl Node {
             (Access::Write, Some(work)) => (&**path, Source::Writable(work.clone())),
             _ => (&**path, Source::Private),
         });
-        let keys = self.credentials_in_node(&self.paths);
         let fixed = [
             ("/nix/var/nix/daemon-socket", Source::Writable(runtime.join("nix"))),
             ("/nix/var/nix/gcroots", Source::Writable(self.roots.inner.clone())),
             ("/run/blixard-dev", Source::Writable(runtime.join("node"))),
-            (keys, Source::ReadOnly(credentials.clone())),
+            (self.credentials_in_node(&self.paths), Source::ReadOnly(credentials.clone())),
         ];
         let images = self.paths.images.iter().map(|path| (&**path, Source::Private));
         let all = fixed.into_iter().chain(images).chain(shares);
