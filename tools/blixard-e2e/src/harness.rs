@@ -10,7 +10,7 @@
 
 #![allow(clippy::print_stdout, reason = "progress goes to the scenario's log")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -70,21 +70,27 @@ impl Systems {
         let info = self.file(name)?;
         let runtime = fs::read_link(self.root.join("usr/debian"))?.display().to_string();
         let closure = fs::read_to_string(info.join("store-paths"))?;
+        let store_paths: BTreeSet<&str> = closure.lines().chain([runtime.as_str()]).collect();
         host.run_ok(&["nix-store", "--init"])?;
-        let (store, into_links) = (host.see("/nix/store")?, host.see(links)?);
-        fs::create_dir_all(&into_links)?;
-        let copy = |mut paths: Vec<&str>, to: &Path| {
-            paths.sort_unstable();
-            paths.dedup();
-            let mut argv =
-                vec!["cp".to_owned(), "-a".to_owned(), format!("--target-directory={}", to.display())];
-            argv.extend(paths.iter().map(|path| format!("{}{path}", self.root.display())));
-            process::capture(&argv, "cp", &[])?.ok()
-        };
-        copy(closure.lines().chain([runtime.as_str()]).collect(), &store)?;
-        copy(vec!["/usr", "/lib", "/lib64"], &into_links)?;
+        self.copy_into(store_paths, &host.see("/nix/store")?)?;
         let registration = fs::read(info.join("registration"))?;
-        host.run_within(Duration::from_mins(1), &["nix-store", "--load-db"], &registration)?.ok().map(drop)
+        host.run_within(Duration::from_mins(1), &["nix-store", "--load-db"], &registration)?.ok()?;
+
+        let links = host.see(links)?;
+        fs::create_dir_all(&links)?;
+        self.copy_into(["/usr", "/lib", "/lib64"], &links)
+    }
+
+    /// Copies absolute paths of the hosts' root file system into a directory of this machine.
+    fn copy_into<'a>(
+        &self,
+        paths: impl IntoIterator<Item = &'a str>,
+        directory: &Path,
+    ) -> anyhow::Result<()> {
+        let target = format!("--target-directory={}", directory.display());
+        let mut argv = vec!["cp".to_owned(), "-a".to_owned(), target];
+        argv.extend(paths.into_iter().map(|path| format!("{}{path}", self.root.display())));
+        process::capture(&argv, "cp", &[])?.ok().map(drop)
     }
 
     /// An image whose hosts boot these machines.
