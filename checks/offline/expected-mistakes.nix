@@ -44,6 +44,7 @@ lib.runTests {
       };
       activated = { inherit script; };
       needed = { inherit script; };
+      absent = lib.mkIf false { inherit script; };
       "instance@" = { inherit script; };
       manual = {
         inherit script;

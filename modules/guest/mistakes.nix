@@ -20,11 +20,13 @@ let
     (toString ../../vm-profiles)
   ];
   isLibrary = definition: lib.any (directory: lib.hasPrefix "${toString directory}/" (toString definition.file)) libraries;
-  definitions = lib.partition isLibrary options.systemd.services.definitionsWithLocations;
+  definitions = options.systemd.services.definitionsWithLocations;
+  libraryDefinitions = lib.filter isLibrary definitions;
+  userDefinitions = lib.filter (definition: !isLibrary definition) definitions;
   namesIn = lib.concatMap (definition: lib.attrNames definition.value);
-  services = lib.filterAttrs (_: service: service.enable) (
-    lib.getAttrs (lib.subtractLists (namesIn definitions.right) (namesIn definitions.wrong)) systemd.services
-  );
+  # A name whose definition is below a false `mkIf` is not a service.
+  userNames = lib.subtractLists (namesIn libraryDefinitions) (namesIn userDefinitions);
+  services = lib.filterAttrs (name: service: lib.elem name userNames && service.enable) systemd.services;
   setting = key: service: map toString (lib.toList service.serviceConfig.${key} or [ ]);
   words = text: lib.remove "" (lib.splitString " " (builtins.unsafeDiscardStringContext text));
 
@@ -48,8 +50,8 @@ let
     ]
     ++ [ (unit.timerConfig.Unit or unit.pathConfig.Unit or unit.socketConfig.Service or "") ]
   ) starters;
-  saysWantedBy =
-    name: lib.any ({ value, ... }: value ? ${name}.wantedBy || value ? ${name}.content.wantedBy) definitions.wrong;
+  definesWantedBy =
+    name: lib.any ({ value, ... }: value ? ${name}.wantedBy || value ? ${name}.content.wantedBy) userDefinitions;
   neverStarts =
     name: service:
     service.wantedBy ++ service.requiredBy ++ service.upheldBy ++ service.aliases == [ ]
@@ -59,7 +61,7 @@ let
     && lib.head (setting "ExecStart" service ++ [ "" ]) != ""
     && !service.serviceConfig ? BusName
     && !(systemd.sockets ? ${name} || systemd.timers ? ${name} || systemd.paths ? ${name})
-    && !saysWantedBy name
+    && !definesWantedBy name
     && !lib.elem "${name}.service" started;
 
   homes = lib.catAttrs "home" (lib.attrValues config.users.users);
