@@ -76,6 +76,8 @@ let
       has = key: kind: builtins.any (item: item.kind or null == kind) spec.${key} or [ ];
     in
     optional (spec.devices or [ ] != [ ]) "a PCI device"
+    # Its IDs are shared with the guests of an installed node.
+    ++ optional (spec.hypervisor or "qemu" == "qemu" && spec.vsockCid or null != null) "a vsock device under QEMU"
     ++ optional (has "volumes" "rbd") "a volume on Ceph"
     ++ optional (has "volumes" "shared") "a volume of the kind `shared`"
     ++ optional (

@@ -30,6 +30,9 @@ const SYSTEM_PROGRAMS: [&str; 12] = [
     "logrotate",
 ];
 
+/// The messages of those programs that explain why a service has ended.
+const CRASH_MESSAGES: [&str; 3] = ["Main process exited", "Failed at step", "Out of memory"];
+
 pub(crate) struct Client {
     pub(crate) socket: PathBuf,
 }
@@ -53,8 +56,7 @@ impl Client {
     }
 
     pub(crate) async fn pass_on(&self, words: &[OsString]) -> Result<u8> {
-        // Flags may stand between the two words.
-        if words.first().is_some_and(|word| word == "cluster") && words.iter().any(|word| word == "apply") {
+        if applies_policy(words) {
             return Err(Error::Policy);
         }
         if !self.is_served() {
@@ -103,10 +105,17 @@ impl Client {
     }
 }
 
+/// Flags may stand before and between the two words. Those after `--` belong to a guest's command.
+fn applies_policy(words: &[OsString]) -> bool {
+    let ours = words.iter().take_while(|word| *word != "--");
+    ours.skip_while(|word| *word != "cluster").any(|word| word == "apply")
+}
+
 /// A line is `VM | PROGRAM: TEXT`.
 fn is_from_system(line: &str) -> bool {
     let entry = line.split_once("| ").map_or(line, |(_, entry)| entry);
     SYSTEM_PROGRAMS.iter().any(|name| entry.starts_with(name))
+        && !CRASH_MESSAGES.iter().any(|message| entry.contains(message))
 }
 
 #[cfg(test)]
@@ -117,11 +126,14 @@ mod tests {
     fn only_the_systems_lines_are_hidden() {
         assert!(is_from_system("web | systemd-udevd: Using default interface naming scheme"));
         assert!(!is_from_system("web | app: the kernel | systemd are fine"));
+        assert!(!is_from_system(
+            "web | systemd: app.service: Main process exited, code=exited, status=1/FAILURE"
+        ));
     }
 
     #[tokio::test]
     async fn policy_is_refused() {
-        for line in ["cluster apply", "cluster --output json apply ."] {
+        for line in ["cluster apply", "cluster --output json apply .", "-o json cluster apply"] {
             let words: Vec<_> = line.split(' ').map(OsString::from).collect();
             let refused = Client::of(Path::new("/nonexistent")).pass_on(&words).await;
             assert!(matches!(refused, Err(Error::Policy)), "{line}");

@@ -88,7 +88,7 @@ impl Container {
     }
 
     /// The error for a daemon that does not answer, with the end of its journal.
-    pub(crate) async fn silence(&self) -> Error {
+    pub(crate) async fn timeout_error(&self) -> Error {
         let mut journal = program::command("journalctl");
         journal.arg(format!("--directory=/proc/{}/root/var/log/journal", self.init));
         journal.args(["--unit=blixardd", "--output=cat", "--lines=10"]);

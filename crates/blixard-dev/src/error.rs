@@ -10,13 +10,17 @@ pub(crate) enum Error {
     #[error("{0} is not set")]
     NotFromApp(&'static str),
     #[error("the current directory does not have the flake that Nix has evaluated")]
-    Elsewhere,
+    NotInFlakeDirectory,
     #[error("this login has no systemd user session: {0}")]
     NoSession(String),
     #[error("cannot create a user namespace: {0}")]
     NoNamespaces(String),
     #[error("cannot use subordinate user and group IDs: {0}")]
     NoSubordinateIds(String),
+    #[error("/sys/fs/cgroup is not a cgroup v2 file system")]
+    NoCgroupV2,
+    #[error("cannot open /dev/net/tun: {0}")]
+    NoTun(io::Error),
     #[error("the private node of this flake is running")]
     Running,
     #[error("the private node of this flake is not running")]
@@ -31,8 +35,8 @@ pub(crate) enum Error {
     Network(String),
     #[error("no port from {0} upwards is free on 127.0.0.1")]
     NoFreePort(u16),
-    #[error("the guest did not start")]
-    Guest,
+    #[error("VM {0} did not start")]
+    Guest(String),
     #[error("cannot {action} {}: {cause}", path.display())]
     File { action: &'static str, path: PathBuf, cause: io::Error },
     #[error("`{program}` failed: {reason}")]
@@ -50,7 +54,7 @@ impl Error {
             Self::NotFromApp(_) => {
                 "use `nix run .#dev` in a flake that has `apps = blixard.lib.deployApps self;`"
             }
-            Self::Elsewhere => {
+            Self::NotInFlakeDirectory => {
                 "change to the flake's directory, and use `nix run .#dev` there; if you have just saved a file, run the command again"
             }
             Self::NoSession(_) => {
@@ -62,11 +66,15 @@ impl Error {
             Self::NoSubordinateIds(_) => {
                 "install newuidmap (`sudo apt install uidmap`), and run `sudo usermod --add-subuids 2000000-2065535 --add-subgids 2000000-2065535 $USER`; on NixOS, set `users.users.NAME.autoSubUidGidRange = true`"
             }
+            Self::NoCgroupV2 => "boot with the kernel parameter `systemd.unified_cgroup_hierarchy=1`",
+            Self::NoTun(_) => "run `sudo modprobe tun`, and `sudo chmod 666 /dev/net/tun`",
             Self::Running => "stop the other `nix run .#dev` with Ctrl-C",
             Self::NotRunning => "start `nix run .#dev` in another terminal",
             Self::Policy => "run `blixard cluster apply` for a real cluster",
-            Self::Node { .. } => "`nix run .#dev -- --reset` deletes the node's state",
-            Self::Guest => {
+            Self::Node { .. } => {
+                "the node needs Linux 5.12 or newer; if the log shows that its state is damaged, `nix run .#dev -- --reset` deletes that, with all volumes"
+            }
+            Self::Guest(_) => {
                 "its node has ended, so the hints above do not apply; `nix run .#dev -- --only VM` keeps a guest for inspection"
             }
             Self::Network(_) | Self::NoFreePort(_) | Self::File { .. } | Self::Program { .. } => return None,
@@ -80,6 +88,6 @@ impl Error {
 }
 
 /// A closed terminal must not keep the node from stopping, so a failed write is ignored.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_status(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

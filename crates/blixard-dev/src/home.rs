@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_types::Sha256Hash;
 
-use crate::error::{Error, Result, say};
+use crate::error::{Error, Result, print_status};
 use crate::{machine, program};
 
 const NAME: &str = "blixard-dev";
@@ -56,7 +56,7 @@ impl Home {
         let mut remove = machine::as_root();
         remove.args(["rm", "--recursive", "--force", "--one-file-system", "--"]).arg(&self.state);
         program::output(&mut remove).await.map_err(program::failed("rm"))?;
-        say(&format!("deleted {}", self.state.display()));
+        print_status(&format!("deleted {}", self.state.display()));
         Ok(())
     }
 }

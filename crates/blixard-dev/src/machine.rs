@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
+use std::path::Path;
 
 use tokio::process::Command;
 
-use crate::error::{Error, Result, say};
+use crate::error::{Error, Result, print_status};
 use crate::program;
 
 /// The words that run a program in a cgroup that the user may manage.
@@ -30,11 +31,15 @@ pub(crate) async fn check_namespaces() -> Result {
 
 pub(crate) async fn check() -> Result {
     check_namespaces().await?;
+    if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
+        return Err(Error::NoCgroupV2);
+    }
+    File::options().read(true).write(true).open("/dev/net/tun").map_err(Error::NoTun)?;
     let mut scope = program::command("env");
     program::output(scope.args(IN_SCOPE).arg("true")).await.map(drop).map_err(Error::NoSession)
 }
 
-/// Whether the guests must be emulated. Says why.
+/// Whether the guests must be emulated. Prints why.
 pub(crate) fn lacks_kvm() -> bool {
     let Err(cause) = File::options().read(true).write(true).open("/dev/kvm") else { return false };
     let reason = match cause.kind() {
@@ -44,6 +49,6 @@ pub(crate) fn lacks_kvm() -> bool {
         }
         _ => format!("/dev/kvm does not open ({cause})"),
     };
-    say(&format!("warning: {reason}, so QEMU emulates the guests, and each needs minutes to boot"));
+    print_status(&format!("warning: {reason}, so QEMU emulates the guests, and each needs minutes to boot"));
     true
 }

@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::client::Client;
-use crate::error::{Error, Result, say};
+use crate::error::{Error, Result, print_status};
 use crate::home::Home;
 use crate::node::Template;
 
@@ -69,13 +69,29 @@ enum Command {
     Blixard(Vec<OsString>),
 }
 
+/// The flags of `blixard` that choose its output. They may precede its command.
+const OUTPUT_FLAGS: [&str; 5] = ["--json", "--output", "-o", "--quiet", "-q"];
+
+impl Arguments {
+    /// `words` begins with the program's name.
+    fn from_words(words: Vec<OsString>) -> Self {
+        let first = words.get(1).and_then(|word| word.to_str()?.split('=').next());
+        if first.is_some_and(|flag| OUTPUT_FLAGS.contains(&flag)) {
+            let command = Command::Blixard(words.into_iter().skip(1).collect());
+            return Self { only: Vec::new(), reset: false, command: Some(command) };
+        }
+        Self::parse_from(words)
+    }
+}
+
 /// Unlike 1, it is unlikely to be the status of a command in a guest.
 const FAILED: u8 = 125;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    ExitCode::from(Box::pin(run(Arguments::parse())).await.unwrap_or_else(|error| {
-        say(&error.report());
+    let arguments = Arguments::from_words(std::env::args_os().collect());
+    ExitCode::from(Box::pin(run(arguments)).await.unwrap_or_else(|error| {
+        print_status(&error.report());
         FAILED
     }))
 }
@@ -86,7 +102,7 @@ async fn run(arguments: Arguments) -> Result<u8> {
     match arguments.command {
         Some(Command::Run { vm, command }) => sandbox::run(template()?, &flake, &home, &vm, &command).await,
         // Such a copy cannot be edited, and each version of it would get a node of its own.
-        _ if flake.starts_with(blixard_types::STORE_DIR) => Err(Error::Elsewhere),
+        _ if flake.starts_with(blixard_types::STORE_DIR) => Err(Error::NotInFlakeDirectory),
         Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
         None if arguments.reset => home.reset().await.map(|()| 0),
         None => watch::run(template()?, &flake, &home, &arguments.only).await.map(|()| 0),
@@ -106,7 +122,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Option<Command> {
-        Arguments::try_parse_from(line.split(' ')).unwrap().command
+        Arguments::from_words(line.split(' ').map(OsString::from).collect()).command
     }
 
     #[test]
@@ -114,6 +130,12 @@ mod tests {
         let Some(Command::Run { vm, command }) = parse("dev run box -- make --reset") else { panic!() };
         assert_eq!(vm, "box");
         assert_eq!(command, ["make", "--reset"]);
+    }
+
+    #[test]
+    fn output_flag_may_precede_the_command() {
+        let Some(Command::Blixard(words)) = parse("dev --output=json vm list") else { panic!() };
+        assert_eq!(words, ["--output=json", "vm", "list"]);
     }
 
     #[test]

@@ -71,6 +71,8 @@ const INGRESS: Port = Port { protocol: Protocol::Tcp, number: 80 };
 pub(crate) enum Access {
     /// The machine's directory, read-only.
     Read,
+    /// A private, read-only directory, because a mount of the machine's would hide a private one below it.
+    Empty,
     /// A private directory, because some VM writes to it.
     StandIn,
     /// The machine's directory, writable. No VM can ask for this.
@@ -92,8 +94,18 @@ impl Paths {
         needed.shares.iter().all(has) && needed.images.is_subset(&self.images)
     }
 
+    /// Such a path needs no mount of its own, and a missing one could not be created.
+    pub(crate) fn is_below_a_read_share(&self, path: &str) -> bool {
+        let mut parents = Path::new(path).ancestors().skip(1);
+        parents.any(|parent| {
+            parent.to_str().and_then(|parent| self.shares.get(parent)) == Some(&Access::Read)
+                && parent.is_dir()
+        })
+    }
+
     pub(crate) fn private(&self) -> impl Iterator<Item = &String> {
-        let stand_ins = self.shares.iter().filter(|(_, access)| **access == Access::StandIn);
+        let stand_ins =
+            self.shares.iter().filter(|(_, access)| matches!(access, Access::Empty | Access::StandIn));
         stand_ins.map(|(path, _)| path).chain(&self.images)
     }
 }
@@ -115,11 +127,10 @@ impl Listing {
             paths.images.extend(images.filter_map(|image| Some(image.parent()?.to_str()?.to_owned())));
         }
         paths.shares.retain(|path, _| !Path::new(path).starts_with(blixard_types::STORE_DIR));
-        // A mount of the machine's directory would hide a private one below it.
         let private: Vec<String> = paths.private().cloned().collect();
         for (path, access) in &mut paths.shares {
             if private.iter().any(|below| Path::new(below).starts_with(path)) {
-                *access = Access::StandIn;
+                *access = Access::Empty.max(*access);
             }
         }
         paths
@@ -202,9 +213,16 @@ mod tests {
         for vms in [[reader.clone(), writer.clone()], [writer, reader]] {
             assert_eq!(
                 json!(listing(&vms).paths().shares),
-                json!({ "/srv/media": "stand-in", "/srv/music": "read", "/tank": "stand-in", "/tank/db": "stand-in" })
+                json!({ "/srv/media": "stand-in", "/srv/music": "read", "/tank": "empty", "/tank/db": "stand-in" })
             );
         }
+    }
+
+    #[test]
+    fn share_below_an_existing_read_only_one_has_no_mount() {
+        let shares = ["/usr", "/usr/missing", "/missing", "/missing/below"];
+        let paths = listing(&[sharing(&shares.map(|path| (path, true)))]).paths();
+        assert_eq!(shares.map(|path| paths.is_below_a_read_share(path)), [false, true, false, false]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
 use crate::container::{Container, Layout, Mount, Source};
-use crate::error::{Error, Result, say};
+use crate::error::{Error, Result, print_status};
 use crate::needs::{Access, Listing, Paths};
 use crate::ports::Network;
 use crate::store::{self, Roots};
@@ -49,7 +49,9 @@ impl Template {
     fn configuration(&self, emulates: bool, is_sandbox: bool, paths: &Paths, credentials: &str) -> Value {
         let sandbox = if is_sandbox { json!(WORK) } else { Value::Null };
         let adapter = format!("({}) {{ emulates = {emulates}; sandbox = {sandbox}; }}", self.adapter);
-        let entry = |(path, access): (_, &Access)| (path, json!({ "writable": *access != Access::Read }));
+        let entry = |(path, access): (_, &Access)| {
+            (path, json!({ "writable": matches!(access, Access::StandIn | Access::Write) }))
+        };
         let shares: BTreeMap<_, _> = paths.shares.iter().map(entry).collect();
         let mut settings = self.settings.clone();
         for (table, key, value) in [
@@ -144,7 +146,8 @@ impl Node {
         let Site { runtime, credentials, work, .. } = &self.site;
         let readable =
             |path: &Path| if path.is_dir() { Source::ReadOnly(path.to_owned()) } else { Source::Private };
-        let shares = self.paths.shares.iter().map(|(path, access)| match (access, work) {
+        let mounted = self.paths.shares.iter().filter(|(path, _)| !self.paths.is_below_a_read_share(path));
+        let shares = mounted.map(|(path, access)| match (access, work) {
             (Access::Read, _) => (&**path, readable(Path::new(path))),
             (Access::Write, Some(work)) => (&**path, Source::Writable(work.clone())),
             _ => (&**path, Source::Private),
@@ -178,7 +181,7 @@ impl Node {
         let mut check = program::command("blixardd");
         check.arg("--check-config").arg("--config").arg(self.configure(paths, "candidate.toml")?);
         let Err(reason) = program::output(&mut check).await else { return Ok(true) };
-        say(&format!("no node can have the directories that these VMs name:\n{reason}"));
+        print_status(&format!("invalid directory of a share or an image:\n{reason}"));
         self.refused = Some(paths.clone());
         Ok(false)
     }
@@ -189,8 +192,9 @@ impl Node {
             self.paths.shares.insert(WORK.to_owned(), Access::Write);
         }
         let readable = self.paths.shares.iter().filter(|(_, access)| **access == Access::Read);
-        for (path, _) in readable.filter(|(path, _)| !Path::new(path).is_dir()) {
-            say(&format!(
+        let mounted = readable.filter(|(path, _)| !self.paths.is_below_a_read_share(path));
+        for (path, _) in mounted.filter(|(path, _)| !Path::new(path).is_dir()) {
+            print_status(&format!(
                 "warning: {path} is not a directory on this machine, so the VMs get an empty one; create it, and start this command again"
             ));
         }
@@ -213,7 +217,7 @@ impl Node {
         };
         tokio::select! {
             error = container.ended() => Err(error),
-            answered = timeout(BOOT_LIMIT, answers) => if answered.is_ok() { Ok(()) } else { Err(container.silence().await) },
+            answered = timeout(BOOT_LIMIT, answers) => if answered.is_ok() { Ok(()) } else { Err(container.timeout_error().await) },
         }
     }
 
@@ -284,9 +288,9 @@ impl Node {
 
     async fn restart_with(&mut self, paths: Paths) -> Result {
         for path in paths.private().filter(|path| *path != WORK) {
-            say(&format!("{path}: the VMs get a private directory in its place"));
+            print_status(&format!("{path}: the VMs get a private directory in its place"));
         }
-        say("restarting the private node, because the VMs need other directories");
+        print_status("restarting the private node, because the VMs need other directories");
         home::write(&self.site.state.join("paths.json"), &json!(paths).to_string())?;
         self.paths = paths;
         self.stop().await;

@@ -78,7 +78,13 @@ fn choose(
     is_free: impl Fn(Port) -> bool,
 ) -> Result<BTreeMap<Port, u16>> {
     let mut ordered: Vec<Port> = ports.iter().copied().collect();
-    ordered.sort_by_key(|port| (!earlier.contains_key(port), port.number < UNPRIVILEGED, !is_free(*port)));
+    // The ports that must move choose last, so that they displace no other.
+    ordered.sort_by_key(|port| {
+        let is_new = !earlier.contains_key(port);
+        let is_privileged = port.number < UNPRIVILEGED;
+        let is_in_use = !is_free(*port);
+        (is_new, is_privileged, is_in_use)
+    });
     let mut taken = BTreeSet::new();
     let mut chosen = BTreeMap::new();
     for port in ordered {

@@ -17,14 +17,14 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Returns the standard output, or what the program has said about its failure.
+/// Returns the standard output, or the standard error of a program that has failed.
 pub(crate) async fn output(command: &mut Command) -> std::result::Result<Vec<u8>, String> {
     let output = command.output().await.map_err(|cause| cause.to_string())?;
     if output.status.success() {
         return Ok(output.stdout);
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(if said.is_empty() { output.status.to_string() } else { said })
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(if stderr.is_empty() { output.status.to_string() } else { stderr })
 }
 
 pub(crate) fn failed<E: ToString>(program: &str) -> impl FnOnce(E) -> Error + use<E> {

@@ -35,19 +35,19 @@ pub(crate) async fn run(
     };
     let mut node = Node::prepare(template, site).await?;
     let result = tokio::select! {
-        result = execute(&mut node, reference(flake, Some(vm)), command) => result,
+        result = execute(&mut node, flake, vm, command) => result,
         () = interrupts.next() => Ok(INTERRUPTED),
     };
     node.kill().await;
     result
 }
 
-async fn execute(node: &mut Node, reference: String, command: &[String]) -> Result<u8> {
+async fn execute(node: &mut Node, flake: &Path, name: &str, command: &[String]) -> Result<u8> {
     node.boot().await?;
-    if node.deploy(&[reference], std::future::pending()).await? != Deployment::Succeeded {
-        return Err(Error::Guest);
+    if node.deploy(&[reference(flake, Some(name))], std::future::pending()).await? != Deployment::Succeeded {
+        return Err(Error::Guest(name.to_owned()));
     }
-    let vm = node.client.vms().await?.vms.pop().ok_or(Error::Guest)?;
+    let vm = node.client.vms().await?.vms.pop().ok_or_else(|| Error::Guest(name.to_owned()))?;
     let mut exec = node.client.command();
     exec.args(["vm", "exec", &vm.id]);
     exec.args((io::stdin().is_terminal() && io::stdout().is_terminal()).then_some("--tty"));

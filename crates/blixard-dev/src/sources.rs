@@ -63,8 +63,11 @@ async fn files(flake: &Path) -> Vec<PathBuf> {
     if let Ok(names) = program::output(&mut git).await {
         return names.split(|byte| *byte == 0).map(|name| flake.join(OsStr::from_bytes(name))).collect();
     }
-    let is_visible =
-        |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().as_bytes().starts_with(b".");
+    // `nix run .#dev | tee dev.log` must not deploy at each of its own lines either.
+    let is_visible = |entry: &walkdir::DirEntry| {
+        let name = entry.file_name().as_bytes();
+        entry.depth() == 0 || !name.starts_with(b".") && !name.ends_with(b".log")
+    };
     WalkDir::new(flake)
         .into_iter()
         .filter_entry(is_visible)
@@ -84,6 +87,7 @@ mod tests {
         fs::write(flake.join("web.nix"), "{ }").unwrap();
         let before = Sources::read(flake).await;
         fs::write(flake.join(".web.nix.swp"), "").unwrap();
+        fs::write(flake.join("dev.log"), "").unwrap();
         assert_eq!(Sources::read(flake).await, before);
         fs::write(flake.join("web.nix"), "{ a = 1; }").unwrap();
         assert_eq!(Sources::read(flake).await.difference(&before), Some(&flake.join("web.nix")));

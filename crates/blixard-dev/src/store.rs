@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use walkdir::WalkDir;
 
-use crate::error::{Error, Result, say};
+use crate::error::{Error, Result, print_status};
 use crate::{home, program};
 
 /// An evaluation sends whole source trees.
@@ -80,7 +80,7 @@ pub(crate) fn relay(socket: &Path, roots: Arc<Roots>) -> Result<impl Future<Outp
             let roots = Arc::clone(&roots);
             connections.spawn(async move {
                 if let Err(error) = serve(client, &roots).await {
-                    say(&error.report());
+                    print_status(&error.report());
                 }
             });
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::error::{Result, say};
+use crate::error::{Result, print_status};
 use crate::home::Home;
 use crate::node::{Deployment, Node, Site, Template, reference};
 use crate::program::Interrupts;
@@ -23,7 +23,7 @@ pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[S
         work: None,
     };
     let mut node = Node::prepare(template, site).await?;
-    say(&format!("starting a private node in {}", state.display()));
+    print_status(&format!("starting a private node in {}", state.display()));
     let mut result = Ok(());
     tokio::select! {
         booted = node.boot() => booted?,
@@ -33,7 +33,7 @@ pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[S
         failed = serve(&mut node, flake, only) => result = failed,
         () = interrupts.next() => {}
     }
-    say("shutting the VMs down; press Ctrl-C to kill them");
+    print_status("shutting the VMs down; press Ctrl-C to kill them");
     tokio::select! {
         () = node.stop() => {}
         () = interrupts.next() => {}
@@ -70,16 +70,16 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
         let earlier = std::mem::replace(&mut sources, Sources::read(flake).await);
         let file =
             sources.difference(&earlier).map_or(flake, |path| path.strip_prefix(flake).unwrap_or(path));
-        say(&format!("\n{} has changed; deploying again", file.to_string_lossy().escape_debug()));
+        print_status(&format!("\n{} has changed; deploying again", file.to_string_lossy().escape_debug()));
     }
 }
 
 async fn report(node: &Node, deployment: &Deployment) -> Result {
-    say("");
+    print_status("");
     for line in node.client.vms().await?.addresses(&node.network.forwarded) {
-        say(&line);
+        print_status(&line);
     }
-    say(if *deployment == Deployment::Failed {
+    print_status(if *deployment == Deployment::Failed {
         "the deployment has failed; save a file to try again. For a hint's command, type `nix run .#dev --` in place of `blixard`."
     } else {
         "watching the flake's files; Ctrl-C stops the VMs. `nix run .#dev -- vm list` and other commands reach this node."
