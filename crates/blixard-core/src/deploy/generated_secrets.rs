@@ -9,13 +9,13 @@ use super::validate::ValidatedVm;
 use crate::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
-use crate::model::{ClusterState, Generated};
+use crate::model::{ClusterState, Generated, Vm};
 use crate::time::UnixMillis;
 
 /// The secrets that a deployment creates.
 pub type NewSecrets = BTreeMap<SecretId, Generated>;
 
-/// The secrets that the VMs ask to be generated, and that do not exist. Each has whether every VM calls it replaceable.
+/// The secrets that the VMs ask to be generated, and that do not exist. The value is true if every VM marks the secret as replaceable.
 #[must_use]
 pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<SecretId, bool> {
     let mut found = BTreeMap::new();
@@ -39,36 +39,45 @@ pub fn plan(
     let mut secrets = NewSecrets::new();
     let mut notes = Vec::new();
     for (id, is_replaceable) in missing(state, vms) {
-        let users: Vec<_> = vms.iter().filter(|user| uses(user, &id)).collect();
+        let consumers: Vec<_> = vms.iter().filter(|consumer| uses(consumer, &id)).collect();
         let generated =
-            if is_replaceable { Generated::Replaceable } else { timing(state, &id, &users, data)? };
-        let with_volumes =
-            users.iter().find(|user| user.definition.storage().iter().any(Storage::is_recorded));
-        let risk = with_volumes.and_then(|user| Some((&user.vm, risk(state, generated)?)));
-        let text = format!("secret {id} gets a random value");
-        notes.extend(match risk {
-            Some((vm, risk)) => {
-                Some(Note { vm: vm.clone(), text: format!("{text}{risk}"), is_warning: true })
-            }
-            None => users.first().map(|user| Note { vm: user.vm.clone(), text, is_warning: false }),
-        });
+            if is_replaceable { Generated::Replaceable } else { timing(state, &id, &consumers, data)? };
+        notes.extend(note(state, &id, generated, &consumers));
         secrets.insert(id, generated);
     }
     Ok((secrets, notes))
 }
 
-fn uses(user: &ValidatedVm, id: &SecretId) -> bool {
-    user.vm.tenant() == id.tenant() && user.spec.secrets.iter().any(|name| name == id.name())
+/// A warning if the value could be lost with data that needs it.
+fn note(
+    state: &ClusterState,
+    id: &SecretId,
+    generated: Generated,
+    consumers: &[&ValidatedVm],
+) -> Option<Note> {
+    let text = format!("secret {id} gets a random value");
+    let with_volumes =
+        consumers.iter().find(|consumer| consumer.definition.storage().iter().any(Storage::is_recorded));
+    if let Some(consumer) = with_volumes
+        && let Some(risk) = risk(state, generated)
+    {
+        return Some(Note { vm: consumer.vm.clone(), text: format!("{text}{risk}"), is_warning: true });
+    }
+    Some(Note { vm: consumers.first()?.vm.clone(), text, is_warning: false })
+}
+
+fn uses(consumer: &ValidatedVm, id: &SecretId) -> bool {
+    consumer.vm.tenant() == id.tenant() && consumer.spec.secrets.iter().any(|name| name == id.name())
 }
 
 fn timing(
     state: &ClusterState,
     id: &SecretId,
-    users: &[&ValidatedVm],
+    consumers: &[&ValidatedVm],
     data: &DeployData,
 ) -> Result<Generated, SecretRejection> {
     let mut generated = Generated::BeforeData;
-    for ValidatedVm { vm, .. } in users {
+    for ValidatedVm { vm, .. } in consumers {
         let owner = data.renames.get(vm).unwrap_or(vm);
         let has_data = state.volumes.contains_key(owner);
         if data.foreign_backups.contains_key(vm) || has_data && may_have_used(state, owner, id) {
@@ -128,10 +137,22 @@ fn check_data(
             Some(Generated::Replaceable) | None => false,
         })
     };
-    let spec = state.vms.get(vm).and_then(|vm| state.target_spec(vm));
-    let names = spec.into_iter().flat_map(|spec| &spec.secrets);
-    let found = names.filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok()).find(is_other_value);
+    let found = possible_secrets(state, vm).into_iter().find(is_other_value);
     found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanData { vm: vm.clone(), id }))
+}
+
+/// The secrets that a VM receives. One that is not deployed may have had each of its tenant's that no other VM receives.
+fn possible_secrets(state: &ClusterState, id: &VmId) -> Vec<SecretId> {
+    let receives = |vm: &Vm, secret: &SecretId| {
+        state.target_spec(vm).is_some_and(|spec| spec.secrets.iter().any(|name| name == secret.name()))
+    };
+    let neighbours = || state.vms.iter().filter(|(other, _)| other.tenant() == id.tenant());
+    let is_possible = |secret: &&SecretId| match state.vms.get(id) {
+        Some(vm) => receives(vm, secret),
+        None => !neighbours().any(|(_, vm)| receives(vm, secret)),
+    };
+    let of_tenant = state.secrets.values.keys().filter(|secret| secret.tenant() == id.tenant());
+    of_tenant.filter(is_possible).cloned().collect()
 }
 
 #[cfg(test)]

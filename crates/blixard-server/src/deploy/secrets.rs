@@ -32,9 +32,9 @@ pub(super) fn check(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Dep
 impl Flake {
     /// The state in which the commit would happen, with empty values for the generated secrets.
     pub(crate) fn with_new_secrets<'a>(&self, state: &'a ClusterState) -> Cow<'a, ClusterState> {
-        let mut then = Cow::Borrowed(state);
+        let mut projected = Cow::Borrowed(state);
         for id in self.new_secrets.keys() {
-            then.to_mut().secrets.values.entry(id.clone()).or_insert(Secret {
+            projected.to_mut().secrets.values.entry(id.clone()).or_insert(Secret {
                 ciphertext: String::new(),
                 earlier_key: None,
                 version: 1,
@@ -43,7 +43,7 @@ impl Flake {
                 generated: None,
             });
         }
-        then
+        projected
     }
 }
 

@@ -141,3 +141,13 @@ fn restore_of_data_from_before_the_value_waits_until_the_secret_is_set() {
         assert_eq!(refused(&cluster), [false; 3], "{generated:?}");
     }
 }
+
+#[test]
+fn restore_without_the_vm_checks_the_secrets_that_no_vm_receives() {
+    let mut cluster = cluster();
+    cluster.ok(create("value", Generated::BeforeData));
+    let foreign = backup(Some(ClusterId([99; 16])), UnixMillis(1));
+    assert!(check_restore(&cluster.state, &vm("app"), &foreign).is_err());
+    cluster.deploy("other", "a", app(false).spec);
+    assert_eq!(check_restore(&cluster.state, &vm("app"), &foreign), Ok(()));
+}
