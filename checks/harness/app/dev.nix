@@ -53,6 +53,8 @@ in
 runners null null
 // {
   sandbox = (runners [ "web" ] "/mnt/work").web;
+  # For the installed node in `bench dev`, whose QEMU is another package.
+  unadapted = template.microvms.web;
   apps = pkgs.writeText "apps" (toString (lib.catAttrs "program" (lib.attrValues template.apps.${system})));
   script = pkgs.writeShellScriptBin "microvm-run" "";
   laptop =
