@@ -83,6 +83,18 @@ let
     "/nix/.ro-packages"
     "/nix/.ro-store"
   ];
+  # Two builders must make the same bytes, because a guest that moves live goes on reading its target's copy. Without
+  # these flags, the UUID is random, and the image has the hard links and extended attributes of the builder's store.
+  reproducibleFlags =
+    flags:
+    lib.optionals (lib.versionAtLeast (pkgs.buildPackages.erofs-utils.version or "0") "1.8.3") (
+      [
+        "--hard-dereference"
+        "-x-1"
+      ]
+      ++ lib.optional (!lib.any (lib.hasPrefix "-U") flags) "-Uclear"
+    );
+
   # An override for microvm.nix's single image would mount only a part of the store.
   aboveForce = lib.mkOverride 40;
 in
@@ -93,6 +105,7 @@ in
       default = true;
       description = "Whether the guest's store is split into three images where that is possible: one that guests share, one with its packages, and a small one with the rest. With `false`, it has one image.";
     };
+    microvm.storeDiskErofsFlags = lib.mkOption { apply = flags: flags ++ reproducibleFlags flags; };
     microvm.storeDisk = lib.mkOption { apply = own: if isSplit then top else own; };
   };
 
