@@ -136,6 +136,15 @@ let
     && cfg.memory == 2048
     && options.blixard.vm.memory.highestPrio < (lib.mkOptionDefault null).priority;
 
+  # The guest opens the store paths in these, although they reach it from the host.
+  commandLines = builtins.toJSON (
+    lib.filter builtins.hasContext (
+      lib.concatLists (lib.catAttrs "argv" cfg.health.checks ++ lib.optional (cfg.arguments != null) cfg.arguments)
+    )
+  );
+
+  withoutUnsetKeys = lib.filterAttrs (_: value: value != null && value != { });
+
   # The spec that hosts receive.
   spec = {
     schema = 1;
@@ -355,6 +364,10 @@ in
 
     # The initrd's PID 1 reads credentials once, and can load only the modules in the initrd.
     boot.initrd.kernelModules = lib.mkIf (firmwareCredentials != { }) [ "qemu_fw_cfg" ];
+
+    system.extraDependencies = lib.optional (builtins.hasContext commandLines) (
+      pkgs.writeText "blixard-command-lines" commandLines
+    );
 
     # Only a guest without state can follow nixpkgs. For any other, NixOS warns until the user sets the option.
     system.stateVersion = lib.mkIf (import ./state/mounts.nix { inherit config lib; } == [ ]) (
