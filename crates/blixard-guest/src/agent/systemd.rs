@@ -44,6 +44,12 @@ impl ListedUnit {
     fn is_active(&self) -> bool {
         matches!(self.active_state.as_str(), "active" | "reloading" | "refreshing")
     }
+
+    /// A timer that will not fire again is active too.
+    fn is_pending_timer(&self) -> bool {
+        let is_timer = self.name.rsplit('.').next() == Some("timer");
+        is_timer && self.is_active() && self.sub_state != "elapsed"
+    }
 }
 
 /// The guest's systemd. The bus connection is kept, because starting `systemctl` for every check would cost each guest
@@ -108,6 +114,7 @@ impl Bus {
         listed.retain(|unit| !unit.is_active());
         let has_booted = matches!(state.as_str(), "running" | "degraded");
         Ok(HealthReport {
+            timers_will_retry: query.details && self.timers_will_retry(&listed).await?,
             booting: !has_booted && (query.system || !listed.is_empty()),
             units: listed
                 .into_iter()
@@ -116,6 +123,17 @@ impl Bus {
             crashes: if query.details { self.crashes().await? } else { Vec::new() },
             ..HealthReport::default()
         })
+    }
+
+    async fn timers_will_retry(&self, units: &[ListedUnit]) -> zbus::Result<bool> {
+        let failed: Vec<_> = units.iter().filter(|unit| unit.active_state == "failed").collect();
+        for unit in &failed {
+            let triggers: Vec<String> = self.property(&unit.path, UNIT, "TriggeredBy").await?.try_into()?;
+            if !self.named(&triggers).await?.iter().any(ListedUnit::is_pending_timer) {
+                return Ok(false);
+            }
+        }
+        Ok(!failed.is_empty())
     }
 
     async fn crashes(&mut self) -> zbus::Result<Vec<Crash>> {

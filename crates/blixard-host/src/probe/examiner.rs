@@ -82,6 +82,7 @@ fn facts(report: HealthReport) -> GuestFacts {
     });
     GuestFacts {
         failed_units: failed.map(|unit| unit.name).collect(),
+        timers_will_retry: report.timers_will_retry,
         crashes: crashes.collect(),
         listeners: report.listeners,
     }

@@ -21,7 +21,7 @@ pub(super) const PORTS: Scenario = Scenario {
 
 pub(super) const UNITS: Scenario = Scenario {
     name: "app_crashes",
-    shows: "a crash loop fails a new generation and is only reported later; a late database and clean exits pass",
+    shows: "a crash loop fails a new generation and is only reported later; a late database, clean exits and a unit that its timer retries pass",
     tier: Tier::Long,
     area: Area::Guest,
     needs: Needs::Blixard,
@@ -134,7 +134,18 @@ fn units(context: &mut Context) -> anyhow::Result<()> {
     app.0.shell("test -e /run/database")?;
     app.serves("three")?;
     app.await_no_problem()?;
+    timer_retries_a_unit(&app, &keys)?;
     changes_in_place(&app)
+}
+
+/// Podman runs a container's health check in this way, and the first run may precede the application.
+fn timer_retries_a_unit(app: &App, keys: &str) -> anyhow::Result<()> {
+    let fails_at_first = "sh -c 'test -e /run/checked || ! touch /run/checked'";
+    let timer = "--on-unit-inactive=10s --timer-property=AccuracySec=1s";
+    app.0.shell(&format!("systemd-run -q --unit=check {timer} {fails_at_first}; systemctl start check"))?;
+    app.0.await_success("systemctl is-failed check")?;
+    app.deploy(&serving("checked"), keys, 0)?;
+    app.0.shell("systemctl stop check.timer").map(drop)
 }
 
 /// A guest keeps running while its domains change, and the rules for ports still apply.

@@ -113,6 +113,21 @@ fn failed_unit_must_outlast_its_previous_run() {
 }
 
 #[test]
+fn unit_that_a_timer_retries_has_until_the_deadline() {
+    let mut guest = Guest::booting(&[]);
+    assert_eq!(guest.job_failed().at(10), Round::UnitFailed("job.service".to_owned()));
+    guest.facts.timers_will_retry = true;
+    assert_eq!(guest.at(11), failed("job.service"));
+}
+
+#[test]
+fn proven_guest_tolerates_a_unit_that_a_timer_retries() {
+    let mut guest = Guest::proven(&[80]);
+    guest.job_failed().facts.timers_will_retry = true;
+    assert_eq!(guest.at(10), Round::Passed);
+}
+
+#[test]
 fn unit_with_late_database_passes_after_the_deadline() {
     let mut guest = Guest::booting(&[]);
     assert_eq!(guest.crashed(11, Some(10)).at(DEADLINE_S + 5), Round::Waiting);
