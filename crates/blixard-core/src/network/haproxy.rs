@@ -119,7 +119,9 @@ impl ProxyConfig {
 ///
 /// A buffer holds 32 KiB of headers, and those that a route or a sign-in adds. HTTP/2 sends each cookie as a header.
 fn global(script: Option<String>) -> String {
-    let script = script.map(|file| format!("  lua-load-per-thread {file}\n")).unwrap_or_default();
+    // Newer versions warn unless this is set before a script is loaded, and older ones refuse it.
+    let conversion = ".if version_atleast(3.2)\n  tune.lua.bool-sample-conversion normal\n.endif\n";
+    let script = script.map(|file| format!("{conversion}  lua-load-per-thread {file}\n")).unwrap_or_default();
     format!(
         "  stats socket {SOCKET_DIR}/worker.sock mode 600 level admin
   hard-stop-after 24h
