@@ -32,6 +32,20 @@ let
       lib.attrNames (lib.filterAttrs (name: hash: unedited.${name} or null != hash) (bootParts module))
     );
 
+  # Stands in for the modules of agenix and sops-nix.
+  withSecrets = config: {
+    inherit config;
+    options = lib.genAttrs [ "age" "sops" ] (_: lib.mkOption { default = { }; });
+  };
+  sopsWith = restartUnits: {
+    sops.age.sshKeyPaths = [ ];
+    sops.secrets.api = {
+      inherit restartUnits;
+      sopsFile = ./README.md;
+      key = "api";
+    };
+  };
+
   adopted = hypervisor: {
     blixard.vm.network.mode = "cluster";
     microvm = {
@@ -113,5 +127,45 @@ lib.runTests (
         { microvm.qemu.extraArgs = [ "-no-user-config" ]; }
       ]
     );
+    testWhatASwitchCannotApplyNeedsABoot =
+      is
+        [
+          "list-of-one-time-tmpfiles-rules"
+          "list-of-passwords"
+          "list-of-sockets"
+          "list-of-sysctl-names"
+          "list-of-user-and-group-ids"
+          "locale-or-global-environment"
+          "post-boot-script"
+        ]
+        (changedBy {
+          systemd.tmpfiles.settings.site."/srv/www".L.argument = "/srv/old";
+          users.users.root.hashedPassword = "!";
+          systemd.sockets.echo.listenStreams = [ "7" ];
+          boot.kernel.sysctl."vm.swappiness" = 7;
+          users.groups.staff.gid = 2000;
+          systemd.globalEnvironment.EDITED = "1";
+          boot.postBootCommands = "true";
+        });
+    testNewDatabaseNeedsNoBoot = is [ ] (changedBy {
+      services.postgresql.enable = true;
+      systemd.tmpfiles.rules = [ "L+ /srv/www - - - - /srv/new" ];
+    });
+    testEncryptedSecretNeedsABootUnlessItRestartsAUnit = is [ [ "list-of-encrypted-secrets" ] [ "list-of-encrypted-secrets" ] [ ] ] (
+      map (secrets: changedBy (withSecrets secrets)) [
+        { age = { secrets.api.file = ./README.md; identityPaths = [ ]; }; }
+        (sopsWith [ ])
+        (sopsWith [ "app.service" ])
+      ]
+    );
+    testImagesWithOwnFlagsAreReproducible = is [ "-zlz4hc" "--hard-dereference" "-x-1" "-Uclear" ] (
+      (configOf [ { microvm.storeDiskErofsFlags = [ "-zlz4hc" ]; } ]).microvm.storeDiskErofsFlags
+    );
+    testScriptOfACheckIsInTheSystem =
+      let
+        script = builtins.toFile "check" "true";
+        config = configOf [ { blixard.vm.health.checks = [ { kind = "command"; argv = [ script ]; } ]; } ];
+      in
+      is true (lib.any (path: lib.hasInfix (builtins.unsafeDiscardStringContext script) path.text or "") config.system.extraDependencies);
   }
 )

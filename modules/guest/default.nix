@@ -281,10 +281,11 @@ let
           ln -s ${plain}/share/microvm $out/share/microvm
           cp "$specPath" $out/share/blixard/spec.json
         ''
-        + lib.optionalString hidesSystem ''
+        + lib.optionalString (hidesSystem && !switches) ''
           cp ${contents} $out/share/blixard/contents
         ''
         + lib.optionalString switches ''
+          cat ${contents} ${config.system.build.blixardSwitch.gaps} > $out/share/blixard/contents
           cp ${config.system.build.blixardSwitch.manifest} $out/share/blixard/switch.json
         ''
         # Makes `blixard-lease` read the status that task.nix prints.

@@ -43,37 +43,37 @@ let
     };
 
   install =
-    name: own:
+    name: file:
     let
       copy = lib.escapeShellArg "${directory}/${name}";
-      path = lib.escapeShellArg own.path;
+      path = lib.escapeShellArg file.path;
     in
     ''
-      install -D -m ${own.mode} -o ${lib.escapeShellArg own.owner} -g ${lib.escapeShellArg own.group} \
+      install -D -m ${file.mode} -o ${lib.escapeShellArg file.owner} -g ${lib.escapeShellArg file.group} \
         /run/credentials/@system/${lib.escapeShellArg name} ${copy}
     ''
-    + lib.optionalString (own.path != "${directory}/${name}") ''
+    + lib.optionalString (file.path != "${directory}/${name}") ''
       if [ -e ${path} ] && [ ! -L ${path} ]; then
         echo ${path} "exists already; remove it, or choose another path in blixard.vm.secretFiles" >&2
         exit 1
       fi
-      mkdir -p ${lib.escapeShellArg (dirOf own.path)}
+      mkdir -p ${lib.escapeShellArg (dirOf file.path)}
       ln -sfT ${copy} ${path}
     '';
 
   exists = accounts: name: lib.elem name (lib.catAttrs "name" (lib.attrValues accounts));
-  checks = name: own: [
+  checks = name: file: [
     {
-      assertion = exists config.users.users own.owner;
-      message = "blixard.vm.secretFiles.${name}.owner: users.users has no user ${own.owner}; correct the name, or give a DynamicUser service the secret with ImportCredential.";
+      assertion = exists config.users.users file.owner;
+      message = "blixard.vm.secretFiles.${name}.owner: users.users has no user ${file.owner}; correct the name, or give a DynamicUser service the secret with ImportCredential.";
     }
     {
-      assertion = exists config.users.groups own.group;
-      message = "blixard.vm.secretFiles.${name}.group: users.groups has no group ${own.group}; correct the name.";
+      assertion = exists config.users.groups file.group;
+      message = "blixard.vm.secretFiles.${name}.group: users.groups has no group ${file.group}; correct the name.";
     }
     {
-      assertion = lib.count (other: other.path == own.path) (lib.attrValues cfg.secretFiles) == 1;
-      message = "blixard.vm.secretFiles.${name}.path: another secret has the path ${own.path} too; give each its own.";
+      assertion = lib.count (other: other.path == file.path) (lib.attrValues cfg.secretFiles) == 1;
+      message = "blixard.vm.secretFiles.${name}.path: another secret has the path ${file.path} too; give each its own.";
     }
   ];
 in
@@ -97,7 +97,12 @@ in
     systemd.services.blixard-secret-files = {
       description = "Install Blixard's secrets as files";
       wantedBy = [ "sysinit.target" ];
-      before = [ "sysinit.target" ];
+      # In a switch, services wait only for this target.
+      requiredBy = [ "sysinit-reactivation.target" ];
+      before = [
+        "sysinit.target"
+        "sysinit-reactivation.target"
+      ];
       # By then, the users, the mounts and the services' directories exist.
       after = [ "systemd-tmpfiles-setup.service" ];
       unitConfig.DefaultDependencies = false;

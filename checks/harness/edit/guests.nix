@@ -4,6 +4,8 @@
   page ? "one",
   hasJq ? false,
   isBroken ? false,
+  activationFails ? false,
+  refuses ? false,
   reboots ? false,
   compresses ? false,
 }:
@@ -31,7 +33,10 @@ let
   app =
     { pkgs, ... }:
     {
-      imports = [ (web 8080) ];
+      imports = [
+        (web 8080)
+        (import ./changes.nix { inherit page reboots; })
+      ];
       blixard.vm = {
         memory = 1024;
         state = "512MiB";
@@ -53,6 +58,8 @@ let
         serviceConfig.Type = "oneshot";
         script = "false";
       };
+      system.activationScripts = lib.mkIf activationFails { broken = "false"; };
+      system.preSwitchChecks = lib.mkIf refuses { veto = "false"; };
     };
   shared = {
     imports = [
@@ -80,14 +87,16 @@ let
     };
     files.services.rsyncd.enable = true;
   };
+  keepCompression = lib.optional compresses "--quiet";
   side =
     prefix: publish: module:
     lib.mapAttrs' (
       name: service:
       lib.nameValuePair "${prefix}-${name}" {
         imports = [ service module ];
-        options.microvm.storeDiskErofsFlags = lib.mkOption { apply = own: lib.optional compresses "--quiet" ++ own; };
-        config.environment.etc.page = lib.mkIf (name != "web") { text = page; };
+        # The priority of the guest module's flags.
+        microvm.storeDiskErofsFlags = lib.mkOverride 1400 (lib.mkBefore keepCompression);
+        environment.etc.page = lib.mkIf (name != "web") { text = page; };
       }
     ) (services publish);
   baseline =
@@ -95,7 +104,7 @@ let
     {
       blixard.vm.splitStore = false;
       blixard.vm.update.strategy = "restart";
-      microvm.storeDiskErofsFlags = options.microvm.storeDiskErofsFlags.default;
+      microvm.storeDiskErofsFlags = keepCompression ++ options.microvm.storeDiskErofsFlags.default;
     };
 in
 {

@@ -25,5 +25,6 @@ pub mod replicas;
 pub mod reuse;
 pub mod rollback;
 pub mod spec_diff;
+pub mod switch_gaps;
 pub mod validate;
 pub mod waves;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use blixard_core::ports::nix::GuestContents;
 use blixard_types::{Sha256Hash, StorePath};
 
-/// Written by Blixard's guest module if the guest's store is a disk image.
+/// Written by Blixard's guest module if the guest's store is a disk image, or if the guest switches.
 const LISTING: &str = "share/blixard/contents";
 /// microvm.nix links the NixOS system here if the runner references it.
 const UNITS: &str = "share/microvm/system/etc/systemd/system";
@@ -31,7 +31,7 @@ impl Closure {
         if let Some(listing) = self.read(&runner.join(LISTING), LISTING_MAX_BYTES) {
             return Some(GuestContents::parse(&String::from_utf8_lossy(&listing)));
         }
-        Some(GuestContents { paths: Vec::new(), unit_files: self.unit_files(&runner.join(UNITS))? })
+        Some(GuestContents { unit_files: self.unit_files(&runner.join(UNITS))?, ..GuestContents::default() })
     }
 
     fn unit_files(&self, directory: &Path) -> Option<BTreeMap<String, Sha256Hash>> {
@@ -98,6 +98,6 @@ mod tests {
         symlink(&other, runner.join(LISTING)).unwrap();
         let files = [("a.service.d/file", "text"), ("c.service", "")];
         let unit_files = files.map(|(file, text)| (file.to_owned(), Sha256Hash::of(text.as_bytes()))).into();
-        assert_eq!(closure.contents(&runner), Some(GuestContents { paths: Vec::new(), unit_files }));
+        assert_eq!(closure.contents(&runner), Some(GuestContents { unit_files, ..GuestContents::default() }));
     }
 }

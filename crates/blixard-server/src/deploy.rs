@@ -22,6 +22,7 @@ mod rehearse;
 mod secrets;
 mod size;
 pub(crate) mod stale;
+mod switch;
 mod to_status;
 mod trace;
 
@@ -190,6 +191,9 @@ impl Resolved {
             let built = tokio::try_join!(self.check_lock(), building)?.1?;
             if let Some(plan) = plan {
                 self.check_plan(&built, plan).await?;
+            }
+            for warning in self.switch_warnings(&built).await {
+                self.observer.progress(DeployProgress::Message(warning.to_string())).await;
             }
             self.create_secrets(&built.flake.new_secrets).await?;
             Ok((built, base_revision))

@@ -43,19 +43,46 @@ failing() {
     systemctl list-units --state=failed,auto-restart --plain --no-legend | while read -r unit _; do echo "$unit"; done
 }
 
+# The health checks wait for the next run of such a unit, as they do after a boot.
+has_pending_timer() {
+    local trigger
+    for trigger in $(systemctl show --value --property=TriggeredBy -- "$1"); do
+        [[ $trigger == *.timer ]] || continue
+        [[ $(systemctl show --value --property=SubState -- "$trigger") =~ ^(waiting|running)$ ]] && return
+    done
+    return 1
+}
+
+# Prints the first failure that switch-to-configuration has reported, other than the start of one of these units.
+other_failure() {
+    local line
+    while read -r line; do
+        [[ $line =~ ^Failed\ to\ (re)?start\ ([^ ]+)$ ]] && grep -qxF -e "${BASH_REMATCH[2]}" <<<"$1" && continue
+        echo "$line"
+        return
+    done < <(grep -E '^(Failed to (run activate|start|restart|reload|stop) |warning: user activation)' output)
+}
+
 # Prints nothing if the switch has succeeded.
 switch() {
-    local status=0 before broken
-    before=$(failing)
+    local status=0 tolerated unit broken=
+    tolerated=$(failing)
     "$1/bin/switch-to-configuration" test >output 2>&1 || status=$?
-    [ $status != 0 ] || return 0
     systemd-cat --identifier blixard-switch <output || true
-    broken=$(failing | grep -vxF -e "$before" || true)
+    [ $status != 0 ] || return 0
+    for unit in $(failing | grep -vxF -e "$tolerated"); do
+        if has_pending_timer "$unit"; then tolerated+=$'\n'$unit; else broken+=${broken:+, }$unit; fi
+    done
     if [ -n "$broken" ]; then
-        echo "these units have failed: ${broken//$'\n'/, }"
-    # After a failed reload, a unit is active with its old settings. Status 4 also counts the units that had failed before.
-    elif ! grep -m 1 '^Failed to reload' output && [[ $status != 4 || -z $before ]]; then
-        echo "switch-to-configuration exited with status $status"
+        echo "these units have failed: $broken"
+    elif [ $status = 2 ]; then
+        echo "the activation script has failed"
+    elif [ $status = 4 ]; then
+        # Any failed unit causes status 4, also one from before the switch. That hides the status of the activation.
+        other_failure "$tolerated"
+    else
+        # Such as a failure of `system.preSwitchChecks`.
+        echo "switch-to-configuration exited with status $status ($(tail -n 1 output)); \`blixard deploy --restart\` boots the generation instead"
     fi
 }
 

@@ -22,42 +22,7 @@ let
   # The drive of a runner that is started without Blixard.
   emptyDrive = pkgs.runCommand "empty-drive" { } "truncate --size=64K $out";
 
-  # The runner without the guest's system.
-  blank = lib.mkOverride 0;
-  machine =
-    (extendModules {
-      modules = lib.singleton {
-        _module.args.pkgs = blank pkgs;
-        microvm = {
-          kernelParams = blank [ ];
-          initrdPath = blank "/initrd";
-          storeDisk = blank "/store";
-          systemSymlink = blank false;
-          # These can name the system, and Blixard runs none of them.
-          binScripts = blank { };
-        };
-      };
-    }).config.microvm.declaredRunner;
-
-  unit = name: config.systemd.units."${name}.service".text or "";
-  # `blixard plan` prints these names.
-  bootParts = {
-    kernel = [
-      microvm.kernel
-      config.system.modulesTree
-    ];
-    initrd = microvm.initrdPath;
-    kernel-command-line = lib.filter (one: builtins.match "(init|regInfo)=.*" one == null) microvm.kernelParams;
-    hypervisor = machine;
-    list-of-file-systems = config.environment.etc.fstab.text;
-    systemd-package = config.systemd.package;
-    guest-agent = unit "blixard-guest";
-    network-setup = unit "blixard-network";
-    set-of-switch-inhibitors = config.system.switch.inhibitors or { };
-  }
-  # No new path can reach these stores.
-  // lib.optionalAttrs (microvm.writableStoreOverlay != null) { store-below-the-writable-overlay = toplevel; }
-  // lib.optionalAttrs (microvm.storeOnDisk && !cfg.drives.haveRoom) { only-store-image = toplevel; };
+  bootParts = import ./boot-parts.nix { inherit config extendModules lib pkgs; };
   label =
     name: part:
     lib.nameValuePair "blixard/boot.${name}" (lib.substring 0 16 (builtins.hashString "sha256" (builtins.toJSON part)));
@@ -78,6 +43,7 @@ lib.mkIf (cfg.update.strategy == "switch") {
   system.switch.enable = lib.mkOverride 900 true;
   system.build.blixardSwitch = {
     labels = lib.mapAttrs' label bootParts;
+    gaps = import ./list-gaps.nix { inherit config lib pkgs; };
     manifest = pkgs.writeText "switch.json" (
       builtins.toJSON {
         system = unsafeDiscardStringContext "${toplevel}";

@@ -166,7 +166,7 @@ fn summary(paths: Option<&BTreeSet<&ListedPath>>) -> (Vec<String>, u64) {
     (versions, paths().map(|path| path.size).fold(0, u64::saturating_add))
 }
 
-fn unit_changes(old: &GuestContents, new: &GuestContents) -> Vec<UnitChange> {
+pub(super) fn unit_changes(old: &GuestContents, new: &GuestContents) -> Vec<UnitChange> {
     let (old, new) = (units(old), units(new));
     differences(&old, &new).map(|(&name, change)| UnitChange { name: name.to_owned(), change }).collect()
 }
@@ -182,7 +182,7 @@ fn units(guest: &GuestContents) -> BTreeMap<&str, Vec<(&String, &Sha256Hash)>> {
 }
 
 /// The keys whose values differ, in order.
-fn differences<'a, K: Ord, V: PartialEq>(
+pub(super) fn differences<'a, K: Ord, V: PartialEq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = (&'a K, Change)> {

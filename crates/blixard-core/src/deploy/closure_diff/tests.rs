@@ -13,7 +13,11 @@ fn runner(paths: &[(&str, &str, u64)]) -> Inventory {
 
 fn guest(paths: &[(&str, &str, u64)], units: &[(&str, &str)]) -> Inventory {
     let unit_files = units.iter().map(|&(file, text)| (file.to_owned(), Sha256Hash::of(text.as_bytes())));
-    let guest = Some(GuestContents { paths: listed(paths), unit_files: unit_files.collect() });
+    let guest = Some(GuestContents {
+        paths: listed(paths),
+        unit_files: unit_files.collect(),
+        ..GuestContents::default()
+    });
     Inventory { paths: Vec::new(), guest }
 }
 

@@ -1,6 +1,6 @@
 //! The packages and systemd units of a guest, as far as its runner exposes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::Sha256Hash;
 
@@ -11,6 +11,12 @@ pub struct GuestContents {
     pub paths: Vec<ListedPath>,
     /// The hashes of the unit files and drop-ins, by path relative to `/etc/systemd/system`.
     pub unit_files: BTreeMap<String, Sha256Hash>,
+    /// The hashes of the configuration files, by absolute path. Only a guest that switches lists this and the rest.
+    pub files: BTreeMap<String, Sha256Hash>,
+    /// Those of `files` for which a switch restarts no unit.
+    pub unwatched_files: BTreeSet<String>,
+    /// The units that a switch neither restarts nor reloads.
+    pub kept_units: BTreeSet<String>,
 }
 
 /// A store path with an abbreviated hash, so that listing it creates no reference.
@@ -30,8 +36,8 @@ impl ListedPath {
 }
 
 impl GuestContents {
-    /// Parses a runner's `share/blixard/contents`, whose lines are `path HASH SIZE NAME` and `unit SHA256 FILE`. Other
-    /// lines are ignored, so that the format can grow.
+    /// Parses a runner's `share/blixard/contents`. `list-contents.nix` and `switch/list-gaps.nix` in `modules/guest`
+    /// describe the lines. Others are ignored, so that the format can grow.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut contents = Self::default();
@@ -42,14 +48,26 @@ impl GuestContents {
                     contents.paths.extend(size.parse().ok().map(path));
                 }
                 ["unit", hash, file] => {
-                    let hash = format!("sha256:{hash}").parse::<Sha256Hash>().ok();
-                    contents.unit_files.extend(hash.map(|hash| (file.to_owned(), hash)));
+                    contents.unit_files.extend(parse_hash(hash).map(|hash| (file.to_owned(), hash)));
+                }
+                ["file", hash, ref path @ ..] => {
+                    contents.files.extend(parse_hash(hash).map(|hash| (path.join(" "), hash)));
+                }
+                ["unwatched", ref path @ ..] => {
+                    contents.unwatched_files.insert(path.join(" "));
+                }
+                ["kept", unit] => {
+                    contents.kept_units.insert(unit.to_owned());
                 }
                 _ => {}
             }
         }
         contents
     }
+}
+
+fn parse_hash(hexadecimal: &str) -> Option<Sha256Hash> {
+    format!("sha256:{hexadecimal}").parse().ok()
 }
 
 #[cfg(test)]

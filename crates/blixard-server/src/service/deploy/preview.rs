@@ -66,6 +66,8 @@ impl Call {
         // The ID only names the GC roots of the build, which are removed when `built` is dropped.
         let built = resolved.build(DeploymentId(server.entropy.id())).await;
         let mut built = built.map_err(|error| crate::deploy::to_status(&error, &self.caller))?;
+        let about_switches = resolved.switch_warnings(&built).await;
+        built.flake.warnings.extend(about_switches);
         let vms = std::mem::take(&mut built.vms);
         let flake = &built.flake;
         server.linearize().await?;

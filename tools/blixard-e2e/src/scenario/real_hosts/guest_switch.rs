@@ -7,7 +7,7 @@ use crate::steps;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "guest_switch",
-    shows: "a PostgreSQL session survives a switch of nginx, a broken switch is undone, and a kernel parameter restarts the guest",
+    shows: "a switched guest equals a booted one, a PostgreSQL session survives a switch of nginx, and a broken switch is undone",
     tier: Tier::Long,
     area: Area::Guest,
     needs: Needs::Blixard,

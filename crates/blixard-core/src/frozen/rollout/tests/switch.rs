@@ -1,6 +1,7 @@
 //! Rollouts with `update.strategy = "switch"`.
 
 use super::*;
+use crate::deploy::switch_gaps;
 
 fn switching(runner: &'static str, replicas: Option<u32>) -> Attribute {
     let mut attribute = web(runner, |rollout| rollout.replicas = replicas);
@@ -72,4 +73,20 @@ fn memory_restarts_and_a_port_switches() {
     world.deploy(&[next]);
     world.pass(5000);
     assert_eq!((world.starts.len(), world.cluster.vm("web").switch), (1, None));
+}
+
+#[test]
+fn gaps_are_sought_once_for_a_group_and_not_for_a_restart() {
+    let world = World::with(&[switching("a", Some(3))]);
+    let switches = |next: Attribute, rollback_data| {
+        let Command::Deploy(mut deploy) = deployment(&[next], OnFailure::RevertVm) else { panic!() };
+        deploy.rollout.protection.entry(vm("web")).or_default().rollback_data = rollback_data;
+        switch_gaps::switches(&world.cluster.state, &deploy.vms, &deploy.rollout).len()
+    };
+    let mut larger = switching("b", Some(3));
+    larger.2.resources.memory_mib += 1;
+    assert_eq!(switches(switching("b", Some(3)), false), 1);
+    assert_eq!(switches(switching("a", Some(3)), false), 0, "the runner is the same");
+    assert_eq!(switches(switching("b", Some(3)), true), 0, "`rollbackData` restarts");
+    assert_eq!(switches(larger, false), 0, "more memory restarts");
 }
