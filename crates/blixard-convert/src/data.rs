@@ -157,6 +157,7 @@ const fn phase_view(phase: OperationPhase) -> (v1::OperationPhase, &'static str)
         OperationPhase::Verifying => (v1::OperationPhase::Verifying, "verifying"),
         OperationPhase::Migrating => (v1::OperationPhase::Migrating, "migrating"),
         OperationPhase::Switching => (v1::OperationPhase::Switching, "switching"),
+        OperationPhase::Comparing => (v1::OperationPhase::Comparing, "comparing"),
     }
 }
 

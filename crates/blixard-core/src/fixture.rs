@@ -76,6 +76,14 @@ pub(crate) fn daemon(node: u64, start: u64) -> DaemonId {
     DaemonId((u128::from(node) << 64 | u128::from(start)).to_be_bytes())
 }
 
+/// The result of any phase of a move between hosts whose copies of the closure are equal.
+pub(crate) fn equal_closure() -> crate::model::command::PhaseResult {
+    crate::model::command::PhaseResult {
+        closure_digest: Some(Sha256Hash::of(b"equal")),
+        ..Default::default()
+    }
+}
+
 pub(crate) fn definition(name: &str, runner: &str, spec: Spec) -> VmDefinition {
     VmDefinition {
         vm: vm(name),

@@ -224,6 +224,7 @@ impl DiskCopies {
             Some(Step::Reserve) => return self.reserve(&job).await.map(|()| PhaseResult::default()),
             Some(
                 Step::Send(_)
+                | Step::DigestClosure(_)
                 | Step::Receive(_)
                 | Step::Transfer(_)
                 | Step::Offer { .. }

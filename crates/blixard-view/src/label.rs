@@ -116,6 +116,7 @@ labels! {
         Starting: "starting",
         Verifying: "verifying",
         Migrating: "migrating",
+        Comparing: "comparing",
         Switching: "switching",
     }
     OperationStatus { Running: "running", Succeeded: "succeeded", Failed: "failed", Cancelled: "cancelled" }

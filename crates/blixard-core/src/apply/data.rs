@@ -37,6 +37,9 @@ fn may_report(operation: &Operation, node: NodeId, phase: OperationPhase, status
     match operation.pending_move() {
         Some(moved) if matches!(status, PhaseStatus::Failed(_)) => [moved.from, moved.to].contains(&node),
         Some(moved) if phase == OperationPhase::Preparing => is_current && node == moved.to,
+        Some(moved) if phase == OperationPhase::Comparing => {
+            is_current && [moved.from, moved.to].contains(&node)
+        }
         Some(moved) => is_current && node == moved.from && moved.method.transfer_phases().contains(&phase),
         None => {
             let waits = matches!(
@@ -166,6 +169,10 @@ impl ClusterState {
                 let mut open = self.data.operations.values();
                 let found = open.find(|open| open.id == *operation && may_report(open, node, *phase, status));
                 let vm = found.ok_or(Refused::Outdated)?.vm.clone();
+                if let (OperationPhase::Comparing, PhaseStatus::Done(result)) = (phase, status) {
+                    self.compare_closure(&vm, node, result.closure_digest.ok_or(Refused::Outdated)?, context);
+                    return Ok(());
+                }
                 Ok(self.report_phase(&vm, status, context)?)
             }
         }

@@ -22,7 +22,7 @@ pub use backup::{
 };
 pub(crate) use identity::declares;
 pub use identity::{DataId, FoundVolume, Hold, Identities, Lineage, NameSpan};
-pub use moves::{Move, MoveMethod};
+pub use moves::{Comparison, Move, MoveMethod};
 pub use operation::{
     CopyProgress, CopySource, Image, Images, Operation, OperationEnd, OperationKind, OperationPhase,
     OperationResult, Rename,

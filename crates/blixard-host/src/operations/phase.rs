@@ -88,6 +88,12 @@ impl Worker {
             Some(Step::Install { vm, .. } | Step::Rename(Rename { from: vm, .. })) => {
                 self.check_stopped(vm).await?;
             }
+            Some(Step::DigestClosure(root)) => {
+                let copies =
+                    self.host.store.closures(vec![root.clone()]).await.map_err(|error| chain(&error))?;
+                let copy = copies.first().ok_or("this host lacks the VM's closure")?;
+                return Ok(PhaseResult { closure_digest: Some(copy.digest()), ..PhaseResult::default() });
+            }
             Some(Step::Undo(_)) => self.check_stopped(&job.vm).await?,
             Some(Step::Fetch { peer, export }) => {
                 let mover =

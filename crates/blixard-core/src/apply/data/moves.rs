@@ -1,6 +1,6 @@
 //! The phases of a move, and its commit. [`crate::model::data::Move`] has a diagram.
 
-use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
+use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeName};
 
 use super::{ApplyContext, cut};
 use crate::model::command::Outcome;
@@ -12,6 +12,10 @@ use crate::model::{
     VolumeDisposition,
 };
 
+fn not_live(reason: &str) -> String {
+    format!("the move is not live, because {reason}")
+}
+
 impl ClusterState {
     fn move_of(&self, id: &VmId) -> Option<(Operation, Move)> {
         let operation = self.data.operations.get(id)?;
@@ -21,17 +25,20 @@ impl ClusterState {
     /// Enters the phase after the one that has just been completed.
     pub(super) fn advance_move(&mut self, id: &VmId, context: ApplyContext) {
         use OperationPhase::{
-            Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
+            Comparing, Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
         };
         let Some((operation, moved)) = self.move_of(id) else { return };
         let next = match (operation.phase, moved.method) {
             (Preparing, _) if operation.generation.is_some() => Fetching,
-            (Fetching, MoveMethod::Live) => Starting,
-            (Preparing | Fetching, MoveMethod::Offline) | (Verifying, MoveMethod::Restart) => Stopping,
+            (Fetching, MoveMethod::Live) if moved.comparison.is_some() => Comparing,
+            (Fetching | Comparing, MoveMethod::Live) => Starting,
+            (Preparing | Fetching | Comparing, MoveMethod::Offline) | (Verifying, MoveMethod::Restart) => {
+                Stopping
+            }
             (Stopping, MoveMethod::Offline) if operation.volumes.is_empty() => {
                 return self.commit_move(id, context);
             }
-            (Preparing | Fetching | Starting, _) | (Stopping, MoveMethod::Offline) => Copying,
+            (Preparing | Fetching | Comparing | Starting, _) | (Stopping, MoveMethod::Offline) => Copying,
             (Copying, _) => Verifying,
             (Verifying, MoveMethod::Live) => Migrating,
             (Migrating | Stopping, _) => Switching,
@@ -45,6 +52,42 @@ impl ClusterState {
             }
         }
         self.enter_phase(id, next, context);
+    }
+
+    /// Records a host's copy of the closure. With both, the move goes on, changes its method, or fails.
+    pub(super) fn compare_closure(
+        &mut self,
+        id: &VmId,
+        node: NodeId,
+        digest: Sha256Hash,
+        context: ApplyContext,
+    ) {
+        let Some((mut operation, mut moved)) = self.move_of(id) else { return };
+        let Some(comparison) = &mut moved.comparison else { return };
+        comparison.digests.insert(node, digest);
+        let is_complete = comparison.digests.len() == 2;
+        let fallback = comparison.fallback;
+        let mut failure = None;
+        match (self.closure_obstacle(&moved), fallback) {
+            (None, _) => {}
+            (Some(reason), None) => {
+                failure = Some(format!("it cannot move live, because {reason}; move it with `--restart`"));
+            }
+            (Some(reason), Some(method)) => {
+                moved.method = method;
+                operation.warning = Some(not_live(&reason));
+                if method == MoveMethod::Offline {
+                    operation.source = CopySource::Stopped;
+                }
+            }
+        }
+        operation.kind = OperationKind::Move(Box::new(moved));
+        self.data.operations.insert(id.clone(), operation);
+        if let Some(reason) = failure {
+            self.end_operation(id, OperationResult::Failed(reason), context);
+        } else if is_complete {
+            self.advance_move(id, context);
+        }
     }
 
     /// Applies a report of a move's target about its reserved epoch. Returns `None` for any other report.
@@ -166,7 +209,7 @@ impl ClusterState {
             Some((vm, None)) if vm.last_report_sequence == 0 || !self.runs_healthy(vm) => return false,
             Some(_) | None => OperationResult::Succeeded,
         };
-        let warning = self.left_behind(id, moved.from);
+        let warning = self.move_notes(id, &moved);
         if let Some(operation) = self.data.operations.get_mut(id) {
             operation.warning = warning;
         }
@@ -174,7 +217,8 @@ impl ClusterState {
         true
     }
 
-    fn left_behind(&self, id: &VmId, from: NodeId) -> Option<String> {
+    fn move_notes(&self, id: &VmId, moved: &Move) -> Option<String> {
+        let from = moved.from;
         let source = self.name_of(from);
         let is_waiting = |image: &Volume| {
             image.node == from && matches!(image.disposition, VolumeDisposition::Superseded { .. })
@@ -182,6 +226,7 @@ impl ClusterState {
         let has_snapshots =
             self.data.snapshots_of(id).any(|(_, snapshot)| snapshot.node == from && !snapshot.deleting);
         let notes = [
+            self.closure_obstacle(moved).map(|reason| not_live(&reason)),
             self.images_of(id)
                 .any(|(_, image)| is_waiting(image))
                 .then(|| format!("the old images stay on {source} until the VM is healthy")),

@@ -120,6 +120,8 @@ pub enum Step {
     Send(Option<SnapshotKey>),
     /// Creates the empty images of a VM that moves to this host.
     Reserve,
+    /// Reports the digest of this host's copy of the closure with this root.
+    DigestClosure(blixard_types::StorePath),
     /// Serves the source of a move until its commit.
     Receive(Transfer),
     /// Executes all of the source's phases, because the mirrors must outlast each of them.
@@ -270,11 +272,14 @@ fn move_order(
     let attached = attached.filter(|name| volumes.contains_key(name)).collect();
     let can_shutdown = running.is_some_and(|spec| spec.can_shutdown);
     let with = |peer| Transfer { peer, method: moved.method, epoch, attached, can_shutdown };
-    let (phase, step) = if host == moved.from {
+    let (phase, step) = if host != moved.from && host != moved.to {
+        return None;
+    } else if operation.phase == OperationPhase::Comparing {
+        let root = state.vms.get(&operation.vm)?.target_generation()?.closure.root.clone();
+        (OperationPhase::Comparing, Some(Step::DigestClosure(root)))
+    } else if host == moved.from {
         let transfers = moved.method.transfer_phases().contains(&operation.phase);
         (OperationPhase::Copying, transfers.then(|| Step::Transfer(with(moved.to))))
-    } else if host != moved.to {
-        return None;
     } else if operation.phase == OperationPhase::Preparing {
         volumes.clone_from(&operation.volumes);
         (OperationPhase::Preparing, Some(Step::Reserve))

@@ -20,7 +20,10 @@ impl Index {
 
     pub(super) fn reservation(&self, state: &ClusterState, id: &VmId, host: NodeId) -> Option<Assignment> {
         let (operation, moved) = state.data.pending_move(id)?;
-        let is_prepared = !matches!(operation.phase, OperationPhase::Preparing | OperationPhase::Fetching);
+        let is_prepared = !matches!(
+            operation.phase,
+            OperationPhase::Preparing | OperationPhase::Fetching | OperationPhase::Comparing
+        );
         if moved.to != host || moved.method != MoveMethod::Live || !is_prepared {
             return None;
         }

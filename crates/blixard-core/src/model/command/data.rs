@@ -218,4 +218,7 @@ pub struct PhaseResult {
     /// How long the guest of a live move was paused, as its hypervisor counts it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downtime_ms: Option<u64>,
+    /// The result of the phase `Comparing`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closure_digest: Option<blixard_types::Sha256Hash>,
 }

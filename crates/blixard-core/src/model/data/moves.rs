@@ -6,8 +6,12 @@
 //! offline   preparing ─▶ fetching ─▶ stopping ─▶ copying ─▶ verifying ───────────────────────────▶ BOOTING
 //! ```
 //! Entering `booting` is the commit. Until then, the volumes on the source are the current ones.
+//!
+//! From state machine version 12, `comparing` follows a live move's `fetching`, and may change its method.
 
-use blixard_types::{DaemonId, Epoch, Incarnation, NodeId, VmId};
+use std::collections::BTreeMap;
+
+use blixard_types::{DaemonId, Epoch, Incarnation, NodeId, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{Data, Operation, OperationKind, OperationPhase};
@@ -33,6 +37,27 @@ pub struct Move {
     pub was_healthy: bool,
     /// The pause of a live move, as the hypervisor counts it. It excludes the commit.
     pub downtime_ms: Option<u64>,
+    /// Set for a move that has begun as a live one, if both hosts have state machine version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
+}
+
+/// A guest that moves live goes on reading its store image, now from the target's copy. Two builds of one store path can
+/// differ, so the hosts compare their copies of the closure first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Comparison {
+    /// The method if the copies differ. `None` if the move must be live.
+    pub fallback: Option<MoveMethod>,
+    /// Of each host that has reported.
+    pub digests: BTreeMap<NodeId, Sha256Hash>,
+}
+
+impl Move {
+    pub(crate) fn has_different_closures(&self) -> bool {
+        let mut digests = self.comparison.iter().flat_map(|comparison| comparison.digests.values());
+        digests.next().is_some_and(|first| digests.any(|other| other != first))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

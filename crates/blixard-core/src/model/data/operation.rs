@@ -178,6 +178,8 @@ pub enum OperationPhase {
     Migrating,
     /// The copy is complete, and the guest is paused. Waits for the end of its placement.
     Switching,
+    /// Both hosts of a live move report the digest of their copy of the closure.
+    Comparing,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

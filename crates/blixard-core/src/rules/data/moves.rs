@@ -8,7 +8,8 @@ use blixard_types::{NodeId, Spec, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{
-    CopySource, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
+    Comparison, CopySource, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase,
+    OperationResult,
 };
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{DataRejection as Refused, Rejection, Unmovable};
@@ -84,7 +85,16 @@ impl ClusterState {
         let refused =
             |reason| Refused::Target { vm: id.clone(), node: target.name.clone(), reason: Box::new(reason) };
         let session = self.check_move_target(id, to, target, reserved).map_err(refused)?;
-        let method = self.move_method(id, (from, to), live, &volumes)?;
+        let fallback = self.method_with_restart(id, &volumes);
+        let placed = vm.filter(|vm| vm.run.host().is_some());
+        let live = live.or_else(|| live_by_policy(self.target_spec(placed?)?));
+        let method = match (live, self.live_obstacle(id, from, to)) {
+            (None | Some(true), None) => MoveMethod::Live,
+            (Some(true), Some(reason)) => return Err(Refused::NoLiveMove { vm: id.clone(), reason }.into()),
+            _ => fallback,
+        };
+        let compares = method == MoveMethod::Live
+            && [from, to].iter().all(|host| self.host_has(*host, Feature::ComparedClosures));
         let moved = Move {
             from,
             to,
@@ -97,6 +107,8 @@ impl ClusterState {
             is_drain,
             was_healthy: false,
             downtime_ms: None,
+            comparison: compares
+                .then(|| Comparison { fallback: live.is_none().then_some(fallback), digests: [].into() }),
         };
         let epoch = vm.and_then(running_epoch).filter(|_| method != MoveMethod::Offline);
         let source = epoch.map_or(CopySource::Stopped, |epoch| CopySource::Running { epoch });
@@ -129,29 +141,14 @@ impl ClusterState {
         Ok(session)
     }
 
-    fn move_method(
-        &self,
-        id: &VmId,
-        (from, to): (NodeId, NodeId),
-        live: Option<bool>,
-        volumes: &Images,
-    ) -> Result<MoveMethod, Refused> {
+    /// The method of a move that is not live.
+    fn method_with_restart(&self, id: &VmId, volumes: &Images) -> MoveMethod {
         let placed = self.vms.get(id).filter(|vm| vm.run.host().is_some());
-        let spec = placed.and_then(|vm| self.target_spec(vm));
-        let by_policy = spec.and_then(|spec| match spec.placement.move_policy {
-            MovePolicy::Auto | MovePolicy::Never => None,
-            MovePolicy::Live => Some(true),
-            MovePolicy::Restart => Some(false),
-        });
-        let can_mirror = spec
+        let can_mirror = placed
+            .and_then(|vm| self.target_spec(vm))
             .is_some_and(|spec| spec.hypervisor == Hypervisor::Qemu && !self.lacks_mirrors(id, spec))
             && volumes.keys().any(|name| self.uses(id, name));
-        match (live.or(by_policy), self.live_obstacle(id, from, to)) {
-            (None | Some(true), None) => Ok(MoveMethod::Live),
-            (Some(true), Some(reason)) => Err(Refused::NoLiveMove { vm: id.clone(), reason }),
-            _ if can_mirror => Ok(MoveMethod::Restart),
-            _ => Ok(MoveMethod::Offline),
-        }
+        if can_mirror { MoveMethod::Restart } else { MoveMethod::Offline }
     }
 
     /// Whether a QEMU guest is known not to allow a copy while it runs.
@@ -202,6 +199,28 @@ impl ClusterState {
         bound_to_host(spec)
             .or_else(|| self.lacks_mirrors(id, spec).then(|| MoveFailure::NoLiveCopy.encode().to_owned()))
             .or_else(|| facts(from).zip(facts(to)).and_then(differs))
+            .or_else(|| self.known_closure_obstacle(id, from, to))
+    }
+
+    /// Set if the move's hosts have found their copies of the closure to differ. The text continues "because".
+    pub(crate) fn closure_obstacle(&self, moved: &Move) -> Option<String> {
+        moved.has_different_closures().then(|| {
+            format!(
+                "{} and {} have different builds of its closure",
+                self.name_of(moved.from),
+                self.name_of(moved.to)
+            )
+        })
+    }
+
+    /// The same for the retained moves of the VM's generation between these hosts, so that a drain tries another.
+    fn known_closure_obstacle(&self, id: &VmId, from: NodeId, to: NodeId) -> Option<String> {
+        let generation = self.vms.get(id).map(|vm| vm.target);
+        let earlier =
+            self.data.ended.iter().filter(|ended| ended.vm == *id && ended.generation == generation);
+        let mut moves =
+            earlier.filter_map(Operation::as_move).filter(|moved| moved.from == from && moved.to == to);
+        moves.find_map(|moved| self.closure_obstacle(moved))
     }
 
     /// Whether a move was prepared for the VM's target generation, or for one that differs only in its settings.
@@ -270,6 +289,15 @@ impl ClusterState {
                     .then(|| format!("{name} no longer accepts VMs"))
             }
         })
+    }
+}
+
+/// Whether the VM's moves must be live, or must not be.
+const fn live_by_policy(spec: &Spec) -> Option<bool> {
+    match spec.placement.move_policy {
+        MovePolicy::Auto | MovePolicy::Never => None,
+        MovePolicy::Live => Some(true),
+        MovePolicy::Restart => Some(false),
     }
 }
 

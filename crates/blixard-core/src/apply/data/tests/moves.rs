@@ -6,17 +6,18 @@ use blixard_types::spec::{MovePolicy, Rollout, ShareProtocol};
 
 use super::*;
 use crate::fencing::assignment::Intent;
-use crate::fixture::{back, copied, failed, share, volume_gone};
+use crate::fixture::{back, copied, equal_closure, failed, share, volume_gone};
 use crate::model::command::{FenceCommand, MoveRequest};
 use crate::model::data::MoveMethod;
 use crate::model::data::OperationPhase::{
-    Booting, Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
+    Booting, Comparing, Copying, Fetching, Migrating, Preparing, Starting, Stopping, Switching, Verifying,
 };
 use crate::model::version::StateMachineVersion;
 use crate::model::{NodeFacts, Run, VolumeDisposition};
 use crate::scheduler::drain::{self, DrainBlocker};
 
-const LIVE: [OperationPhase; 7] = [Preparing, Fetching, Starting, Copying, Verifying, Migrating, Switching];
+const LIVE: [OperationPhase; 8] =
+    [Preparing, Fetching, Comparing, Starting, Copying, Verifying, Migrating, Switching];
 
 fn movable() -> Spec {
     Spec { live_migration: true, can_shutdown: true, ..database() }
@@ -61,6 +62,10 @@ impl Cluster {
             let report = match phase {
                 Preparing => done(moved.to),
                 Fetching => report(moved.to.0, "db", moved.epoch.0, copied(1, None)),
+                Comparing => {
+                    self.ok(self.move_report(moved.from.0, PhaseStatus::Done(equal_closure())));
+                    self.move_report(moved.to.0, PhaseStatus::Done(equal_closure()))
+                }
                 Starting => report(moved.to.0, "db", moved.epoch.0, starting(1)),
                 _ if moved.method.transfer_phases().contains(&phase) => done(moved.from),
                 _ => report(moved.from.0, "db", self.vm("db").current_epoch().0, VmReport::Stopped),
@@ -111,7 +116,7 @@ impl Cluster {
 #[test]
 fn reserved_epoch_is_assigned_only_when_the_old_one_ends() {
     let mut cluster = in_phase(Preparing);
-    assert_eq!(cluster.move_until(Switching), LIVE[..6]);
+    assert_eq!(cluster.move_until(Switching), LIVE[..7]);
     assert_eq!((cluster.intent(1), cluster.intent(2)), (Some((1, "kill")), Some((2, "receive"))));
     assert_eq!((cluster.current(), cluster.state.usage(NodeId(2)).memory_mib), ((1, 1), 64));
     cluster.halt("db");
@@ -374,4 +379,57 @@ fn portable_cpu_moves_live_until_the_target_is_unfit() {
             [first, MoveMethod::Restart]
         );
     }
+}
+
+/// A move whose hosts have reported different copies of the closure.
+fn with_different_closures(spec: Spec, live: Option<bool>) -> Cluster {
+    let mut cluster = running_with(spec);
+    cluster.ok(move_to(2, live));
+    cluster.move_until(Comparing);
+    for node in [1, 1, 2] {
+        assert_eq!((cluster.operation().phase, cluster.intent(2)), (Comparing, None));
+        let result = PhaseResult {
+            closure_digest: Some(blixard_types::Sha256Hash([node; 32])),
+            ..PhaseResult::default()
+        };
+        cluster.ok(cluster.move_report(node.into(), PhaseStatus::Done(result)));
+    }
+    cluster
+}
+
+#[test]
+fn automatic_move_restarts_between_different_closures() {
+    let stateless = Spec { live_migration: true, ..spec(64) };
+    let cases = [(movable(), vec![Copying, Verifying, Stopping, Switching]), (stateless, vec![Stopping])];
+    for (spec, phases) in cases {
+        let mut cluster = with_different_closures(spec, None);
+        assert_eq!(cluster.move_until(Booting), phases);
+        cluster.report_health(HealthStatus::Healthy);
+        assert_eq!(cluster.result(), OperationResult::Succeeded);
+        let warning = cluster.state.data.ended.iter().next_back().unwrap().warning.clone().unwrap();
+        assert!(warning.contains("n1 and n2 have different builds"), "{warning}");
+    }
+}
+
+#[test]
+fn live_move_is_refused_between_different_closures() {
+    let mut by_policy = movable();
+    by_policy.placement.move_policy = MovePolicy::Live;
+    for (spec, live) in [(movable(), Some(true)), (by_policy, None)] {
+        let mut cluster = with_different_closures(spec, live);
+        assert!(cluster.result().reason().unwrap().contains("different builds of its closure"));
+        assert_eq!(cluster.intent(1), Some((1, "run")));
+        for name in ["data", "log"] {
+            cluster.ok(volume_gone(2, "db", name, 2));
+        }
+        cluster.refuses(move_to(2, live), "different builds of its closure");
+    }
+}
+
+#[test]
+fn older_host_is_not_asked_for_its_closure() {
+    let mut cluster = running_with(movable());
+    cluster.ok(session(2, 1, NodeFacts { machine_version: StateMachineVersion(11), ..facts(1024) }));
+    cluster.ok(move_to(2, None));
+    assert_eq!(cluster.move_until(Starting), [Preparing, Fetching]);
 }

@@ -9,9 +9,7 @@ use super::machine::Guest;
 use crate::fencing::assignment::AssignmentSet;
 use crate::fencing::assignment::data::{Step, Transfer};
 use crate::fixture::{copied, vm};
-use crate::model::command::{
-    Command, DataCommand, DataReport, MoveRequest, OperationRequest, PhaseResult, PhaseStatus,
-};
+use crate::model::command::{Command, DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
 use crate::model::data::OperationPhase;
 
 impl Model {
@@ -37,6 +35,9 @@ impl Model {
         for (vm, order) in &held.data.operations {
             match &order.step {
                 Some(Step::Reserve) => self.report_done(node, order.key.operation, OperationPhase::Preparing),
+                Some(Step::DigestClosure(_)) => {
+                    self.report_done(node, order.key.operation, OperationPhase::Comparing);
+                }
                 Some(Step::Transfer(part)) => self.transfer(node, vm, order.key.operation, part),
                 _ => {}
             }
@@ -67,8 +68,11 @@ impl Model {
     }
 
     fn report_done(&mut self, node: usize, operation: OperationId, phase: OperationPhase) {
-        let report =
-            DataReport::Phase { operation, phase, status: PhaseStatus::Done(PhaseResult::default()) };
+        let report = DataReport::Phase {
+            operation,
+            phase,
+            status: PhaseStatus::Done(crate::fixture::equal_closure()),
+        };
         let (daemon, server) = (self.agent(node).id, self.agent(node).server);
         let envelope =
             self.envelope(Command::Data(DataCommand::Report { node: node_id(node), daemon, report }));

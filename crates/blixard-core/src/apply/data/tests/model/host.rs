@@ -10,7 +10,7 @@ use crate::backups::ListedBackup;
 use crate::fencing::assignment::data::{Kept, OperationOrder, Step, Upload};
 use crate::fencing::assignment::{Intent, RunIntent, assignments_of};
 use crate::fixture::{copied, daemon, failed, report, running, starting};
-use crate::model::command::{Command, DataCommand, DataReport, PhaseResult, PhaseStatus};
+use crate::model::command::{Command, DataCommand, DataReport, PhaseStatus};
 use crate::model::data::{DataId, Operation, SnapshotKey};
 use crate::model::{Creation, HealthStatus, VmReport};
 
@@ -201,7 +201,7 @@ impl World {
                 .iter()
                 .map(|(name, own)| ((named(id, name), order.volumes[name].instance), *own));
             self.host(node).identities.extend(arrived);
-            PhaseStatus::Done(PhaseResult::default())
+            PhaseStatus::Done(crate::fixture::equal_closure())
         } else {
             PhaseStatus::Failed("full".to_owned())
         };
@@ -267,6 +267,7 @@ impl World {
             // A failed installation changes nothing here.
             Step::Undo(_)
             | Step::Send(_)
+            | Step::DigestClosure(_)
             | Step::Receive(_)
             | Step::CopyExport { .. }
             | Step::Fetch { .. }
