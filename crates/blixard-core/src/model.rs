@@ -4,6 +4,7 @@
 //! [`crate::apply`] changes it. All maps are ordered, so that iteration is deterministic.
 
 pub mod access;
+mod boot_history;
 pub mod command;
 mod crashes;
 pub mod data;
@@ -63,6 +64,7 @@ use crate::model::data::Data;
 use crate::model::ingress::Ingress;
 use crate::model::version::StateMachineVersion;
 
+pub use boot_history::BootHistory;
 pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
 pub use deployment::{
     Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, GuardWait,

@@ -275,8 +275,8 @@ pub(super) fn add_generation(
     let number = vm.generations.last_key_value().map_or(GenerationNumber(1), |(last, _)| last.next());
     vm.generations.insert(number, generation);
     // Never prune the running generation, which holds exclusive resources such as MAC addresses, or the last healthy
-    // one, which a rollback returns to.
-    let needed = [&[vm.run.generation(), vm.last_healthy()][..], &kept].concat();
+    // and the last booted one, which a rollback returns to.
+    let needed = [&[vm.run.generation(), vm.last_healthy(), vm.last_booted()][..], &kept].concat();
     while vm.generations.len() > GENERATIONS_KEPT
         && let Some(oldest) =
             vm.generations.keys().copied().find(|&generation| !needed.contains(&Some(generation)))

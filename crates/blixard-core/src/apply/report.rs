@@ -42,6 +42,7 @@ impl ClusterState {
         }
         let counts_exits =
             self.has(Feature::Problems) && self.vms.get(id).is_some_and(|vm| !self.is_task(vm));
+        let records_boots = self.has(Feature::BootHistory);
         let report = &*self.for_task_target(id, report);
         let vm = self.known_vm(id)?;
         if !matches!(vm.run, Run::Placed { node: host, epoch: current, .. } if (host, current) == (node, epoch))
@@ -60,6 +61,9 @@ impl ClusterState {
             | VmReport::Failed { generation, .. } = report
         {
             vm.record_exit(*generation, context.at);
+        }
+        if records_boots {
+            vm.record_boot(report);
         }
         match report {
             VmReport::Fetching { generation } => {

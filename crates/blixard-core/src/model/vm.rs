@@ -18,7 +18,7 @@ use blixard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{RunDiagnosis, Standbys, TaskState, VmRollout};
+use super::{BootHistory, RunDiagnosis, Standbys, TaskState, VmRollout};
 use crate::model::Principal;
 use crate::time::UnixMillis;
 
@@ -359,11 +359,13 @@ pub struct Generation {
     /// The guest's ports that have ever answered. Set only from state machine version 11.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub answered: BTreeSet<u16>,
-    /// The hash of the settings, unless they are the defaults. This and the next are set only from state machine version 12.
+    /// The hash of the settings, unless they are the defaults. This and the rest are set only from state machine version 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Sha256Hash>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<Box<FormerName>>,
+    #[serde(default, skip_serializing_if = "BootHistory::is_default")]
+    pub boot_history: BootHistory,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

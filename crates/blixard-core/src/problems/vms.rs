@@ -3,7 +3,7 @@
 use super::{
     ClusterView, FAILURE_SHOWN_MS, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost,
 };
-use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, RunResult};
+use crate::model::{BootHistory, CRASH_LOOP_COUNT, CRASH_LOOP_MS, Run, RunResult, Unplaced};
 use crate::status::vm::VmStatus;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
@@ -48,17 +48,25 @@ fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow
         VmStatus::Healthy => ("has a problem", "show"),
         _ => ("cannot be placed", "explain"),
     };
+    let mut summary = summary.to_owned();
+    let mut command = format!("vm {verb} {id}");
+    let is_first_boot =
+        vm.target_generation().is_some_and(|target| target.boot_history == BootHistory::FirstBoot);
+    let has_host_failed = matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } });
+    if is_first_boot && !has_host_failed && matches!(status, VmStatus::Failed | VmStatus::Unhealthy) {
+        summary =
+            format!("{summary} in the first boot of generation {}, to which it had only switched", vm.target);
+        if let Some(booted) = vm.last_booted() {
+            summary = format!("{summary} (generation {booted} is the last that has booted)");
+            command = format!("vm rollback {id} {booted}");
+        }
+    }
     let own = (status != VmStatus::Healthy).then(|| view.reason(row));
     let reasons: Vec<_> = own.into_iter().chain(view.guest_problems(row)).collect();
     let problem = |kind| {
-        Problem::new(
-            kind,
-            Subject::Vm(id.clone()),
-            because(summary, &reasons.join("; ")),
-            &format!("vm {verb} {id}"),
-        )
-        .with(severity)
-        .held(LASTING_MS)
+        Problem::new(kind, Subject::Vm(id.clone()), because(&summary, &reasons.join("; ")), &command)
+            .with(severity)
+            .held(LASTING_MS)
     };
     found.add(lost.map_or_else(|| problem(Kind::Vm), |node| problem(Kind::StrandedVms).about(&node.name)));
 }

@@ -16,6 +16,7 @@ pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNu
             Some(vm.target),
             vm.run.generation(),
             vm.last_healthy(),
+            vm.last_booted(),
             state.revert_point(id),
             deploying,
             state.data.generation_with_data(id),

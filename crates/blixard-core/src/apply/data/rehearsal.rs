@@ -11,8 +11,8 @@ use crate::model::command::{Deploy, Download, Outcome};
 use crate::model::data::{OperationPhase, OperationResult};
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, Deletion, EventKind, Files, Generation, HealthHistory, HealthStatus, Phase, Run, Unplaced,
-    Vm,
+    BootHistory, ClusterState, Deletion, EventKind, Files, Generation, HealthHistory, HealthStatus, Phase,
+    Run, Unplaced, Vm,
 };
 use crate::rules::data::Rehearsal;
 
@@ -72,6 +72,7 @@ impl ClusterState {
             health_history: HealthHistory::None,
             secrets_at: Revision::default(),
             settings: None,
+            boot_history: BootHistory::default(),
             former: None,
         };
         let vm = Vm { generations: [(number, generation)].into(), ..new_vm(source, self.retired_epoch) };

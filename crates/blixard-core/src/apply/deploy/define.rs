@@ -11,8 +11,8 @@ use crate::apply::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, TakeOver, VmChange, VmDefinition};
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, EventKind, Feature, FlakeIdentity, Generation, HealthHistory, Principal, Run, Unplaced, Vm,
-    VmRollout,
+    BootHistory, ClusterState, EventKind, Feature, FlakeIdentity, Generation, HealthHistory, Principal, Run,
+    Unplaced, Vm, VmRollout,
 };
 use crate::rules::groups::workloads_of;
 
@@ -97,6 +97,7 @@ impl ClusterState {
             spec: declaration.spec,
             settings: declaration.settings_digest,
             former: None,
+            boot_history: BootHistory::default(),
             drv: drv.clone(),
             system: system.clone(),
             deployment: deploy.deployment,

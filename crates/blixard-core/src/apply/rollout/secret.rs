@@ -116,7 +116,8 @@ impl ClusterState {
         let pairs = vm.generations.iter().zip(vm.generations.values().skip(1));
         let mut spare = pairs.filter(|((_, one), next)| one.is_secret_change() && next.is_secret_change());
         let is_used = |number| {
-            kept.contains(&Some(number)) || [vm.run.generation(), vm.last_healthy()].contains(&Some(number))
+            kept.contains(&Some(number))
+                || [vm.run.generation(), vm.last_healthy(), vm.last_booted()].contains(&Some(number))
         };
         let spare = spare.find(|((number, _), _)| !is_used(**number)).map(|((number, _), _)| *number);
         if let Some(number) = spare.filter(|_| vm.generations.len() >= GENERATIONS_KEPT) {

@@ -90,3 +90,49 @@ fn gaps_are_sought_once_for_a_group_and_not_for_a_restart() {
     assert_eq!(switches(switching("b", Some(3)), true), 0, "`rollbackData` restarts");
     assert_eq!(switches(larger, false), 0, "more memory restarts");
 }
+
+impl World {
+    /// The guest reboots from inside, and then has this health.
+    fn reboot(&mut self, health: HealthStatus) {
+        let (host, vm) = (self.host("web"), self.cluster.vm("web"));
+        let (epoch, generation) = (vm.current_epoch().0, vm.target.0);
+        for health in [HealthStatus::Pending, health] {
+            self.cluster.ok(report(host, "web", epoch, running(generation, health)));
+        }
+    }
+
+    fn problem(&self) -> String {
+        self.cluster.problems(crate::model::notification::TopicKind::Vm).concat()
+    }
+}
+
+fn unhealthy() -> HealthStatus {
+    HealthStatus::Unhealthy { reason: "broken".to_owned() }
+}
+
+#[test]
+fn failed_first_boot_names_the_last_booted_generation() {
+    let mut world = World::with(&[switching("a", None)]);
+    // More switches than generations are kept. Each second one is followed by an update in place.
+    for priority in 0..12 {
+        let mut next = switching(if priority % 4 < 2 { "b" } else { "c" }, None);
+        next.2.placement.priority = priority;
+        world.deploy(&[next]);
+        world.pass(5000);
+    }
+    world.reboot(unhealthy());
+    let problem = world.problem();
+    assert!(problem.contains("in the first boot of generation 13"), "{problem}");
+    assert!(problem.contains("generation 1 is the last that has booted"), "{problem}");
+}
+
+#[test]
+fn generation_that_has_booted_once_is_an_ordinary_problem() {
+    let mut world = World::with(&[switching("a", None)]);
+    world.deploy(&[switching("b", None)]);
+    world.pass(5000);
+    world.reboot(HealthStatus::Healthy);
+    world.reboot(unhealthy());
+    let problem = world.problem();
+    assert!(problem.contains("is unhealthy: broken"), "{problem}");
+}

@@ -1,0 +1,73 @@
+//! Whether a generation has booted, or a running guest has only switched to it. Recorded from state machine version 12.
+
+use blixard_types::GenerationNumber;
+use serde::{Deserialize, Serialize};
+
+use super::{HealthHistory, HealthStatus, Phase, Run, Vm, VmReport};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BootHistory {
+    /// If the generation has been healthy, it has been so after a boot.
+    #[default]
+    Booted,
+    OnlySwitched,
+    /// A generation that was only switched to has begun to boot, and has not become healthy since.
+    FirstBoot,
+}
+
+impl BootHistory {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::Booted
+    }
+}
+
+impl Vm {
+    /// The newest generation that has been healthy after a boot.
+    pub(crate) fn last_booted(&self) -> Option<GenerationNumber> {
+        self.generations.keys().copied().rfind(|number| self.has_booted(*number))
+    }
+
+    fn has_booted(&self, number: GenerationNumber) -> bool {
+        self.generations.get(&number).is_some_and(|generation| {
+            generation.health_history == HealthHistory::EverHealthy
+                && generation.boot_history == BootHistory::Booted
+        })
+    }
+
+    /// Must be called before the report changes the VM's phase.
+    pub(crate) fn record_boot(&mut self, report: &VmReport) {
+        let (VmReport::Starting { generation } | VmReport::Running { generation, .. }) = report else {
+            return;
+        };
+        if self.has_booted(*generation) {
+            return;
+        }
+        let health = if let VmReport::Running { health, .. } = report { Some(health) } else { None };
+        let inherited = health.and_then(|_| self.history_without_boot(*generation));
+        let Some(generation) = self.generations.get_mut(generation) else { return };
+        generation.boot_history = match (inherited.unwrap_or(generation.boot_history), health) {
+            (BootHistory::OnlySwitched, None | Some(HealthStatus::Pending)) if inherited.is_none() => {
+                BootHistory::FirstBoot
+            }
+            (BootHistory::FirstBoot, Some(HealthStatus::Healthy)) => BootHistory::Booted,
+            (history, _) => history,
+        };
+    }
+
+    /// The history of a generation that takes the place of another in the running guest.
+    fn history_without_boot(&self, next: GenerationNumber) -> Option<BootHistory> {
+        match self.run {
+            Run::Placed { phase: Phase::Running { generation, .. }, .. } if generation != next => {
+                if self.is_switching() {
+                    Some(BootHistory::OnlySwitched)
+                } else {
+                    // An update in place keeps the closure.
+                    self.generations.get(&generation).map(|running| running.boot_history)
+                }
+            }
+            _ => None,
+        }
+    }
+}
