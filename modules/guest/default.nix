@@ -160,7 +160,7 @@ let
       ]
     );
     # Unused keys are omitted, so that they change no runner and older builders accept the spec.
-    health = removeAttrs (cfg.health // { checks = map withoutNull cfg.health.checks; }) (
+    health = removeAttrs (cfg.health // { checks = map withoutUnsetKeys cfg.health.checks; }) (
       lib.optional (cfg.health.units == [ ]) "units"
       ++ lib.optional (cfg.health.restartAfterMs == null) "restartAfterMs"
     );

@@ -26,5 +26,12 @@ blixard: {
       port = 80;
       path = "/";
     }
+    {
+      kind = "http";
+      port = 80;
+      path = "/missing";
+      headers.X-Forwarded-Proto = "https";
+      status = 404;
+    }
   ];
 }

@@ -389,7 +389,7 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
 
 fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<CacheEvaluation, ConvertError> {
     let vm = |vm: envelope::RememberedVm| {
-        let blixard_model::Settings { rollout, data, guarded_paths } =
+        let blixard_model::Settings { rollout, data, guarded_paths, .. } =
             rollout::cached_from(&vm.rollout_json)?;
         Ok(CachedVm {
             guarded_paths,

@@ -6,8 +6,8 @@ use blixard_core::fencing::assignment::Expectations;
 use blixard_core::model::{Diagnosis, VmReport};
 use blixard_types::GenerationNumber;
 
-use super::ConvertError;
 use super::network::port_number;
+use super::{ConvertError, decode_json};
 use crate::v1::assignment;
 use crate::v1::vm_report::Diagnosed;
 
@@ -23,6 +23,7 @@ pub(super) fn diagnosed_to(generation: GenerationNumber, diagnosis: &Diagnosis) 
         units: diagnosis.units.clone(),
         root: diagnosis.root.clone(),
         is_recovering: diagnosis.is_recovering,
+        redirected_check: diagnosis.redirected_check.clone(),
     }
 }
 
@@ -34,6 +35,7 @@ pub(super) fn diagnosed_from(report: Diagnosed) -> Result<VmReport, ConvertError
         units: report.units,
         root: report.root,
         is_recovering: report.is_recovering,
+        redirected_check: report.redirected_check,
     };
     Ok(VmReport::Diagnosed {
         generation: GenerationNumber(report.generation),
@@ -42,15 +44,25 @@ pub(super) fn diagnosed_from(report: Diagnosed) -> Result<VmReport, ConvertError
 }
 
 pub(super) fn expectations_to(expected: &Expectations) -> assignment::Expectations {
+    let options = &expected.check_options;
     assignment::Expectations {
         ports: ports_to(&expected.ports),
         required: ports_to(&expected.required),
         is_proven: expected.is_proven,
+        check_options_json: if options.is_empty() {
+            String::new()
+        } else {
+            serde_json::json!(options).to_string()
+        },
+        reports_redirects: expected.reports_redirects,
     }
 }
 
 pub(super) fn expectations_from(expected: assignment::Expectations) -> Result<Expectations, ConvertError> {
+    let options = if expected.check_options_json.is_empty() { "{}" } else { &expected.check_options_json };
     Ok(Expectations {
+        check_options: decode_json("check_options_json", options)?,
+        reports_redirects: expected.reports_redirects,
         ports: ports_from(expected.ports)?,
         required: ports_from(expected.required)?,
         is_proven: expected.is_proven,

@@ -10,7 +10,7 @@ use blixard_core::host::unit::HostLayout;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{Creation, HostPolicy, NodeFacts};
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
-use blixard_core::ports::health::{CheckFailure, HealthProbe};
+use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
@@ -24,7 +24,8 @@ use blixard_fakes::nix::{FakeNix, fake_store_path};
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_types::spec::{Check, Spec, Volume, VolumeKind};
+use blixard_model::definition::Check;
+use blixard_types::spec::{Spec, Volume, VolumeKind};
 use blixard_types::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -55,8 +56,8 @@ impl ClosureFetcher for Stub {
 }
 
 impl HealthProbe for Stub {
-    fn check(&self, _: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
-        Box::pin(std::future::ready(Ok(())))
+    fn check(&self, _: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
+        Box::pin(std::future::ready(Ok(CheckPass::Answered)))
     }
 }
 

@@ -6,68 +6,110 @@ mod round;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::health::{CheckFailure, HealthProbe};
-use blixard_types::spec::Check;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
+use blixard_model::definition::{Check, HttpOptions};
+use blixard_types::spec::Check as Target;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Take};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Enough bytes for the HTTP status line.
-const STATUS_LINE_MAX: usize = 256;
+/// The most bytes of a response that a check reads.
+const HEAD_MAX_BYTES: u64 = 8192;
 
 /// Runs the TCP and HTTP health checks of VMs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NetworkProbe;
 
 impl HealthProbe for NetworkProbe {
-    fn check(&self, check: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
+    fn check(&self, check: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
         Box::pin(async move {
-            let asked = match &check {
-                Check::Tcp { address } => format!("tcp {address}"),
-                Check::Http { address, path, host: None } => format!("http GET http://{address}{path}"),
-                Check::Http { address, path, host: Some(host) } => {
-                    format!("http GET http://{address}{path} as {host}")
-                }
-                Check::Command { .. } => "command".to_owned(),
-            };
-            let failed = |reason: String| CheckFailure { check: asked.clone(), reason };
-            match tokio::time::timeout(CHECK_TIMEOUT, ask(&check)).await {
-                Ok(answer) => answer.map_err(failed),
-                Err(_) => Err(failed(format!("no response within {} s", CHECK_TIMEOUT.as_secs()))),
-            }
+            ask(&check).await.map_err(|reason| CheckFailure { check: describe(&check.target), reason })
         })
     }
 }
 
-async fn ask(check: &Check) -> Result<(), String> {
-    match check {
-        Check::Tcp { address } => connect(address).await.map(drop),
-        Check::Http { address, path, host } => {
-            let status = get(address, path, host.as_ref().unwrap_or(address)).await?;
-            if (200..400).contains(&status) { Ok(()) } else { Err(format!("status {status}")) }
+fn describe(target: &Target) -> String {
+    match target {
+        Target::Tcp { address } => format!("tcp {address}"),
+        Target::Http { address, path, host: None } => format!("http GET http://{address}{path}"),
+        Target::Http { address, path, host: Some(host) } => {
+            format!("http GET http://{address}{path} as {host}")
         }
-        Check::Command { .. } => Err("only the guest agent runs commands".to_owned()),
+        Target::Command { .. } => "command".to_owned(),
     }
+}
+
+async fn ask(Check { target, options }: &Check) -> Result<CheckPass, String> {
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    match target {
+        Target::Tcp { address } => before(deadline, connect(address)).await.map(|_| CheckPass::Answered),
+        Target::Http { address, path, host } => {
+            let request = request(path, host.as_ref().unwrap_or(address), options);
+            let mut response = before(deadline, Response::to(address, &request)).await?;
+            let status = response.status;
+            if !options.accepts(status) {
+                let expected = options.status.map(|expected| format!(", expected {expected}"));
+                return Err(format!("status {status}{}", expected.unwrap_or_default()));
+            }
+            // The status alone decides, so the check also passes if the headers are late.
+            let is_redirected = options.status.is_none()
+                && (300..400).contains(&status)
+                && timeout_at(deadline, response.has_https_location()).await == Ok(true);
+            Ok(if is_redirected { CheckPass::RedirectedToHttps } else { CheckPass::Answered })
+        }
+        Target::Command { .. } => Err("only the guest agent runs commands".to_owned()),
+    }
+}
+
+async fn before<T>(deadline: Instant, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let result = timeout_at(deadline, work).await;
+    result.unwrap_or_else(|_| Err(format!("no response within {} s", CHECK_TIMEOUT.as_secs())))
 }
 
 async fn connect(address: &str) -> Result<TcpStream, String> {
     TcpStream::connect(address).await.map_err(|error| error.to_string())
 }
 
-/// Returns the status of a GET request. HTTP/1.0 suffices, because only the status line is read.
-async fn get(address: &str, path: &str, host: &str) -> Result<u16, String> {
-    let mut stream = connect(address).await?;
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: blixard\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
-    let mut answer = Vec::new();
-    let mut limited = stream.take(STATUS_LINE_MAX as u64);
-    while !answer.contains(&b'\n') {
-        if limited.read_buf(&mut answer).await.map_err(|error| error.to_string())? == 0 {
-            break;
+/// HTTP/1.0 suffices, because no body is read.
+fn request(path: &str, host: &str, options: &HttpOptions) -> String {
+    let mut lines = vec![format!("GET {path} HTTP/1.0"), format!("Host: {host}")];
+    if !options.headers.keys().any(|name| name.is("user-agent")) {
+        lines.push("User-Agent: blixard".to_owned());
+    }
+    lines.extend(options.headers.iter().map(|(name, value)| format!("{name}: {value}")));
+    lines.join("\r\n") + "\r\n\r\n"
+}
+
+/// A response whose status line has been read.
+struct Response {
+    status: u16,
+    headers: BufReader<Take<TcpStream>>,
+}
+
+impl Response {
+    async fn to(address: &str, request: &str) -> Result<Self, String> {
+        let mut stream = connect(address).await?;
+        stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
+        let mut headers = BufReader::new(stream.take(HEAD_MAX_BYTES));
+        let mut line = Vec::new();
+        headers.read_until(b'\n', &mut line).await.map_err(|error| error.to_string())?;
+        let status = status_of(&line).ok_or("the response is not HTTP")?;
+        Ok(Self { status, headers })
+    }
+
+    async fn has_https_location(&mut self) -> bool {
+        loop {
+            let mut line = Vec::new();
+            if self.headers.read_until(b'\n', &mut line).await.is_err() || line.trim_ascii().is_empty() {
+                return false;
+            }
+            if let Some(location) = line.to_ascii_lowercase().strip_prefix(b"location:") {
+                return location.trim_ascii().starts_with(b"https://");
+            }
         }
     }
-    status_of(&answer).ok_or_else(|| "the response is not HTTP".to_owned())
 }
 
 fn status_of(answer: &[u8]) -> Option<u16> {
@@ -83,35 +125,69 @@ mod tests {
 
     use super::*;
 
-    /// Runs an HTTP check against a server that responds with these bytes.
-    async fn ask_server(answer: &'static [u8]) -> Result<(), String> {
+    /// Runs an HTTP check with these options against a server that sends `answer`. Also returns the request.
+    async fn exchange(options: &str, answer: &str) -> (Result<CheckPass, String>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let _ = stream.read(&mut [0; 1024]).await.unwrap();
-            stream.write_all(answer).await.unwrap();
+            let mut request = Vec::with_capacity(1024);
+            stream.read_buf(&mut request).await.unwrap();
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            String::from_utf8(request).unwrap()
         };
-        let check = Check::Http { address, path: "/healthz".into(), host: None };
-        let (asked, ()) = tokio::join!(NetworkProbe.check(check), serve);
-        asked.map_err(|failure| failure.reason)
+        let target = Target::Http { address, path: "/healthz".into(), host: Some("a.test".into()) };
+        let check = Check { target, options: serde_json::from_str(options).unwrap() };
+        let (result, request) = tokio::join!(NetworkProbe.check(check), serve);
+        (result.map_err(|failure| failure.reason), request)
+    }
+
+    async fn ask_server(answer: &str) -> Result<CheckPass, String> {
+        exchange("{}", answer).await.0
     }
 
     #[tokio::test]
     async fn http_check_depends_only_on_status() {
-        assert_eq!(ask_server(b"HTTP/1.1 204 No Content\r\n\r\n").await, Ok(()));
-        assert_eq!(ask_server(b"HTTP/1.1 302 Found\r\n").await, Ok(()));
-        assert_eq!(ask_server(b"HTTP/1.1 503 No\r\n\r\n").await, Err("status 503".into()));
-        assert_eq!(ask_server(b"SSH-2.0-OpenSSH\r\n").await, Err("the response is not HTTP".into()));
-        assert_eq!(ask_server(b"").await, Err("the response is not HTTP".into()));
+        assert_eq!(ask_server("HTTP/1.1 204 No Content\r\n\r\n").await, Ok(CheckPass::Answered));
+        assert_eq!(ask_server("HTTP/1.1 302 Found\r\n").await, Ok(CheckPass::Answered));
+        assert_eq!(ask_server("HTTP/1.1 503 No\r\n\r\n").await, Err("status 503".into()));
+        assert_eq!(ask_server("SSH-2.0-OpenSSH\r\n").await, Err("the response is not HTTP".into()));
+        assert_eq!(ask_server("").await, Err("the response is not HTTP".into()));
+    }
+
+    #[tokio::test]
+    async fn only_a_redirect_to_https_is_noted() {
+        let cases = [
+            ("301 Moved\r\nDate: now\r\nLOCATION:  HTTPS://a.test/", CheckPass::RedirectedToHttps),
+            ("302 Found\r\nLocation: /login", CheckPass::Answered),
+            ("302 Found\r\n\r\nLocation: https://a.test/", CheckPass::Answered),
+            ("201 Created\r\nLocation: https://a.test/", CheckPass::Answered),
+        ];
+        for (head, expected) in cases {
+            assert_eq!(ask_server(&format!("HTTP/1.1 {head}\r\n\r\n")).await, Ok(expected), "{head}");
+        }
+    }
+
+    #[tokio::test]
+    async fn expected_status_is_the_only_one() {
+        let redirect = "HTTP/1.1 301 Moved\r\nLocation: https://a.test/\r\n\r\n";
+        assert_eq!(exchange(r#"{"status": 200}"#, redirect).await.0, Err("status 301, expected 200".into()));
+        assert_eq!(exchange(r#"{"status": 301}"#, redirect).await.0, Ok(CheckPass::Answered));
+        assert_eq!(exchange(r#"{"status": 401}"#, "HTTP/1.1 401 No\r\n").await.0, Ok(CheckPass::Answered));
+    }
+
+    #[tokio::test]
+    async fn headers_are_sent_and_replace_the_user_agent() {
+        let (_, request) = exchange(r#"{"headers": {"X-A": "b c", "user-agent": "d"}}"#, "").await;
+        assert_eq!(request, "GET /healthz HTTP/1.0\r\nHost: a.test\r\nX-A: b c\r\nuser-agent: d\r\n\r\n");
     }
 
     #[tokio::test]
     async fn tcp_check_requires_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let check = Check::Tcp { address };
-        assert_eq!(NetworkProbe.check(check.clone()).await, Ok(()));
+        let check = Check::from(Target::Tcp { address });
+        assert_eq!(NetworkProbe.check(check.clone()).await, Ok(CheckPass::Answered));
         drop(listener);
         assert!(NetworkProbe.check(check).await.is_err());
     }

@@ -6,6 +6,7 @@
 
 mod backup;
 mod diff;
+mod health;
 mod network;
 mod parse;
 mod runner;
@@ -16,8 +17,8 @@ mod update;
 use std::collections::BTreeMap;
 
 use blixard_types::spec::{
-    Account, Agent, Health, Hypervisor, Identity, Interface, KvmUse, Placement, Resources, Restart, Schedule,
-    VmKind, internal,
+    Account, Agent, Hypervisor, Identity, Interface, KvmUse, Placement, Resources, Restart, Schedule, VmKind,
+    internal,
 };
 use blixard_types::{TenantName, VmId};
 use schemars::JsonSchema;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use backup::Backup;
 pub use diff::Difference;
+pub use health::{Check, CheckOptions, Health, HttpOptions, RequestHeader};
 pub use network::{Auth, Lan, Network, Port};
 pub use parse::IgnoredKey;
 pub use runner::RunnerFacts;

@@ -144,6 +144,7 @@ features! {
         PausedCopies: "copying the volumes of a running cloud-hypervisor or Firecracker guest",
         PinBackup: "`blixard backup pin`",
         GeneratedSecrets: "generating secrets",
+        CheckOptions: "`headers` and `status` in a health check",
         BootHistory: "recording which generations have booted",
         ComparedClosures: "comparing the closures of both hosts before a live move",
     }

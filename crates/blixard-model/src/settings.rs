@@ -1,4 +1,4 @@
-//! The part of a definition that hosts do not receive. Together with a spec, it is the whole definition.
+//! The part of a definition that its spec lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,6 +6,7 @@ use blixard_types::spec::{DataSettings, PathPrefix, Rollout};
 use blixard_types::{Sha256Hash, Spec};
 use serde::{Deserialize, Serialize};
 
+use crate::definition::{CheckOptions, Health};
 use crate::{Definition, codec};
 
 /// The ports whose guards cover only some paths, by name.
@@ -28,6 +29,8 @@ pub struct Settings {
     pub data: DataSettings,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub guarded_paths: GuardedPorts,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub check_options: CheckOptions,
 }
 
 impl Settings {
@@ -38,6 +41,7 @@ impl Settings {
 
     pub fn definition(&self, spec: &Spec) -> Definition {
         let mut definition = codec::decode(spec, &self.rollout, &self.data);
+        definition.health = Health::new(&spec.health, &self.check_options);
         for (name, paths) in &self.guarded_paths {
             let Some(port) = definition.ports.get_mut(name) else { continue };
             port.allow_clients_on.clone_from(&paths.clients);

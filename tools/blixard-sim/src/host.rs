@@ -10,12 +10,13 @@ use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
-use blixard_core::ports::health::{CheckFailure, HealthProbe};
+use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, MoveLinks, Offload, Operations, ServerAccess};
+use blixard_model::definition;
 use blixard_server::{Server, succession};
 use blixard_types::DaemonId;
 use blixard_types::spec::Check;
@@ -132,14 +133,18 @@ struct Probe {
 }
 
 impl HealthProbe for Probe {
-    fn check(&self, check: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
+    fn check(&self, check: definition::Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
         Box::pin(async move {
             tokio::time::sleep(self.rng.millis(1, 200)).await;
-            let (Check::Tcp { address } | Check::Http { address, .. }) = &check else {
+            let (Check::Tcp { address } | Check::Http { address, .. }) = &check.target else {
                 return Err(CheckFailure { check: "command".to_owned(), reason: "no agent".to_owned() });
             };
             let runs = self.machine.running().iter().any(|run| address_of(&run.vm) == *address);
-            let reason = if runs && !self.rng.chance(100) { return Ok(()) } else { "no answer".to_owned() };
+            let reason = if runs && !self.rng.chance(100) {
+                return Ok(CheckPass::Answered);
+            } else {
+                "no answer".to_owned()
+            };
             Err(CheckFailure { check: format!("tcp {address}"), reason })
         })
     }

@@ -52,7 +52,13 @@ fn run(epoch: u64) -> Assignment {
     let closure = ClosureRef { root, nar_hash, closure_digest, path_count: 3, nar_size: 0 };
     let run = RunIntent {
         continues: None,
-        expectations: Some(Expectations { ports: [80, 443].into(), required: [80].into(), is_proven: true }),
+        expectations: Some(Expectations {
+            ports: [80, 443].into(),
+            required: [80].into(),
+            is_proven: true,
+            check_options: serde_json::from_str(r#"{"1": {"headers": {"a": "b"}, "status": 204}}"#).unwrap(),
+            reports_redirects: true,
+        }),
         generation: GenerationNumber(7),
         closure,
         spec: Spec::minimal(2, 512),
@@ -172,6 +178,7 @@ fn report_round_trips() {
                 units: Some("units".to_owned()),
                 root: Some("root".to_owned()),
                 is_recovering: true,
+                redirected_check: Some("/up".to_owned()),
             }),
         },
         VmReport::Prefetched { generation, last_error: None },

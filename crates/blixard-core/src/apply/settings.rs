@@ -31,7 +31,7 @@ impl ClusterState {
         }
     }
 
-    fn store_settings(&mut self, settings: &Settings) -> Option<Sha256Hash> {
+    pub(super) fn store_settings(&mut self, settings: &Settings) -> Option<Sha256Hash> {
         let digest = settings.digest()?;
         self.settings.entry(digest).or_insert_with(|| settings.clone());
         Some(digest)

@@ -29,6 +29,10 @@ pub fn check(
             state.require(key.feature).map_err(|error| error.about(format!("VM {vm}: {}", key.name)))?;
         }
     }
+    if let Some(vm) = rollout.check_options.keys().next() {
+        let subject = format!("VM {vm}: {}", Feature::CheckOptions.label());
+        state.require_of_hosts(Feature::CheckOptions).map_err(|error| error.about(subject))?;
+    }
     if named.is_some() {
         state.require(Feature::FlakeName)?;
     }

@@ -67,6 +67,7 @@ pub fn plan_id(
     };
     let plan = if rollout.data.settings.is_empty() { plan } else { json!([plan, rollout.data.settings]) };
     let plan = if rollout.guarded_paths.is_empty() { plan } else { json!([plan, rollout.guarded_paths]) };
+    let plan = if rollout.check_options.is_empty() { plan } else { json!([plan, rollout.check_options]) };
     let hash = Sha256Hash::of(plan.to_string().as_bytes());
     format!("{:016x}", u64::from_be_bytes(hash.0.first_chunk().copied().unwrap_or_default()))
 }

@@ -58,6 +58,11 @@ pub fn rollout(state: &ClusterState, vms: &[ValidatedVm]) -> DeployRollout {
             .map(|vm| (vm.vm.clone(), vm.definition.guarded_paths()))
             .filter(|(_, ports)| !ports.is_empty())
             .collect(),
+        check_options: vms
+            .iter()
+            .map(|vm| (vm.vm.clone(), vm.definition.health.check_options()))
+            .filter(|(_, options)| !options.is_empty())
+            .collect(),
         data: Box::new(DeployData { settings: data_settings(state, vms), ..DeployData::default() }),
         ..DeployRollout::default()
     }

@@ -47,7 +47,7 @@ struct Guest<'a> {
 impl<'a> Guest<'a> {
     fn new(state: &'a ClusterState, id: &'a VmId, vm: &'a Vm) -> Option<Self> {
         let spec = state.target_spec(vm)?;
-        let requirement = HostRequirement::of(&vm.target_generation()?.system, spec);
+        let requirement = HostRequirement::of_generation(state, vm.target_generation()?, spec);
         Some(Self { id, vm, spec, requirement, pinning: Pinning::of(state, id, vm) })
     }
 }

@@ -135,6 +135,12 @@ impl Assessor {
         self.ports.record(port, error, evidence);
     }
 
+    /// `path` is that of a check that has passed only with a redirect to HTTPS.
+    pub fn record_redirect(&mut self, path: Option<&str>, evidence: &Evidence) {
+        let may_report = evidence.expectations.as_ref().is_some_and(|expected| expected.reports_redirects);
+        self.diagnosis.redirected_check = if may_report { path.map(str::to_owned) } else { None };
+    }
+
     pub fn record_root(&mut self, problem: Option<String>) {
         // The first description stays, because each change is an entry of the Raft log.
         self.diagnosis.root = problem.map(|new| self.diagnosis.root.take().unwrap_or(new));

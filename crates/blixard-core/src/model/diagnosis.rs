@@ -30,6 +30,10 @@ pub struct Diagnosis {
     /// Whether a unit has failed while a rollout watches the VM, and has yet to show that it has recovered.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_recovering: bool,
+    /// The path of an HTTP check that passes only with a redirect to HTTPS. That is no problem, because such a check may
+    /// be all that an application offers. Recorded from state machine version 12.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub redirected_check: Option<String>,
 }
 
 impl Diagnosis {
@@ -66,6 +70,7 @@ impl Diagnosis {
             units: self.units.as_ref().map(|text| cut(text, TEXT_MAX_BYTES)),
             root: self.root.as_ref().map(|text| cut(text, TEXT_MAX_BYTES)),
             is_recovering: self.is_recovering,
+            redirected_check: self.redirected_check.as_ref().map(|path| cut(path, CAUSE_MAX_BYTES)),
         }
     }
 }

@@ -24,6 +24,14 @@ impl Command {
     #[must_use]
     pub fn feature(&self) -> Option<Feature> {
         Some(match self {
+            Self::Deploy(deploy) | Self::Rehearse(deploy) if !deploy.rollout.check_options.is_empty() => {
+                Feature::CheckOptions
+            }
+            Self::Report { report: VmReport::Diagnosed { diagnosis, .. }, .. }
+                if diagnosis.redirected_check.is_some() =>
+            {
+                Feature::CheckOptions
+            }
             Self::Deploy(deploy) | Self::Rehearse(deploy) if !deploy.rollout.guarded_paths.is_empty() => {
                 Feature::GuardedPaths
             }

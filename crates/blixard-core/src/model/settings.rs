@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use blixard_model::Settings;
+use blixard_model::definition::CheckOptions;
 use blixard_types::spec::{Protocol, Rollout};
 use blixard_types::{GenerationNumber, Spec, VmId};
 
@@ -58,17 +59,31 @@ impl ClusterState {
             rollout,
             data,
             guarded_paths: self.ingress.guarded_paths.get(workload).cloned().unwrap_or_default(),
+            check_options: self
+                .vms
+                .get(id)
+                .map(|vm| self.check_options(vm, vm.target).clone())
+                .unwrap_or_default(),
         }
     }
 
-    /// Whether two generations differ at most in their settings.
+    pub(crate) fn check_options(&self, vm: &Vm, number: GenerationNumber) -> &CheckOptions {
+        let settings =
+            vm.generations.get(&number).map_or(&*DEFAULT, |generation| self.settings_of(generation));
+        &settings.check_options
+    }
+
+    /// Whether two generations differ at most in settings that their host does not receive.
     pub(crate) fn is_same_guest(&self, vm: &Vm, first: GenerationNumber, second: GenerationNumber) -> bool {
         let guest = |number| {
             vm.generations
                 .get(&number)
                 .map(|generation| (&generation.closure, generation.spec, generation.secrets_at))
         };
-        self.has(Feature::SettingsHistory) && guest(first).is_some() && guest(first) == guest(second)
+        self.has(Feature::SettingsHistory)
+            && guest(first).is_some()
+            && guest(first) == guest(second)
+            && self.check_options(vm, first) == self.check_options(vm, second)
     }
 
     /// The port on which a guest with this spec gets the requests for a port name of its workload. While a deployment

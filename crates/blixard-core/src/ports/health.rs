@@ -1,6 +1,6 @@
 //! Health checks of services in a guest.
 
-use blixard_types::spec::Check;
+use blixard_model::definition::Check;
 
 use super::BoxFuture;
 
@@ -13,8 +13,16 @@ pub struct CheckFailure {
     pub reason: String,
 }
 
+/// How a health check has passed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckPass {
+    Answered,
+    /// The guest has only redirected to HTTPS, and the check does not expect that status by name.
+    RedirectedToHttps,
+}
+
 /// Runs health checks.
 pub trait HealthProbe: Send + Sync + 'static {
     /// Runs one health check once, with a timeout of a few seconds.
-    fn check(&self, check: Check) -> BoxFuture<'_, Result<(), CheckFailure>>;
+    fn check(&self, check: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>>;
 }

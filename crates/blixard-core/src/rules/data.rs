@@ -30,7 +30,7 @@ use crate::model::{
 };
 use crate::time::UnixMillis;
 
-pub(crate) use rehearsal::Rehearsal;
+pub(crate) use rehearsal::{Rehearsal, clone_settings};
 
 impl ClusterState {
     /// The operation that a request would begin now. The caller sets its time and its principal.

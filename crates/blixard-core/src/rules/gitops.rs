@@ -17,6 +17,9 @@ pub(crate) fn declaration_digest(vms: &[VmDefinition], rollout: &DeployRollout) 
     if !rollout.guarded_paths.is_empty() {
         json.extend(serde_json::to_vec(&rollout.guarded_paths).ok()?);
     }
+    if !rollout.check_options.is_empty() {
+        json.extend(serde_json::to_vec(&rollout.check_options).ok()?);
+    }
     Some(Sha256Hash::of(&json))
 }
 

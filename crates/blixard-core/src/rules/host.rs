@@ -11,8 +11,8 @@ use blixard_types::{NodeId, Spec, TenantName, VolumeName};
 use crate::model::pending::RefusalReason;
 use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, Departure, Eligibility, Feature, Node, Presence, Quarantine, Role, ShareRequirement, Vm,
-    offers,
+    ClusterState, Departure, Eligibility, Feature, Generation, Node, Presence, Quarantine, Role,
+    ShareRequirement, Vm, offers,
 };
 
 /// Checks that a host's state allows placing new VMs on it.
@@ -70,12 +70,23 @@ impl HostRequirement {
             host_version: Feature::host_version(spec),
         }
     }
+
+    /// Also covers the generation's settings.
+    pub(crate) fn of_generation(state: &ClusterState, generation: &Generation, spec: &Spec) -> Self {
+        let mut requirement = Self::of(&generation.system, spec);
+        if !state.settings_of(generation).check_options.is_empty() {
+            requirement.host_version = requirement.host_version.max(Feature::CheckOptions.since());
+        }
+        requirement
+    }
 }
 
 /// Checks that a host meets the requirements of a VM's target generation, except capacity.
 pub(crate) fn meets_target(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), RefusalReason> {
     let target = vm.target_generation().zip(state.target_spec(vm));
-    target.map_or(Ok(()), |(generation, spec)| meets(node, &HostRequirement::of(&generation.system, spec)))
+    target.map_or(Ok(()), |(generation, spec)| {
+        meets(node, &HostRequirement::of_generation(state, generation, spec))
+    })
 }
 
 /// Checks that a host meets a VM's requirements, except capacity.

@@ -91,8 +91,11 @@ impl ClusterState {
 
     /// Whether a step changes neither the guest nor its checks, so that watching its health would prove nothing.
     pub(crate) fn is_cosmetic(&self, id: &VmId, step: &Step) -> bool {
-        let specs = self.vms.get(id).and_then(|vm| self.alike(vm, step.before?, step.after));
+        let Some((vm, previous)) = self.vms.get(id).zip(step.before) else { return step.is_settings_only };
+        let has_same_options = self.check_options(vm, previous) == self.check_options(vm, step.after);
+        let specs = self.alike(vm, previous, step.after);
         step.is_settings_only
-            || specs.is_some_and(|[before, after]| before != after && before.health == after.health)
+            || has_same_options
+                && specs.is_some_and(|[before, after]| before != after && before.health == after.health)
     }
 }

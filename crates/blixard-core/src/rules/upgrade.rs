@@ -3,7 +3,7 @@
 use blixard_types::NodeName;
 
 use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Feature, Role};
+use crate::model::{ClusterState, Feature, Presence, Role};
 
 /// A request needs a feature that some server lacks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -12,7 +12,7 @@ pub struct NeedsUpgrade {
     subject: String,
     needed: StateMachineVersion,
     active: StateMachineVersion,
-    /// The servers to upgrade.
+    /// The nodes to upgrade.
     pub servers: Vec<NodeName>,
 }
 
@@ -38,6 +38,24 @@ impl ClusterState {
             needed: feature.since(),
             active: self.machine_version,
             servers: older.map(|node| node.name.clone()).collect(),
+        })
+    }
+
+    /// Fails if a connected host lacks the feature. A VM that runs or has volumes there could not leave for a newer one.
+    pub fn require_of_hosts(&self, feature: Feature) -> Result<(), NeedsUpgrade> {
+        let present = self
+            .nodes
+            .values()
+            .filter(|node| node.roles.contains(&Role::Host) && node.presence == Presence::Present);
+        let versions =
+            present.filter_map(|node| Some((&node.name, node.session.as_ref()?.facts.machine_version)));
+        let older: Vec<_> = versions.filter(|(_, version)| !version.has(feature)).collect();
+        let Some(oldest) = older.iter().map(|(_, version)| *version).min() else { return Ok(()) };
+        Err(NeedsUpgrade {
+            subject: feature.label().to_owned(),
+            needed: feature.since(),
+            active: oldest,
+            servers: older.into_iter().map(|(name, _)| name.clone()).collect(),
         })
     }
 }

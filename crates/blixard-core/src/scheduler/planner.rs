@@ -44,7 +44,7 @@ pub struct Planner {
     /// The VMs to place: higher priority first, then those pinned to one host, then by name.
     pending: BTreeSet<(Reverse<i32>, Reverse<bool>, VmId)>,
     /// Cached scheduling requirements of VMs, keyed by the hash of their spec and by their Nix platform.
-    shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<VmRequirements>>>,
+    shapes: BTreeMap<(Sha256Hash, Option<Sha256Hash>), BTreeMap<String, Arc<VmRequirements>>>,
     orders: Orders,
     /// The hosts whose position in the scheduler's ranking must be recomputed.
     unsorted: BTreeSet<NodeId>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::spec::{Constraint, LABEL_VM, NetworkMode, Strategy};
 use blixard_types::{Spec, VmId};
 
-use crate::model::{Generation, Usage};
+use crate::model::{ClusterState, Generation, Usage};
 use crate::rules::host::HostRequirement;
 
 /// What a VM generation requires of a host. Generations with equal requirements share one cached ranking of hosts.
@@ -47,11 +47,11 @@ pub(super) struct VmRequirements {
 }
 
 impl VmRequirements {
-    pub(super) fn of(generation: &Generation, spec: &Spec) -> Self {
+    pub(super) fn of(state: &ClusterState, generation: &Generation, spec: &Spec) -> Self {
         let placement = &spec.placement;
         Self {
             requirement: Requirement {
-                host: HostRequirement::of(&generation.system, spec),
+                host: HostRequirement::of_generation(state, generation, spec),
                 strategy: placement.strategy,
                 lan: spec.network_mode() == Some(NetworkMode::Lan),
             },

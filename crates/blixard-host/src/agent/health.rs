@@ -140,7 +140,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use blixard_core::ports::BoxFuture;
-    use blixard_core::ports::health::{CheckFailure, HealthProbe};
+    use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
+    use blixard_model::definition;
     use blixard_types::spec::{Check, Health};
     use tokio::time::{Instant, timeout};
 
@@ -153,12 +154,12 @@ mod tests {
     }
 
     impl HealthProbe for Service {
-        fn check(&self, _: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
+        fn check(&self, _: definition::Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
             let failure = CheckFailure { check: "tcp".to_owned(), reason: "refused".to_owned() };
             Box::pin(std::future::ready(if self.down.load(Ordering::Relaxed) {
                 Err(failure)
             } else {
-                Ok(())
+                Ok(CheckPass::Answered)
             }))
         }
     }

@@ -30,7 +30,7 @@ pub(crate) struct Examiner {
 
 impl Examiner {
     pub(crate) fn new(run: &RunIntent, memory: &VmMemory, now: BootMillis) -> Self {
-        let checks = CheckSet::of(&run.spec.health).at(run.network).with_agent(run.spec.agent.is_some());
+        let checks = CheckSet::of(&run.health()).at(run.network).with_agent(run.spec.agent.is_some());
         Self { checks, assessor: Assessor::new(run, memory, now), rounds: 0 }
     }
 
@@ -60,13 +60,14 @@ impl Examiner {
         if let Some(root) = host.guests.root(vm) {
             self.assessor.record_root(root.problem);
         }
+        self.assessor.record_redirect(self.checks.redirected(), &evidence);
         self.assessor.assess(&evidence)
     }
 }
 
 /// Returns the error, if there is one.
 async fn connect(host: &Host, address: SocketAddr) -> Option<String> {
-    match timeout(EXTRA_TIMEOUT, host.probe.check(Check::Tcp { address: address.to_string() })).await {
+    match timeout(EXTRA_TIMEOUT, host.probe.check(Check::Tcp { address: address.to_string() }.into())).await {
         Ok(result) => result.err().map(|failure| failure.reason),
         Err(_) => Some(format!("no response within {} s", EXTRA_TIMEOUT.as_secs())),
     }

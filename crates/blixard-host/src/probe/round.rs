@@ -4,11 +4,12 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::Attachment;
-use blixard_core::host::assessment::uses_default_check;
 use blixard_core::host::reconcile::Round;
+use blixard_core::ports::health::CheckPass;
 use blixard_guest::wire::{HealthQuery, HealthReport};
+use blixard_model::definition::{Check, Health};
 use blixard_types::VmId;
-use blixard_types::spec::{Check, Health, failed_units};
+use blixard_types::spec::{Check as Target, failed_units};
 
 use crate::Host;
 
@@ -30,6 +31,8 @@ pub(crate) struct CheckSet {
     failed_units: Option<String>,
     /// The last round's report about the guest's systemd.
     report: Option<HealthReport>,
+    /// The path of the first check that was redirected to HTTPS in the last round that passed.
+    redirected: Option<String>,
 }
 
 impl CheckSet {
@@ -37,20 +40,20 @@ impl CheckSet {
     pub(crate) fn of(health: &Health) -> Self {
         let (mut commands, mut network) = (Vec::new(), Vec::new());
         for check in &health.checks {
-            match check {
-                Check::Command { argv } => commands.push(argv.clone()),
-                Check::Tcp { .. } | Check::Http { .. } => network.push(check.clone()),
+            match &check.target {
+                Target::Command { argv } => commands.push(argv.clone()),
+                Target::Tcp { .. } | Target::Http { .. } => network.push(check.clone()),
             }
         }
-        let system = uses_default_check(health);
         Self {
-            system,
+            system: health.checks.is_empty() && health.units.is_empty(),
             units: health.units.clone(),
             commands,
             network,
             address: None,
             failed_units: None,
             report: None,
+            redirected: None,
         }
     }
 
@@ -69,6 +72,10 @@ impl CheckSet {
 
     pub(crate) fn take_report(&mut self) -> Option<HealthReport> {
         self.report.take()
+    }
+
+    pub(crate) fn redirected(&self) -> Option<&str> {
+        self.redirected.as_deref()
     }
 
     /// Runs one round. The reason for a failed check also names the guest's failed units, which are the likely cause.
@@ -94,14 +101,22 @@ impl CheckSet {
                 return self.explain(host, vm, reason).await;
             }
         }
+        let mut redirected = None;
         for mut check in self.network.clone() {
             // The domains can change while the VM runs.
-            check.default_host(|port| host.network.host_name(vm, port));
-            let check = self.address.map(|address| check.at(address)).unwrap_or(check);
-            if let Err(failure) = host.probe.check(check).await {
-                return self.explain(host, vm, failure.to_string()).await;
+            check.target.default_host(|port| host.network.host_name(vm, port));
+            if let Some(address) = self.address {
+                check.target = check.target.at(address);
+            }
+            match (host.probe.check(check.clone()).await, check.target) {
+                (Err(failure), _) => return self.explain(host, vm, failure.to_string()).await,
+                (Ok(CheckPass::RedirectedToHttps), Target::Http { path, .. }) => {
+                    redirected = redirected.or(Some(path));
+                }
+                (Ok(_), _) => {}
             }
         }
+        self.redirected = redirected;
         self.failed_units = None;
         Round::Passed
     }
@@ -166,7 +181,7 @@ mod tests {
 
     fn command() -> Health {
         let argv = vec!["pg_isready".to_owned(), "-q".to_owned()];
-        Health { checks: vec![Check::Command { argv }], ..Health::default() }
+        Health { checks: vec![Target::Command { argv }.into()], ..Health::default() }
     }
 
     #[test]

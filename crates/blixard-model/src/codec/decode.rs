@@ -5,7 +5,7 @@ use blixard_types::spec::{self as released, DataSettings, HttpRoute, OnPartition
 
 use super::{SpecLabels, encode, labels};
 use crate::definition::{
-    Auth, Backup, Definition, Lan, Network, Port, Share, Update, UpdateStrategy, Volume,
+    Auth, Backup, CheckOptions, Definition, Health, Lan, Network, Port, Share, Update, UpdateStrategy, Volume,
 };
 
 /// A definition with the defaults for every key that is stored outside the spec.
@@ -41,7 +41,7 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         can_shutdown: spec.can_shutdown,
         live_migration: spec.live_migration,
         stop_timeout_ms: spec.stop_timeout_ms,
-        health: spec.health.clone(),
+        health: Health::new(&spec.health, &CheckOptions::new()),
         restart: spec.restart,
         account: spec.account.clone(),
         interfaces: spec.interfaces.clone(),

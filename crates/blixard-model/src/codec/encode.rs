@@ -27,7 +27,7 @@ pub fn encode_spec(definition: &Definition) -> Spec {
         can_shutdown: definition.can_shutdown,
         live_migration: definition.live_migration,
         stop_timeout_ms: definition.stop_timeout_ms,
-        health: definition.health.clone(),
+        health: definition.health.released(),
         restart: definition.restart,
         account: definition.account.clone(),
         interfaces: definition.interfaces.clone(),

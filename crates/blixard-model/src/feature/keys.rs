@@ -34,6 +34,7 @@ impl Definition {
         let any_port = |is_set: fn(&Port) -> bool| self.ports.values().any(is_set);
         let in_backup = |is_set: fn(&Backup) -> bool| self.backup.as_ref().is_some_and(is_set);
         let refused = [
+            (Feature::CheckOptions.label(), Feature::CheckOptions, !self.health.check_options().is_empty()),
             ("`generatedSecrets`", Feature::GeneratedSecrets, !self.generated_secrets.is_empty()),
             (
                 "`auth.only`",

@@ -72,7 +72,8 @@ async fn rooted_runners(server: &Server, builder: &Builder) -> BTreeSet<StorePat
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
         let CachedVm { attribute, drv, out, system, spec, rollout, data, guarded_paths } = vm.clone();
-        let definition = Settings { rollout, data, guarded_paths }.definition(state.specs.get(&spec)?);
+        let settings = Settings { rollout, data, guarded_paths, ..Settings::default() };
+        let definition = settings.definition(state.specs.get(&spec)?);
         // The cache does not store `output`. It matters only for a guest of `microvm.vms` and in validation errors, and a
         // cache entry with errors is treated as a miss.
         let output = if definition.runner.declared_in.is_some() {
@@ -91,8 +92,11 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
 
 /// Builds an evaluation cache entry from an evaluation result and the hashes of its validated VM specs.
 pub(super) fn entry(key: EvaluationKey, found: &Validated) -> Option<CacheEvaluation> {
-    // An entry has no room for this key. The builder's own cache still applies.
-    if found.vms.iter().any(|vm| !vm.definition.generated_secrets.is_empty()) {
+    // An entry has no room for these keys. The builder's own cache still applies.
+    let has_other_keys = |vm: &ValidatedVm| {
+        !vm.definition.generated_secrets.is_empty() || !vm.definition.health.check_options().is_empty()
+    };
+    if found.vms.iter().any(has_other_keys) {
         return None;
     }
     let vm = |vm: &ValidatedVm| {

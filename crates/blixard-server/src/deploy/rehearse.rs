@@ -55,6 +55,10 @@ impl Resolved {
         built: &Built,
         new: &VmDefinition,
     ) -> Result<Outcome, DeployError> {
+        let workloads = workloads_of(built.vms.iter().map(|new| &new.vm), &built.flake.rollout.settings);
+        let options =
+            built.flake.rollout.check_options.get(workloads.get(&new.vm).copied().unwrap_or(&new.vm));
+        let check_options = options.map(|options| (new.vm.clone(), options.clone())).into_iter().collect();
         let vms = vec![new.clone()];
         let signature = self.builder.signer.sign(&statement(deployment, &vms));
         let command = Command::Rehearse(Deploy {
@@ -65,7 +69,7 @@ impl Resolved {
             vms,
             builder: Some(BuilderSignature { node: self.server.node, signature }),
             base_revision: None,
-            rollout: DeployRollout::default(),
+            rollout: DeployRollout { check_options, ..DeployRollout::default() },
         });
         Ok(self.server.proposer().by(self.order.by).submit(command).await?)
     }

@@ -12,7 +12,7 @@ use crate::runners::{self, Runner};
 
 pub(super) const PORTS: Scenario = Scenario {
     name: "app_ports",
-    shows: "a closed port is a warning, or a rollback if it answered before; a failed job takes no traffic",
+    shows: "a closed port is a warning, or a rollback if it answered before; a failed job takes no traffic; a check gets past a redirect",
     tier: Tier::Ci,
     area: Area::Guest,
     needs: Needs::Blixard,
@@ -109,7 +109,31 @@ fn ports(context: &mut Context) -> anyhow::Result<()> {
     app.await_problem("has a problem: unit job.service is failed, unit other.service is failed")?;
     app.serves("one")?;
     app.0.shell("systemctl reset-failed")?;
-    app.await_no_problem()
+    app.await_no_problem()?;
+    check_behind_a_redirect(&app)
+}
+
+/// The application redirects each request without `X-Forwarded-Proto`, and answers the others with an error.
+fn check_behind_a_redirect(app: &App) -> anyhow::Result<()> {
+    let script = r#"status='301 Moved\r\nLocation: https://app.localhost/'
+        while read -r line && [ ${#line} -gt 1 ]; do case $line in X-Forwarded-Proto:?https*) status='500 Error' ;; esac; done
+        printf 'HTTP/1.0 %b\r\n\r\n' "$status""#;
+    app.0.write("/usr/local/lib/redirect.sh", script, 0o644)?;
+    let server = "socat TCP-LISTEN:8000,fork,reuseaddr 'EXEC:sh /usr/local/lib/redirect.sh'";
+    let check = |options: &str| {
+        format!(
+            r#"{PUBLIC} health.deadlineMs = 10000;
+            health.checks = [ {{ kind = "http"; port = 8000; path = "/up"; {options} }} ];"#
+        )
+    };
+    let warning = "the health check of /up has seen only a redirect to HTTPS";
+    expect(&app.deploy(server, &check(""), 0)?, &[warning])?;
+    app.await_no_problem()?;
+    let header = r#"headers.X-Forwarded-Proto = "https";"#;
+    expect(&app.deploy(server, &check(header), 8)?, &["rolled back", "status 500"])?;
+    let output = app.deploy(server, &check(&format!("{header} status = 500;")), 0)?;
+    ensure!(!output.contains(warning), "{output}");
+    Ok(())
 }
 
 fn units(context: &mut Context) -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! The temporary VM of a rehearsal or a verification. It is an ordinary VM, so it is placed, checked and counted against
 //! the quota like any other.
 
+use blixard_model::Settings;
 use blixard_model::codec::HasBacking;
 use blixard_types::spec::VolumeKind;
 use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
@@ -14,7 +15,7 @@ use crate::model::{
     BootHistory, ClusterState, Deletion, EventKind, Files, Generation, HealthHistory, HealthStatus, Phase,
     Run, Unplaced, Vm,
 };
-use crate::rules::data::Rehearsal;
+use crate::rules::data::{Rehearsal, clone_settings};
 
 /// The deployment and the node that built a generation.
 type Origin = (DeploymentId, Option<NodeId>);
@@ -29,7 +30,8 @@ impl ClusterState {
         self.check_deployer([&definition.vm], context.by)?;
         self.check_builder(deploy)?;
         let origin = (deploy.deployment, deploy.builder.as_ref().map(|signature| signature.node));
-        self.begin_rehearsal(self.plan_rehearsal(definition)?, Some(origin), context)
+        let settings = clone_settings(&definition.spec, &deploy.rollout.settings_of(&definition.vm));
+        self.begin_rehearsal(self.plan_rehearsal(definition)?, Some(origin), &settings, context)
     }
 
     pub(super) fn begin_verification(
@@ -41,13 +43,22 @@ impl ClusterState {
         self.check_idle(id)?;
         let generation = self.vms.get(id).and_then(Vm::target_generation);
         let origin = generation.map(|generation| (generation.deployment, generation.builder));
-        self.begin_rehearsal(self.plan_verification(id, download)?, origin, context)
+        let settings = generation.and_then(|generation| {
+            Some(clone_settings(self.specs.get(&generation.spec)?, self.settings_of(generation)))
+        });
+        self.begin_rehearsal(
+            self.plan_verification(id, download)?,
+            origin,
+            &settings.unwrap_or_default(),
+            context,
+        )
     }
 
     fn begin_rehearsal(
         &mut self,
         Rehearsal { operation, clone }: Rehearsal,
         origin: Option<Origin>,
+        settings: &Settings,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let Some((definition, (deployment, builder))) = clone.zip(origin) else {
@@ -71,7 +82,7 @@ impl ClusterState {
             revision: context.revision,
             health_history: HealthHistory::None,
             secrets_at: Revision::default(),
-            settings: None,
+            settings: self.store_settings(settings),
             boot_history: BootHistory::default(),
             former: None,
         };

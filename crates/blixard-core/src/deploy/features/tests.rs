@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::deploy::partition::keep_former_default;
 use crate::deploy::{replicas, validate};
-use crate::fixture::{SYSTEM, deploy, store_path};
+use crate::fixture::{Cluster, SYSTEM, deploy, facts, session, store_path};
+use crate::model::NodeFacts;
 use crate::model::command::{Command, Deploy};
 use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
@@ -197,4 +198,13 @@ fn reverting_all_needs_version_9() {
     let revert = DeployRollout { on_failure: OnFailure::RevertAll, ..DeployRollout::default() };
     check(&at(9), &[], None, &revert).unwrap();
     assert!(check(&at(8), &[], None, &revert).unwrap_err().to_string().contains("onFailure`"));
+}
+
+#[test]
+fn options_of_checks_wait_for_every_host() {
+    let example = examples().into_iter().find(|example| example.name == "`status`").unwrap();
+    let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
+    deployed(&cluster.state, &example.written).unwrap();
+    cluster.ok(session(2, 2, NodeFacts { machine_version: StateMachineVersion(11), ..facts(1024) }));
+    assert_eq!(deployed(&cluster.state, &example.written).unwrap_err().servers, ["n2".parse().unwrap()]);
 }

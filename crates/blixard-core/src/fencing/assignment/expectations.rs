@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::spec::{Protocol, VmKind};
+use blixard_model::definition::{CheckOptions, Health};
+use blixard_types::spec::{Check, Protocol, VmKind};
 use blixard_types::{Spec, VmId};
 
+use super::RunIntent;
 use crate::model::{ClusterState, Feature, Generation, HealthHistory, PORTS_CHECKED_MAX, StepPhase, Vm};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -15,6 +17,18 @@ pub struct Expectations {
     pub required: BTreeSet<u16>,
     /// Whether the guest's generation has been healthy, and no rollout still watches it.
     pub is_proven: bool,
+    pub check_options: CheckOptions,
+    /// Whether the VM has HTTP checks, and the cluster can store that one is only redirected.
+    pub reports_redirects: bool,
+}
+
+impl RunIntent {
+    /// The key `health` as the flake has it.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        let options = self.expectations.as_ref().map(|expected| expected.check_options.clone());
+        Health::new(&self.spec.health, &options.unwrap_or_default())
+    }
 }
 
 impl Expectations {
@@ -25,7 +39,9 @@ impl Expectations {
         let vm = state.vms.get(id).filter(|_| state.has(Feature::Diagnoses))?;
         let spec = state.target_spec(vm).filter(|spec| spec.kind == VmKind::Service)?;
         let ports = public_ports(state, id, spec);
-        if ports.is_empty() && spec.agent.is_none() {
+        let has_http_check = spec.health.checks.iter().any(|check| matches!(check, Check::Http { .. }));
+        let reports_redirects = has_http_check && state.has(Feature::CheckOptions);
+        if ports.is_empty() && spec.agent.is_none() && !reports_redirects {
             return None;
         }
         let target = vm.target_generation()?;
@@ -38,7 +54,8 @@ impl Expectations {
                 .extend(successors.filter(|port| continued.is_none() || !previous.answered.contains(port)));
         }
         let is_proven = continued.is_some_and(was_healthy) || was_healthy(target) && !is_watched(state, id);
-        Some(Self { required: &required & &ports, ports, is_proven })
+        let check_options = state.settings_of(target).check_options.clone();
+        Some(Self { required: &required & &ports, ports, is_proven, check_options, reports_redirects })
     }
 }
 

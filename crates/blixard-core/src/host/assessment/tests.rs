@@ -145,7 +145,8 @@ fn crash_loop_fails_although_its_port_answers() {
 fn only_listed_units_must_not_loop() {
     for (unit, expected) in [("app.service", failed(LOOP)), ("other.service", Round::Passed)] {
         let mut guest = Guest::new(&[unit], &VmMemory::default());
-        guest.expected = Expectations { ports: [80].into(), required: [80].into(), is_proven: false };
+        guest.expected =
+            Expectations { ports: [80].into(), required: [80].into(), ..Expectations::default() };
         assert_eq!(guest.at(0), Round::Passed);
         guest.expected.is_proven = true;
         assert_eq!(guest.crashed(3, Some(1)).at(500), expected);
@@ -225,7 +226,7 @@ fn adopted_guest_keeps_its_health() {
     };
     for units in [&["app.service"][..], &[]] {
         let mut guest = Guest::new(units, &adopted);
-        guest.expected = Expectations { ports: [80].into(), required: [].into(), is_proven: true };
+        guest.expected = Expectations { ports: [80].into(), is_proven: true, ..Expectations::default() };
         assert_eq!(
             [0, 500].map(|seconds| guest.crashed(9, Some(1)).at(seconds)),
             [Round::Passed, Round::Passed]

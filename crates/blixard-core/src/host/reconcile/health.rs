@@ -69,7 +69,7 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
         return Health::Known(HealthStatus::Healthy, None);
     }
     match &memory.checks {
-        _ if memory.runs_other_checks(policy) => Health::RunChecks,
+        _ if memory.runs_other_checks(run) => Health::RunChecks,
         // The guest has booted long ago, so new checks get no time to begin passing.
         Checks::Failed { reason } if memory.is_unproven(run) => {
             Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::spec::Health;
+use blixard_model::definition::Health;
 use blixard_types::{Epoch, GenerationNumber, VolumeName};
 
 use super::health::has_checks;
@@ -80,7 +80,8 @@ impl VmMemory {
     }
 
     /// Whether the checks that run are those of a generation that was replaced in place.
-    pub(super) fn runs_other_checks(&self, policy: &Health) -> bool {
+    pub(super) fn runs_other_checks(&self, run: &RunIntent) -> bool {
+        let policy = run.health();
         self.checked.as_ref().is_some_and(|old| (&old.checks, &old.units) != (&policy.checks, &policy.units))
     }
 
@@ -113,7 +114,7 @@ impl VmMemory {
 
     /// Records the settings with which the checks have started.
     pub fn record_checks(&mut self, run: &RunIntent) {
-        self.checked = Some(run.spec.health.clone());
+        self.checked = Some(run.health());
         self.checks_only_ports = !has_checks(run);
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::definition::CheckOptions;
 use blixard_model::{GuardedPorts, Settings};
 use blixard_types::spec::{DataSettings, OnFailure, Protection, Rollout, Routes};
 use blixard_types::{GenerationNumber, VmId, VolumeId};
@@ -33,6 +34,9 @@ pub struct DeployRollout {
     /// By the name of the flake's attribute. Needs state machine version 12.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub guarded_paths: BTreeMap<VmId, GuardedPorts>,
+    /// By the same names. Needs state machine version 12.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub check_options: BTreeMap<VmId, CheckOptions>,
 }
 
 impl DeployRollout {
@@ -47,6 +51,7 @@ impl DeployRollout {
             },
             data: self.data.settings.get(workload).cloned().unwrap_or_default(),
             guarded_paths: self.guarded_paths.get(workload).cloned().unwrap_or_default(),
+            check_options: self.check_options.get(workload).cloned().unwrap_or_default(),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Plans a rehearsal: a temporary VM that runs a generation on a copy of real data, and reaches nothing.
 
+use blixard_model::Settings;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::SpecLabels;
 use blixard_model::codec::storage::host_images;
+use blixard_model::definition::Health;
 use blixard_types::spec::ShareProtocol;
 use blixard_types::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
 use blixard_types::{NodeId, Spec, VmId};
@@ -133,6 +135,21 @@ impl ClusterState {
     }
 }
 
+/// A check with an IP address would reach the real VM.
+fn reaches_clone(check: &Check) -> bool {
+    match check {
+        Check::Tcp { address } | Check::Http { address, .. } => address.starts_with(':'),
+        Check::Command { .. } => true,
+    }
+}
+
+/// The settings of the temporary VM of a VM with this definition: only the options of its remaining checks.
+pub(crate) fn clone_settings(spec: &Spec, settings: &Settings) -> Settings {
+    let mut health = Health::new(&spec.health, &settings.check_options);
+    health.checks.retain(|check| reaches_clone(&check.target));
+    Settings { check_options: health.check_options(), ..Settings::default() }
+}
+
 /// The spec of the temporary VM, or the resource that prevents one. The runner is the same, so a resource on its command
 /// line cannot be left out.
 fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
@@ -164,11 +181,7 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
     // The real VM has claimed its MAC addresses.
     spec.clear_labels_and_lan_macs();
     spec.placement = Placement { constraints: spec.placement.constraints, ..Placement::default() };
-    // Such a check would reach the real VM.
-    spec.health.checks.retain(|check| match check {
-        Check::Tcp { address } | Check::Http { address, .. } => address.starts_with(':'),
-        Check::Command { .. } => true,
-    });
+    spec.health.checks.retain(reaches_clone);
     for port in spec.ports.values_mut() {
         port.publish = None;
     }

@@ -35,7 +35,7 @@ impl Planner {
         }
         self.seen = revision;
         // Evict the cached scheduling requirements of VM generations that no longer exist.
-        if self.shapes.len() > 2 * state.specs.len() + 16 {
+        if self.shapes.len() > 2 * (state.specs.len() + state.settings.len()) + 16 {
             self.shapes
                 .retain(|_, shapes| shapes.values().any(|requirements| Arc::strong_count(requirements) > 1));
         }
@@ -127,12 +127,14 @@ impl Planner {
         state: &ClusterState,
         generation: &Generation,
     ) -> Option<Arc<VmRequirements>> {
-        let known = self.shapes.get(&generation.spec).and_then(|shapes| shapes.get(&generation.system));
+        let key = (generation.spec, generation.settings);
+        let known = self.shapes.get(&key).and_then(|shapes| shapes.get(&generation.system));
         if let Some(requirements) = known {
             return Some(Arc::clone(requirements));
         }
-        let requirements = Arc::new(VmRequirements::of(generation, state.specs.get(&generation.spec)?));
-        let shapes = self.shapes.entry(generation.spec).or_default();
+        let requirements =
+            Arc::new(VmRequirements::of(state, generation, state.specs.get(&generation.spec)?));
+        let shapes = self.shapes.entry(key).or_default();
         shapes.insert(generation.system.clone(), Arc::clone(&requirements));
         Some(requirements)
     }

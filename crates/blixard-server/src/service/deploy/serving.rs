@@ -61,7 +61,13 @@ fn memory_warning(state: &ClusterState, node: NodeId) -> Option<String> {
 fn guest_warnings(state: &ClusterState, id: &VmId) -> impl Iterator<Item = String> {
     let diagnosis = state.vms.get(id).filter(|vm| state.is_up(vm)).and_then(|vm| vm.diagnosis());
     let unchecked = unchecked_port(state, id).map(|port| format!("its host has not checked port {port} yet"));
-    let problems = diagnosis.into_iter().flat_map(Diagnosis::problems).chain(unchecked);
+    let redirect = diagnosis.and_then(|diagnosis| diagnosis.redirected_check.as_ref()).map(|path| {
+        format!(
+            "the health check of {path} has seen only a redirect to HTTPS, which a broken application may send too; \
+             give the check `headers.X-Forwarded-Proto = \"https\"` and `status = 200`"
+        )
+    });
+    let problems = diagnosis.into_iter().flat_map(Diagnosis::problems).chain(unchecked).chain(redirect);
     problems.map(move |problem| format!("warning: {id}: {problem}"))
 }
 

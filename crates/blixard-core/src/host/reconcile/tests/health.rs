@@ -275,7 +275,7 @@ fn continued_unit_is_judged_by_the_new_checks_alone() {
     let check = |checked: &blixard_types::spec::Health, checks, expected: &str| {
         let memory = VmMemory {
             checks,
-            checked: Some(checked.clone()),
+            checked: Some(blixard_model::definition::Health::new(checked, &[].into())),
             ..told(memory(Some(2000)), HealthStatus::Healthy)
         };
         check_at(

@@ -20,6 +20,7 @@ fn version_11_log_matches_golden_digests() {
         units: Some("unit job.service is failed".to_owned()),
         root: Some("the root file system is full".to_owned()),
         is_recovering: true,
+        redirected_check: None,
     };
     let reports = [
         VmReport::Diagnosed { generation, diagnosis: troubled.into() },

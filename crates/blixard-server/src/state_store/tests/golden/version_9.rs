@@ -28,6 +28,7 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let settings = [("app".parse().unwrap(), settings)].into();
     all.rollout = DeployRollout {
         guarded_paths: [].into(),
+        check_options: [].into(),
         data: Box::default(),
         gitops: None,
         protection: [].into(),
