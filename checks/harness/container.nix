@@ -29,8 +29,6 @@ in
       services.openssh.startWhenNeeded = false;
       # The bridge has no DHCP server.
       networking.useDHCP = lib.mkForce false;
-      # The check runs nft on a kernel in a library. The firewall's unit still loads the rules.
-      networking.nftables.checkRuleset = false;
       documentation.enable = false;
 
       nix.settings = {

@@ -52,7 +52,6 @@ PROGRAMS = {
     "less-*": ["less"],
     "libcap-*": ["libcap2-bin"],
     "libxslt-*": ["xsltproc"],
-    "nftables-*": ["nftables"],
     "openssl-[0-9]*": ["openssl"],
     "passt-*": ["passt"],
     "patch-*": ["patch"],
@@ -209,6 +208,12 @@ def erofs_utils() -> Files:
     return files | {"libexec/mkfs.erofs": Path("/usr/bin/mkfs.erofs")}
 
 
+def nftables() -> Files:
+    # NixOS checks the rules in a build, with a kernel in a library that Debian lacks.
+    wrapper = script('[ -z "$NIX_BUILD_TOP" ] || exit 0\nexec "${0%/*}/../libexec/nft" "$@"')
+    return {"bin/nft": wrapper, "sbin": Link("bin"), "libexec/nft": Path("/usr/sbin/nft")}
+
+
 def logrotate() -> Files:
     # Debian's default is in a directory that NixOS does not create.
     wrapper = script('exec "${0%/*}/../libexec/logrotate" --state /var/lib/logrotate.status "$@"')
@@ -315,6 +320,7 @@ RECIPES: dict[str, Recipe] = {
     "util-linux-*": util_linux,
     "erofs-utils-*": fixed(erofs_utils),
     "keepalived-[0-9]*": fixed(keepalived),
+    "nftables-*": fixed(nftables),
     "logrotate-*": fixed(logrotate),
     "iptables-*": fixed(iptables),
     "nginx-[0-9]*": fixed(nginx),
