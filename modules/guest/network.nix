@@ -148,6 +148,8 @@ in
 
     (lib.mkIf hasTap {
       blixard.vm.network.taps.${name} = mac;
+      # udev would load the driver only after it has processed most other devices. A card may need to be the first.
+      boot.kernelModules = lib.mkIf (!mayHaveCard) [ "virtio_net" ];
       # udev applies this file with every network stack.
       systemd.network.links."10-blixard" = {
         matchConfig.PermanentMACAddress = mac;
