@@ -59,6 +59,7 @@
       };
       vmProfiles = lib.genAttrs [
         "minimal"
+        "lean"
         "web"
         "database"
         "worker"

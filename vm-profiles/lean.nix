@@ -1,0 +1,119 @@
+# Starts a guest sooner and with less memory, by leaving out what a microVM rarely needs. Combine it with any other
+# profile. docs/manual/profiles.md lists the differences.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.blixard.vm;
+  inherit (config) microvm;
+  # Stronger than the defaults of microvm.nix and of the other profiles, and weaker than a user's setting.
+  prefer = lib.mkOverride 900;
+  disabled = names: lib.genAttrs names (_: { enable = prefer false; });
+
+  hasHardware = microvm.devices != [ ] || microvm.graphics.enable;
+  hasOnlyClusterNetwork = cfg.network.mode == "cluster" && lib.length microvm.interfaces == 1 && !hasHardware;
+  hasResolver =
+    config.services.resolved.enable || config.networking.resolvconf.enable || config.environment.etc ? "resolv.conf";
+  hasDnsSettings = config.networking.nameservers ++ config.networking.search != [ ] || config.networking.domain != null;
+  # minimal.nix and the guest module define these two.
+  networkdSettings =
+    lib.subtractLists [ "10-blixard" "20-wired" ] (lib.attrNames config.systemd.network.networks)
+    ++ lib.attrNames config.systemd.network.netdevs;
+  keepsJournal = lib.any (
+    mount: mount.fsType != "tmpfs" && lib.hasPrefix "${lib.removeSuffix "/" mount.mountPoint}/" "/var/log/journal/"
+  ) (lib.attrValues config.fileSystems);
+
+  # udev runs all of its rules for each device. Most of a guest's devices are terminals, memory blocks and CPUs.
+  coldplug = subsystems: names: toString (
+    [ "-udevadm trigger --action=add --prioritized-subsystem=net" ]
+    ++ map (subsystem: "--subsystem-match=${subsystem}") subsystems
+    ++ map (name: "--sysname-match=${name}") names
+  );
+in
+{
+  imports = [ ./minimal.nix ];
+
+  config = lib.mkMerge [
+    {
+      boot.initrd.includeDefaultModules = prefer false;
+      boot.bcache.enable = prefer false;
+      services.lvm.enable = prefer false;
+      systemd.oomd.enable = prefer false;
+      # One program loads all rules, where iptables needs one for each.
+      networking.nftables.enable = prefer true;
+      # Nix cannot open a read-only store.
+      microvm.registerClosure = prefer (microvm.writableStoreOverlay != null);
+      # The root file system is in memory, so the journal would only be copied there.
+      services.journald.storage = lib.mkIf (!keepsJournal) (prefer "volatile");
+
+      systemd.services = disabled [
+        "logrotate-checkconf"
+        "modprobe@efi_pstore"
+        "systemd-journal-catalog-update"
+        "systemd-update-done"
+      ];
+      systemd.suppressedSystemUnits = [
+        "sys-kernel-debug.mount"
+        "sys-kernel-tracing.mount"
+      ];
+    }
+
+    (lib.mkIf (cfg.hypervisor != "firecracker" && cfg.kind == "service") {
+      # The boot has read many programs that will not run again. Compaction lets the balloon return their pages.
+      systemd.services.blixard-drop-boot-caches = {
+        description = "Return the memory of the boot to the host";
+        wantedBy = [ "multi-user.target" ];
+        after = [ "multi-user.target" ];
+        restartIfChanged = false;
+        serviceConfig.RemainAfterExit = true;
+        script = ''
+          sleep 15
+          echo 3 >/proc/sys/vm/drop_caches
+          echo 1 >/proc/sys/vm/compact_memory
+        '';
+      };
+    })
+
+    (lib.mkIf (!hasHardware) {
+      # microvm.nix shuts QEMU down with Ctrl-Alt-Del.
+      boot.kernelModules = lib.optional (pkgs.stdenv.hostPlatform.isx86_64 && cfg.hypervisor == "qemu") "i8042";
+      boot.initrd.systemd.services.systemd-udev-trigger.serviceConfig.ExecStart = [
+        ""
+        (coldplug [ "block" ] [ ])
+      ];
+      # Without a display, only the serial console needs a login prompt.
+      systemd.targets.getty.wants = lib.mkForce [ ];
+      systemd.services = disabled [ "modprobe@drm" ] // {
+        systemd-udev-trigger.serviceConfig.ExecStart = [
+          ""
+          (coldplug [ "net" "block" "virtio" "virtio-ports" "input" ] [ ])
+          # The consoles and the power button.
+          (coldplug [ "tty" "acpi" "platform" ] [ "ttyS*" "ttyAMA*" "hvc0" "LNXPWRBN*" "PNP0C0C*" ])
+        ];
+      };
+    })
+
+    # blixard-network.service configures that interface completely.
+    (lib.mkIf hasOnlyClusterNetwork {
+      assertions = lib.singleton {
+        assertion = networkdSettings != [ ] -> config.systemd.network.enable;
+        message = "systemd.network: the profile `lean` turns systemd-networkd off, so ${lib.concatStringsSep ", " networkdSettings} would be ignored; set networking.useNetworkd = true.";
+      };
+      networking = {
+        useNetworkd = prefer false;
+        useDHCP = prefer false;
+        resolvconf.enable = lib.mkIf (!hasDnsSettings) (prefer false);
+      };
+      systemd.services.blixard-network.serviceConfig.ExecStartPost = lib.mkIf (!hasResolver) (
+        pkgs.writeShellScript "blixard-resolv-conf" ''
+          cd "''${CREDENTIALS_DIRECTORY-/}"
+          [ -e network.dns ] || exit 0
+          printf 'nameserver %s\nsearch %s\n' "$(<network.dns)" "$(<network.search_domains)" >/etc/resolv.conf
+        ''
+      );
+    })
+  ];
+}
