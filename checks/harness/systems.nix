@@ -11,6 +11,7 @@ in
   firstHour = import ./first-hour.nix inputs;
   adopt = import ./adopt inputs;
   apps = import ./apps inputs;
+  boot = import ./boot inputs;
   edit = import ./edit inputs "scenario";
   editBench = import ./edit inputs "bench";
   switch = import ./switch inputs;

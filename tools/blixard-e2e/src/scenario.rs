@@ -246,6 +246,8 @@ pub struct Context {
 enum Built {
     DebugBuild,
     ReleaseBuild,
+    /// The debug build, but with the optimized guest agent.
+    ReleaseAgent,
 }
 
 impl Context {
@@ -264,6 +266,12 @@ impl Context {
     #[must_use]
     pub fn released(workspace: &Workspace, image: &Image) -> Self {
         Self { built: Built::ReleaseBuild, ..Self::new(workspace, image) }
+    }
+
+    /// A context for benchmarks of emulated guests, in which only the agent's speed matters.
+    #[must_use]
+    pub fn with_release_agent(workspace: &Workspace, image: &Image) -> Self {
+        Self { built: Built::ReleaseAgent, ..Self::new(workspace, image) }
     }
 
     /// Boots a new test cluster with this many hosts.
@@ -353,6 +361,10 @@ impl Context {
         match self.built {
             Built::DebugBuild => Binaries::built(&self.workspace),
             Built::ReleaseBuild => Binaries::released(&self.workspace),
+            Built::ReleaseAgent => {
+                let guest = self.workspace.target().join("release/blixard-guest");
+                Ok(Binaries { guest, ..Binaries::built(&self.workspace)? })
+            }
         }
     }
 

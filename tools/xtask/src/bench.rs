@@ -4,6 +4,7 @@
 
 mod api;
 mod backup;
+mod boot;
 mod closure;
 mod deploy_overhead;
 mod dev;
@@ -57,6 +58,7 @@ const ALL: &[Bench] = &[
     edit_loop::BENCH,
     edit_to_live::BENCH,
     dev::BENCH,
+    boot::BENCH,
     evaluation::BENCH,
     evaluation::LARGE,
     raft_bytes::BENCH,

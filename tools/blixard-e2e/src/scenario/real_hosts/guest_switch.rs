@@ -27,11 +27,16 @@ impl Context {
     /// Boots the host of a set of `checks/harness/edit`, which then has its flake and `/root/steps.sh`.
     pub fn editing_host(&mut self, set: &str) -> anyhow::Result<&Host> {
         Self::switch_program()?;
+        self.host_with_flake(set, STEPS)
+    }
+
+    /// Boots the member `host` of a set of the harness, and passes the member `flake` to the step `prepare` in `dir`.
+    pub fn host_with_flake(&mut self, set: &str, dir: &str) -> anyhow::Result<&Host> {
         let systems = self.build_nixos(&[set])?;
         let host = self.nixos_cluster(&systems, &[&format!("{set}.host")])?.host(0)?;
         // Stands in for a binary cache.
         host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
-        steps::run(host, STEPS, &format!("prepare {}", systems.path(&format!("{set}.flake"))?))?;
+        steps::run(host, dir, &format!("prepare {}", systems.path(&format!("{set}.flake"))?))?;
         Ok(host)
     }
 }

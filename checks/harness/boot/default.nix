@@ -1,0 +1,48 @@
+# The host and the flake of `bench boot`. The host runs both Blixard and microvm.nix's own host module.
+{ nixpkgs, blixard, ... }@inputs:
+let
+  system = "x86_64-linux";
+  mac = "02:00:00:00:00:01";
+  plain = {
+    imports = [ ./nginx.nix ];
+    microvm.mem = 512;
+    microvm.interfaces = [
+      {
+        type = "tap";
+        id = "vm-plain";
+        inherit mac;
+      }
+    ];
+    systemd.network.networks."10-lan" = {
+      matchConfig.MACAddress = mac;
+      address = [ "10.83.0.2/24" ];
+    };
+  };
+  host = {
+    microvm.vms.plain = {
+      config = plain;
+      autostart = false;
+    };
+    hardware.ksm.enable = false;
+  };
+in
+import ./guests.nix inputs
+// {
+  flake = nixpkgs.legacyPackages.${system}.writeTextDir "flake.nix" ''
+    {
+    ${import ../flake-inputs.nix inputs}
+      outputs = { blixard, ... }@inputs: { microvms = import (blixard + "/checks/harness/boot/guests.nix") inputs; };
+    }
+  '';
+  host =
+    (nixpkgs.lib.nixosSystem {
+      inherit system;
+      modules = [
+        blixard.nixosModules.blixard
+        blixard.inputs.microvm.nixosModules.host
+        ../../../templates/default/blixard.nix
+        ../switch/machine.nix
+        host
+      ];
+    }).config.system.build.containerInit;
+}
