@@ -191,6 +191,7 @@ bench_prepare() {
     for greeting in Greetings Hello; do
         alice "sed -i 's/Hello\|Greetings/$greeting/' app.py; blixard plan; nix run .#dev -- plan"
     done
+    alice 'nix run .#deploy -- --help'
     stop
 }
 # measure START SETTLE DEPLOY: prints the times to the first page and to the changed one.

@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2016
 # The steps of `cargo xtask bench boot`. The arguments are a function and its own.
 # shellcheck source=/dev/null
 . /root/lib.sh

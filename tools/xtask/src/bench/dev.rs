@@ -54,5 +54,6 @@ fn run_step(host: &Host, name: &str) -> anyhow::Result<String> {
 fn seconds(host: &Host, side: &str) -> anyhow::Result<(f64, f64)> {
     let output = run_step(host, &format!("bench_{side}"))?;
     let (start, edit) = output.lines().last().and_then(|line| line.split_once(' ')).context("no figures")?;
+    step::say(&format!("{side}: {start} s to the first page, {edit} s to the changed one"));
     Ok((start.parse()?, edit.parse()?))
 }
