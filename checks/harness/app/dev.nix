@@ -53,8 +53,8 @@ in
 runners null null
 // {
   sandbox = (runners [ "web" ] "/mnt/work").web;
-  # For the installed node in `bench dev`, whose QEMU is another package.
-  unadapted = template.microvms.web;
+  # The guest of `bench dev` needs further packages, and on the installed node another QEMU.
+  bench = (template.microvms.web.extendModules { modules = [ ./bench.nix ]; }).config.blixard.vm.runner;
   apps = pkgs.writeText "apps" (toString (lib.catAttrs "program" (lib.attrValues template.apps.${system})));
   script = pkgs.writeShellScriptBin "microvm-run" "";
   laptop =
