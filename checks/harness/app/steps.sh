@@ -190,8 +190,9 @@ bench_prepare() {
     settles "the deployment has failed"
     for greeting in Greetings Hello; do
         alice "sed -i 's/Hello\|Greetings/$greeting/' app.py; blixard plan; nix run .#dev -- plan"
+        # Nix copies nixpkgs when it first evaluates an app, which takes minutes on a slow disk.
+        alice 'nix run .#deploy -- --help'
     done
-    alice 'nix run .#deploy -- --help'
     stop
 }
 # measure START SETTLE DEPLOY: prints the times to the first page and to the changed one.
