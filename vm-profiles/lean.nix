@@ -1,5 +1,5 @@
-# Starts a guest sooner and with less memory, by leaving out what a microVM rarely needs. Combine it with any other
-# profile. docs/manual/profiles.md lists the differences.
+# Leaves out the parts of a boot that a microVM rarely needs. Combine it with any other profile.
+# docs/manual/profiles.md lists the differences.
 {
   config,
   lib,
