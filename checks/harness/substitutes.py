@@ -208,9 +208,9 @@ def erofs_utils() -> Files:
     return files | {"libexec/mkfs.erofs": Path("/usr/bin/mkfs.erofs")}
 
 
-def nftables() -> Files:
+def nftables(output: Output) -> Files:
     # NixOS checks the rules in a build, with a kernel in a library that Debian lacks.
-    wrapper = script('[ -z "$NIX_BUILD_TOP" ] || exit 0\nexec "${0%/*}/../libexec/nft" "$@"')
+    wrapper = script(f'[ -z "$NIX_BUILD_TOP" ] || exit 0\nexec {output.path}/libexec/nft "$@"')
     return {"bin/nft": wrapper, "sbin": Link("bin"), "libexec/nft": Path("/usr/sbin/nft")}
 
 
@@ -320,7 +320,7 @@ RECIPES: dict[str, Recipe] = {
     "util-linux-*": util_linux,
     "erofs-utils-*": fixed(erofs_utils),
     "keepalived-[0-9]*": fixed(keepalived),
-    "nftables-*": fixed(nftables),
+    "nftables-*": nftables,
     "logrotate-*": fixed(logrotate),
     "iptables-*": fixed(iptables),
     "nginx-[0-9]*": fixed(nginx),
