@@ -83,6 +83,7 @@ let
     "/var/lib/chrony"
     "/var/lib/dhcpcd"
     "/var/lib/lastlog"
+    "/var/lib/nftables"
     "/var/lib/systemd"
     "/var/lock"
     "/var/log"
