@@ -38,6 +38,9 @@ async fn respond(bus: &Connection, call: &Message) -> zbus::Result<()> {
     let mut units: Vec<_> = failed.lines().map(unit).collect();
     match header.member().unwrap().as_str() {
         "Subscribe" => bus.reply(&header, &()).await,
+        "Get" if call.body().deserialize::<(&str, &str)>()?.1 == "TriggeredBy" => {
+            bus.reply(&header, &Value::from(Vec::<String>::new())).await
+        }
         "Get" => {
             bus.reply(&header, &Value::from(if units.is_empty() { "running" } else { "degraded" })).await
         }
