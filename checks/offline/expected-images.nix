@@ -138,7 +138,8 @@ lib.runTests (
           "locale-or-global-environment"
           "post-boot-script"
         ]
-        (changedBy {
+        # NixOS also puts one of these settings into the initrd.
+        (lib.remove "initrd" (changedBy {
           systemd.tmpfiles.settings.site."/srv/www".L.argument = "/srv/old";
           users.users.root.hashedPassword = "!";
           systemd.sockets.echo.listenStreams = [ "7" ];
@@ -146,7 +147,7 @@ lib.runTests (
           users.groups.staff.gid = 2000;
           systemd.globalEnvironment.EDITED = "1";
           boot.postBootCommands = "true";
-        });
+        }));
     testNewDatabaseNeedsNoBoot = is [ ] (changedBy {
       services.postgresql.enable = true;
       systemd.tmpfiles.rules = [ "L+ /srv/www - - - - /srv/new" ];
