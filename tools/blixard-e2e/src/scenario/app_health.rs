@@ -130,7 +130,8 @@ fn check_behind_a_redirect(app: &App) -> anyhow::Result<()> {
     expect(&app.deploy(server, &check(""), 0)?, &[warning])?;
     app.await_no_problem()?;
     let header = r#"headers.X-Forwarded-Proto = "https";"#;
-    expect(&app.deploy(server, &check(header), 8)?, &["rolled back", "status 500"])?;
+    expect(&app.deploy(server, &check(header), 8)?, &["status 500"])?;
+    app.0.await_success("blixard vm list | grep ' healthy '")?;
     let output = app.deploy(server, &check(&format!("{header} status = 500;")), 0)?;
     ensure!(!output.contains(warning), "{output}");
     Ok(())
