@@ -205,6 +205,8 @@ impl ClusterState {
             .map(|step| step.after);
         let revert_point = self.revert_point(id);
         let with_data = self.data.generation_with_data(id);
+        let current_options = self.vms.get(id).map(|vm| self.check_options(vm, vm.target));
+        let has_same_checks = current_options == Some(&declaration.settings.check_options);
         let Some(vm) = self.vms.get_mut(id) else { return GenerationNumber(0) };
         if let Some(number) = queued
             && let Some(known) =
@@ -219,6 +221,7 @@ impl ClusterState {
         let is_at_rest = revert_point.is_none_or(|point| point == vm.target);
         let proven = vm.target_generation().filter(|target| {
             is_at_rest
+                && has_same_checks
                 && target.closure == generation.closure
                 && target.spec == generation.spec
                 && target.secrets_at == generation.secrets_at
