@@ -25,6 +25,7 @@
       microvms = blixard.lib.mkMicrovms { inherit nixpkgs specialArgs; } {
         # With a file for each VM, an edit evaluates only that VM.
         web.imports = [
+          blixard.vmProfiles.lean
           blixard.vmProfiles.web
           ./vms/web.nix
         ];

@@ -49,10 +49,12 @@
       microvms = blixard.lib.mkMicrovms { inherit nixpkgs specialArgs; } {
         # With a file for each VM, an edit evaluates only that VM.
         web.imports = [
+          blixard.vmProfiles.lean
           blixard.vmProfiles.web
           ./vms/web.nix
         ];
         db.imports = [
+          blixard.vmProfiles.lean
           blixard.vmProfiles.database
           ./vms/db.nix
         ];

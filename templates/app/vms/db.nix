@@ -1,7 +1,10 @@
 { blixard, ... }:
 {
-  # PostgreSQL on a volume.
-  imports = [ blixard.vmProfiles.database ];
+  imports = [
+    blixard.vmProfiles.lean
+    # PostgreSQL on a volume.
+    blixard.vmProfiles.database
+  ];
 
   # The database `app` and its user. The first deployment generates the password as the secret `db-app`.
   blixard.profiles.database.databases.app = { };

@@ -6,7 +6,7 @@
   ...
 }:
 {
-  imports = [ blixard.vmProfiles.minimal ];
+  imports = [ blixard.vmProfiles.lean ];
 
   blixard.vm = {
     # On a cluster, port 8080 opens on every address of every host, including public ones.
