@@ -12,9 +12,12 @@ prepare() {
 
 # measure URL UNIT START...: prints the seconds from the command to the first page, and the unit's PSS in MiB a minute later.
 measure() {
-    local url=$1 unit=$2 begun=$EPOCHREALTIME
+    local url=$1 unit=$2 begun=$EPOCHREALTIME end=$((SECONDS + 600))
     "${@:3}" >&2
-    until [ "$(curl --silent --max-time 1 "$url")" = booted ]; do sleep 0.5; done
+    until [ "$(curl --silent --max-time 1 "$url")" = booted ]; do
+        [ $SECONDS -lt $end ]
+        sleep 0.5
+    done
     awk "BEGIN { print $EPOCHREALTIME - $begun }"
     sleep 60
     sed 's|.*|/proc/&/smaps_rollup|' "/sys/fs/cgroup$(systemctl show --value --property=ControlGroup "$unit")/cgroup.procs" |
