@@ -22,9 +22,10 @@ const ROUNDS: u32 = 2;
 const SIDES: [&str; 2] = ["dev", "deploy"];
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    // Nix and the guests do nearly all of the work, so optimized programs would gain little.
+    // Nix and the guests do nearly all of the work, so only their agent is optimized.
     step::build_for_scenarios(workspace)?;
-    let mut context = Context::new(workspace, &Image::ready(workspace, &mut step::say)?);
+    step::build_release_programs(workspace, &["blixard-guest"])?;
+    let mut context = Context::with_release_agent(workspace, &Image::ready(workspace, &mut step::say)?);
     let host = context.laptop()?;
     run_step(&host, "bench_prepare")?;
     let mut starts = Vec::new();
