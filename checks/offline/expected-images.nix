@@ -135,19 +135,20 @@ lib.runTests (
           "list-of-sockets"
           "list-of-sysctl-names"
           "list-of-user-and-group-ids"
-          "locale-or-global-environment"
           "post-boot-script"
         ]
-        # NixOS also puts one of these settings into the initrd.
-        (lib.remove "initrd" (changedBy {
+        (changedBy {
           systemd.tmpfiles.settings.site."/srv/www".L.argument = "/srv/old";
           users.users.root.hashedPassword = "!";
           systemd.sockets.echo.listenStreams = [ "7" ];
           boot.kernel.sysctl."vm.swappiness" = 7;
           users.groups.staff.gid = 2000;
-          systemd.globalEnvironment.EDITED = "1";
           boot.postBootCommands = "true";
-        }));
+        });
+    # NixOS also gives this environment to the initrd's units.
+    testGlobalEnvironmentNeedsABoot = is [ "initrd" "locale-or-global-environment" ] (changedBy {
+      systemd.globalEnvironment.EDITED = "1";
+    });
     testNewDatabaseNeedsNoBoot = is [ ] (changedBy {
       services.postgresql.enable = true;
       systemd.tmpfiles.rules = [ "L+ /srv/www - - - - /srv/new" ];
