@@ -6,11 +6,19 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_types::Sha256Hash;
+use tempfile::TempDir;
 
 use crate::error::{Error, Result, print_status};
 use crate::{machine, program};
 
 const NAME: &str = "blixard-dev";
+const SCRATCH_PREFIX: &str = "run-";
+
+/// A directory that is in use until this value is dropped.
+pub(crate) struct Scratch {
+    pub(crate) directory: TempDir,
+    _lock: File,
+}
 
 pub(crate) struct Home {
     /// Kept between runs.
@@ -49,6 +57,25 @@ impl Home {
         }
     }
 
+    /// Creates the directory for one `run`, and deletes those of killed ones, whose GC roots would keep their guests.
+    pub(crate) fn scratch(&self) -> Result<Scratch> {
+        create_private(&self.runtime)?;
+        let failed = || Error::file("write to", &self.runtime);
+        // Keeps another `run` from finding the new directory before it is locked.
+        let parent = File::open(&self.runtime).map_err(failed())?;
+        parent.lock().map_err(failed())?;
+        for entry in fs::read_dir(&self.runtime).map_err(failed())?.flatten() {
+            let is_scratch = entry.file_name().as_bytes().starts_with(SCRATCH_PREFIX.as_bytes());
+            if is_scratch && File::open(entry.path()).is_ok_and(|directory| directory.try_lock().is_ok()) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+        let directory = TempDir::with_prefix_in(SCRATCH_PREFIX, &self.runtime).map_err(failed())?;
+        let lock = File::open(&directory).map_err(failed())?;
+        lock.lock().map_err(failed())?;
+        Ok(Scratch { directory, _lock: lock })
+    }
+
     /// Some of the files belong to subordinate IDs, so only the root of a namespace can delete them.
     pub(crate) async fn reset(&self) -> Result {
         let _lock = self.lock()?;
@@ -84,6 +111,21 @@ pub(crate) fn write(path: &Path, text: &str) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_directories_of_killed_runs_are_deleted() {
+        let runtime = TempDir::new().unwrap();
+        let home =
+            Home { state: PathBuf::new(), runtime: runtime.path().into(), credentials: PathBuf::new() };
+        let node = runtime.path().join("node");
+        create_private(&node).unwrap();
+        let running = home.scratch().unwrap();
+        let killed = runtime.path().join("run-killed");
+        create_private(&killed.join("kept")).unwrap();
+        home.scratch().unwrap();
+        assert!(node.exists() && running.directory.path().exists());
+        assert!(!killed.exists());
+    }
 
     #[test]
     fn directories_of_the_same_name_have_their_own_short_ids() {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use crate::error::{Error, Result};
-use crate::home::{self, Home};
+use crate::home::Home;
 use crate::node::{Deployment, Node, Site, Template, reference};
 use crate::program::{self, Interrupts};
 
@@ -23,9 +23,8 @@ pub(crate) async fn run(
 ) -> Result<u8> {
     let mut interrupts = Interrupts::catch()?;
     let work = std::env::current_dir().map_err(Error::file("find", Path::new(".")))?;
-    home::create_private(&home.runtime)?;
-    let directory = tempfile::tempdir_in(&home.runtime).map_err(Error::file("write to", &home.runtime))?;
-    let path = directory.path().to_owned();
+    let scratch = home.scratch()?;
+    let path = scratch.directory.path().to_owned();
     let site = Site {
         flake: flake.to_owned(),
         state: path.clone(),
