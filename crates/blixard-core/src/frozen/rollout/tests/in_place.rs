@@ -1,5 +1,7 @@
 //! Changes that the guest cannot see.
 
+use blixard_model::definition::HttpOptions;
+
 use super::*;
 
 fn changed(change: impl FnOnce(&mut Spec)) -> Attribute {
@@ -69,4 +71,20 @@ fn failing_check_is_rolled_back_without_losing_traffic() {
     world.pass(5000);
     assert_eq!(world.result(2), Some(DeploymentResult::Reverted));
     assert_eq!((world.starts.len(), world.least_backends), (0, 3));
+}
+
+#[test]
+fn failing_option_of_a_check_is_rolled_back() {
+    let checked = changed(|spec| {
+        spec.health.checks = vec![serde_json::from_str(r#"{"kind": "http", "port": 80}"#).unwrap()];
+    });
+    let mut world = World::with(std::slice::from_ref(&checked));
+    let Command::Deploy(mut deploy) = deployment(&[checked], OnFailure::RevertVm) else { panic!() };
+    let options = HttpOptions { status: Some(204), ..HttpOptions::default() };
+    deploy.rollout.check_options.insert(vm("web"), [(0, options)].into());
+    world.cluster.ok(Command::Deploy(deploy));
+    let unhealthy = HealthStatus::Unhealthy { reason: "status 200".to_owned() };
+    world.cluster.ok(report(world.host("web-0"), "web-0", 1, running(2, unhealthy)));
+    world.pass(5000);
+    assert_eq!(world.result(2), Some(DeploymentResult::Reverted));
 }
