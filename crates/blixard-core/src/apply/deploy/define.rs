@@ -228,6 +228,7 @@ impl ClusterState {
         });
         if let Some(target) = proven {
             generation.health_history = target.health_history;
+            generation.boot_history = target.boot_history;
             generation.answered.clone_from(&target.answered);
         }
         let waits = needs_turn && !vm.rollout.held && proven.is_none();

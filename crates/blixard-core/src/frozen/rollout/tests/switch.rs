@@ -94,8 +94,9 @@ fn gaps_are_sought_once_for_a_group_and_not_for_a_restart() {
 impl World {
     /// The guest reboots from inside, and then has this health.
     fn reboot(&mut self, health: HealthStatus) {
-        let (host, vm) = (self.host("web"), self.cluster.vm("web"));
-        let (epoch, generation) = (vm.current_epoch().0, vm.target.0);
+        let host = self.host("web");
+        let epoch = self.cluster.vm("web").current_epoch().0;
+        let generation = self.cluster.vm("web").target.0;
         for health in [HealthStatus::Pending, health] {
             self.cluster.ok(report(host, "web", epoch, running(generation, health)));
         }
@@ -123,6 +124,21 @@ fn failed_first_boot_names_the_last_booted_generation() {
     world.reboot(unhealthy());
     let problem = world.problem();
     assert!(problem.contains("in the first boot of generation 13"), "{problem}");
+    assert!(problem.contains("generation 1 is the last that has booted"), "{problem}");
+}
+
+#[test]
+fn change_of_settings_does_not_count_as_a_boot() {
+    let mut world = World::with(&[switching("a", None)]);
+    let mut next = switching("b", None);
+    world.deploy(std::slice::from_ref(&next));
+    world.pass(5000);
+    next.3.min_healthy_ms = Some(1);
+    world.deploy(&[next]);
+    world.pass(5000);
+    world.reboot(unhealthy());
+    let problem = world.problem();
+    assert!(problem.contains("in the first boot of generation 3"), "{problem}");
     assert!(problem.contains("generation 1 is the last that has booted"), "{problem}");
 }
 
