@@ -108,7 +108,7 @@ pub struct HealthQuery {
     /// Whether `system` also excludes units that wait for an automatic restart. Older agents ignore this.
     #[serde(default)]
     pub restarts: bool,
-    /// Whether to report `crashes`, `listeners` and `timers_will_retry`. Older agents ignore this.
+    /// Whether to report `crashes`, `listeners` and `retry_in_ms`. Older agents ignore this.
     #[serde(default)]
     pub details: bool,
 }
@@ -126,9 +126,9 @@ pub struct HealthReport {
     /// The listening TCP sockets, if they are known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Vec<SocketAddr>>,
-    /// Whether units have failed, and a timer will start each of them again.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub timers_will_retry: bool,
+    /// If a timer will start each of the failed units again: the time until the last of those starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_in_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -30,8 +30,8 @@ const PORT_GRACE_MS: u64 = 15_000;
 #[derive(Debug, Clone, Default)]
 pub struct GuestFacts {
     pub failed_units: Vec<String>,
-    /// Whether a timer will start each of the failed units again.
-    pub timers_will_retry: bool,
+    /// If a timer will start each of the failed units again: the time until the last of those starts.
+    pub retry_in_ms: Option<u64>,
     pub crashes: Vec<Crash>,
     /// `None` if the agent is too old to list them.
     pub listeners: Option<Vec<SocketAddr>>,
@@ -157,11 +157,10 @@ impl Assessor {
             !is_tolerant && (crash.is_loop() || !self.has_passed && (!is_proven || crash.active_ms.is_none()))
         });
         let reason = failed_units::describe(&crashes.iter().map(|crash| crash.label()).collect::<Vec<_>>());
-        let timers_will_retry = evidence.guest.as_ref().is_some_and(|guest| guest.timers_will_retry);
         let round = match &evidence.round {
             Round::UnitFailed(_) if is_tolerant => Round::Passed,
             // The next run may succeed before the health deadline, as that of a container's health check does.
-            Round::UnitFailed(units) if timers_will_retry => Round::Failed(units.clone()),
+            Round::UnitFailed(units) if self.is_retried_in_time(evidence) => Round::Failed(units.clone()),
             // A service that never becomes active can keep the guest from finishing its boot.
             Round::Failed(own) if !crashes.is_empty() && failed_units::named_in(own).is_empty() => {
                 Round::Failed(format!("{own}; {reason}"))
@@ -199,6 +198,11 @@ impl Assessor {
             .filter(counts)
             .filter(|crash| !crash.has_recovered())
             .collect()
+    }
+
+    fn is_retried_in_time(&self, evidence: &Evidence) -> bool {
+        let delay = evidence.guest.as_ref().and_then(|guest| guest.retry_in_ms);
+        delay.is_some_and(|delay| self.has_passed || delay <= self.deadline.since(evidence.now))
     }
 
     /// A run that began before the deadline is watched to its end. The guest reports the times, so that has a limit.

@@ -22,6 +22,7 @@ const DESTINATION: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
+const TIMER: &str = "org.freedesktop.systemd1.Timer";
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 
@@ -45,10 +46,8 @@ impl ListedUnit {
         matches!(self.active_state.as_str(), "active" | "reloading" | "refreshing")
     }
 
-    /// A timer that will not fire again is active too.
-    fn is_pending_timer(&self) -> bool {
-        let is_timer = self.name.rsplit('.').next() == Some("timer");
-        is_timer && self.is_active() && self.sub_state != "elapsed"
+    fn is_active_timer(&self) -> bool {
+        self.name.rsplit('.').next() == Some("timer") && self.is_active()
     }
 }
 
@@ -114,7 +113,7 @@ impl Bus {
         listed.retain(|unit| !unit.is_active());
         let has_booted = matches!(state.as_str(), "running" | "degraded");
         Ok(HealthReport {
-            timers_will_retry: query.details && self.timers_will_retry(&listed).await?,
+            retry_in_ms: if query.details { self.retry_in(&listed).await?.map(milliseconds) } else { None },
             booting: !has_booted && (query.system || !listed.is_empty()),
             units: listed
                 .into_iter()
@@ -125,15 +124,37 @@ impl Bus {
         })
     }
 
-    async fn timers_will_retry(&self, units: &[ListedUnit]) -> zbus::Result<bool> {
-        let failed: Vec<_> = units.iter().filter(|unit| unit.active_state == "failed").collect();
-        for unit in &failed {
+    /// The time until timers have started all of the failed units again.
+    async fn retry_in(&self, units: &[ListedUnit]) -> zbus::Result<Option<Duration>> {
+        let mut longest = None;
+        for unit in units.iter().filter(|unit| unit.active_state == "failed") {
             let triggers: Vec<String> = self.property(&unit.path, UNIT, "TriggeredBy").await?.try_into()?;
-            if !self.named(&triggers).await?.iter().any(ListedUnit::is_pending_timer) {
-                return Ok(false);
+            let mut delays = Vec::new();
+            for timer in self.named(&triggers).await?.iter().filter(|trigger| trigger.is_active_timer()) {
+                delays.extend(self.delays_of(timer).await?);
+            }
+            let Some(delay) = delays.into_iter().min() else { return Ok(None) };
+            longest = longest.max(Some(delay));
+        }
+        Ok(longest)
+    }
+
+    /// The time until a timer fires, by each clock that it uses.
+    async fn delays_of(&self, timer: &ListedUnit) -> zbus::Result<Vec<Duration>> {
+        // It has not seen the end of its unit yet, and so has no next time.
+        if timer.sub_state == "running" {
+            return Ok(vec![Duration::ZERO]);
+        }
+        let mut delays = Vec::new();
+        for (name, clock) in
+            [("NextElapseUSecMonotonic", ClockId::Monotonic), ("NextElapseUSecRealtime", ClockId::Realtime)]
+        {
+            let next: u64 = self.property(&timer.path, TIMER, name).await?.try_into()?;
+            if next != 0 && next != u64::MAX {
+                delays.push(Duration::from_micros(next).saturating_sub(now(clock)));
             }
         }
-        Ok(!failed.is_empty())
+        Ok(delays)
     }
 
     async fn crashes(&mut self) -> zbus::Result<Vec<Crash>> {
@@ -145,9 +166,8 @@ impl Bus {
         for unit in self.named(&self.crashes.units()).await? {
             let activity = if unit.is_active() {
                 let since = self.property(&unit.path, UNIT, "ActiveEnterTimestampMonotonic").await?;
-                let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
-                let active = now.saturating_sub(Duration::from_micros(since.try_into()?));
-                Activity::Active { ms: active.as_millis().try_into().unwrap_or(u64::MAX) }
+                let active = now(ClockId::Monotonic).saturating_sub(Duration::from_micros(since.try_into()?));
+                Activity::Active { ms: milliseconds(active) }
             } else if unit.active_state == "inactive" {
                 Activity::Inactive
             } else if unit.sub_state.starts_with("auto-restart") {
@@ -200,6 +220,14 @@ impl Bus {
             .body()
             .deserialize()
     }
+}
+
+fn now(clock: ClockId) -> Duration {
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 async fn follow(mut signals: MessageStream, crashes: Arc<CrashLog>) {

@@ -83,7 +83,7 @@ fn facts(report: HealthReport) -> GuestFacts {
     });
     GuestFacts {
         failed_units: failed.map(|unit| unit.name).collect(),
-        timers_will_retry: report.timers_will_retry,
+        retry_in_ms: report.retry_in_ms,
         crashes: crashes.collect(),
         listeners: report.listeners,
     }

@@ -116,14 +116,16 @@ fn failed_unit_must_outlast_its_previous_run() {
 fn unit_that_a_timer_retries_has_until_the_deadline() {
     let mut guest = Guest::booting(&[]);
     assert_eq!(guest.job_failed().at(10), Round::UnitFailed("job.service".to_owned()));
-    guest.facts.timers_will_retry = true;
+    guest.facts.retry_in_ms = Some(1000);
     assert_eq!(guest.at(11), failed("job.service"));
+    guest.facts.retry_in_ms = Some(DEADLINE_S * 1000);
+    assert_eq!(guest.at(12), Round::UnitFailed("job.service".to_owned()), "that retry is too late");
 }
 
 #[test]
 fn proven_guest_tolerates_a_unit_that_a_timer_retries() {
     let mut guest = Guest::proven(&[80]);
-    guest.job_failed().facts.timers_will_retry = true;
+    guest.job_failed().facts.retry_in_ms = Some(1000);
     assert_eq!(guest.at(10), Round::Passed);
 }
 
