@@ -55,6 +55,7 @@ async fn ask(Check { target, options }: &Check) -> Result<CheckPass, String> {
             }
             // The status alone decides, so the check also passes if the headers are late.
             let is_redirected = options.status.is_none()
+                && !options.headers.keys().any(|name| name.is("x-forwarded-proto"))
                 && (300..400).contains(&status)
                 && timeout_at(deadline, response.has_https_location()).await == Ok(true);
             Ok(if is_redirected { CheckPass::RedirectedToHttps } else { CheckPass::Answered })
@@ -174,6 +175,13 @@ mod tests {
         assert_eq!(exchange(r#"{"status": 200}"#, redirect).await.0, Err("status 301, expected 200".into()));
         assert_eq!(exchange(r#"{"status": 301}"#, redirect).await.0, Ok(CheckPass::Answered));
         assert_eq!(exchange(r#"{"status": 401}"#, "HTTP/1.1 401 No\r\n").await.0, Ok(CheckPass::Answered));
+    }
+
+    #[tokio::test]
+    async fn redirect_of_a_forwarded_request_comes_from_the_application() {
+        let redirect = "HTTP/1.1 302 Found\r\nLocation: https://sign-in.test/\r\n\r\n";
+        let (result, _) = exchange(r#"{"headers": {"X-Forwarded-Proto": "https"}}"#, redirect).await;
+        assert_eq!(result, Ok(CheckPass::Answered));
     }
 
     #[tokio::test]
