@@ -6,6 +6,7 @@ use blixard_core::model::{ClosurePresence, ClusterState, Desired, Generation, Ph
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::time::UnixMillis;
+use blixard_model::definition::CheckOptions;
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::event::event_view;
@@ -77,6 +78,7 @@ pub fn vm_view_at(
             .map(|(number, generation)| generation_view(state, id, vm, *number, generation))
             .collect(),
         spec: state.target_spec(vm).map(spec_to).transpose()?.unwrap_or_default(),
+        check_options: check_options_to(state.check_options(vm, vm.target))?,
         failures: vm.failures,
         wishes: vm.desired_state_requests,
         closure_on: closure_locations.nodes.iter().filter_map(name).collect(),
@@ -91,6 +93,13 @@ pub fn vm_view_at(
         dns_name: address.map(|_| dns_name(id)).unwrap_or_default(),
         ports: state.target_spec(vm).map(|spec| port_views(state, id, spec)).unwrap_or_default(),
     })
+}
+
+fn check_options_to(options: &CheckOptions) -> Result<String, ConvertError> {
+    if options.is_empty() {
+        return Ok(String::new());
+    }
+    serde_json::to_string(options).map_err(|error| ConvertError::of("check_options", &error))
 }
 
 /// Converts the explanation of a VM's placement to its client API form.

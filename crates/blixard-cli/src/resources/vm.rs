@@ -4,6 +4,7 @@ use std::fmt;
 
 use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_api::v1::{self, GetVmRequest, ListVmsRequest};
+use blixard_model::definition::CheckOptions;
 use blixard_types::{TenantName, VmId};
 use blixard_view::{Label as _, cell};
 use serde::Serialize;
@@ -84,6 +85,9 @@ pub(crate) struct Vm {
     pub(crate) generations: Vec<Generation>,
     /// The VM's settings (its spec). See docs/reference/spec-v1.schema.json.
     pub(crate) spec: Value,
+    /// The `headers` and `status` of the HTTP checks, by position in `spec.health.checks`. Omitted if there are none.
+    #[serde(skip_serializing_if = "CheckOptions::is_empty")]
+    pub(crate) check_options: CheckOptions,
 }
 
 impl Vm {
@@ -136,6 +140,7 @@ impl From<v1::Vm> for Vm {
                 "" => Value::Null,
                 text => serde_json::from_str(text).unwrap_or_else(|_| Value::from(text)),
             },
+            check_options: serde_json::from_str(&vm.check_options).unwrap_or_default(),
         }
     }
 }

@@ -67,7 +67,9 @@ impl ClusterState {
         }
     }
 
-    pub(crate) fn check_options(&self, vm: &Vm, number: GenerationNumber) -> &CheckOptions {
+    /// The options of a generation's HTTP checks.
+    #[must_use]
+    pub fn check_options(&self, vm: &Vm, number: GenerationNumber) -> &CheckOptions {
         let settings =
             vm.generations.get(&number).map_or(&*DEFAULT, |generation| self.settings_of(generation));
         &settings.check_options

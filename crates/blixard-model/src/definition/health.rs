@@ -112,6 +112,14 @@ impl HttpOptions {
     }
 }
 
+impl fmt::Display for HttpOptions {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let headers = self.headers.iter().map(|(name, value)| format!("sends `{name}: {value}`"));
+        let status = self.status.map(|status| format!("expects status {status}"));
+        out.write_str(&headers.chain(status).collect::<Vec<_>>().join(", "))
+    }
+}
+
 /// The name of a header.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
@@ -271,6 +279,12 @@ mod tests {
         assert_eq!(options.keys().collect::<Vec<_>>(), [&1]);
         assert_eq!(Health::new(&health.released(), &options), health);
         assert_eq!(serde_json::from_value::<Health>(json!(health)).unwrap(), health);
+    }
+
+    #[test]
+    fn options_are_described() {
+        let health = parse(&json!({"headers": {"X-A": "b"}, "status": 401})).unwrap();
+        assert_eq!(health.check_options()[&1].to_string(), "sends `X-A: b`, expects status 401");
     }
 
     #[test]

@@ -69,6 +69,9 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     }
     out.field("Volumes", or_nothing(spec::volumes(&vm.spec)))?;
     out.field("Health check", or_nothing(spec::health(&vm.spec)))?;
+    for (position, options) in &vm.check_options {
+        out.field(&format!("Check {}", position + 1), options.to_string())?;
+    }
     out.field("Labels", label_list(&spec::labels(&vm.spec), codec::labels::is_reserved))?;
     out.field("Epoch", vm.epoch)?;
     out.field("Failures", vm.failures)?;
