@@ -97,9 +97,6 @@ impl HttpOptions {
     }
 
     fn validate(&self) -> Result<(), &'static str> {
-        if self.status.is_some_and(|status| !(200..=599).contains(&status)) {
-            return Err("`status` must be from 200 to 599");
-        }
         let sizes = self.headers.iter().map(|(name, value)| name.0.len() + value.as_str().len());
         if sizes.sum::<usize>() > HEADER_BYTES_MAX {
             return Err("`headers` may have at most 4 KiB");
@@ -202,10 +199,11 @@ enum WrittenCheck {
         host: Option<String>,
         /// Further headers of the request, such as `X-Forwarded-Proto`. All who may read the VM can read them.
         #[serde(default)]
-        headers: BTreeMap<RequestHeader, HeaderValue>,
+        #[schemars(with = "BTreeMap<RequestHeader, HeaderValue>")]
+        headers: BTreeMap<RequestHeader, String>,
         /// The only status that passes. By default, those from 200 to 399 do.
-        #[schemars(range(min = 200, max = 599))]
-        status: Option<u16>,
+        #[schemars(with = "Option<u16>", range(min = 200, max = 599))]
+        status: Option<serde_json::Value>,
     },
     /// Passes if a command in the guest exits with status 0 within 5 s. Needs the guest agent.
     Command {
@@ -224,13 +222,28 @@ impl TryFrom<WrittenCheck> for Check {
             }
             WrittenCheck::Http { address, port, path, host, headers, status } => {
                 let address = address_or_port(address, port)?;
-                let options = HttpOptions { headers, status };
+                let options = HttpOptions {
+                    headers: parse_headers(headers)?,
+                    status: status.map(parse_status).transpose()?,
+                };
                 options.validate()?;
                 Self { target: released::Check::Http { address, path, host: host.map(to_ascii) }, options }
             }
             WrittenCheck::Command { argv } => released::Check::Command { argv }.into(),
         })
     }
+}
+
+fn parse_status(written: serde_json::Value) -> Result<u16, &'static str> {
+    let status = serde_json::from_value(written).ok();
+    status.filter(|status| (200..=599).contains(status)).ok_or("`status` must be one number from 200 to 599")
+}
+
+fn parse_headers(
+    written: BTreeMap<RequestHeader, String>,
+) -> Result<BTreeMap<RequestHeader, HeaderValue>, &'static str> {
+    const RULE: &str = "each value in `headers` must be one line of printable ASCII, and not empty";
+    written.into_iter().map(|(name, value)| Ok((name, value.try_into().map_err(|_| RULE)?))).collect()
 }
 
 fn address_or_port(address: Option<String>, port: Option<PortNumber>) -> Result<String, &'static str> {
@@ -291,6 +304,8 @@ mod tests {
     fn invalid_options_are_refused_with_their_rule() {
         let cases = [
             (json!({"status": 101}), "from 200 to 599"),
+            (json!({"status": "200"}), "`status` must be one number"),
+            (json!({"headers": {"a": ""}}), "in `headers`"),
             (json!({"headers": {"a b": "c"}}), "letters, digits"),
             (json!({"headers": {"a": "b\r\nc: d"}}), "one line"),
             (json!({"headers": {"HOST": "a.test"}}), "the check's `host`"),
