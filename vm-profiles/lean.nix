@@ -9,6 +9,7 @@
 let
   cfg = config.blixard.vm;
   inherit (config) microvm;
+  inherit (config.networking) firewall nat nftables;
   # Stronger than the defaults of microvm.nix and of the other profiles, and weaker than a user's setting.
   prefer = lib.mkOverride 900;
   disabled = names: lib.genAttrs names (_: { enable = prefer false; });
@@ -22,6 +23,9 @@ let
   networkdSettings =
     lib.subtractLists [ "10-blixard" "20-wired" ] (lib.attrNames config.systemd.network.networks)
     ++ lib.attrNames config.systemd.network.netdevs;
+  iptablesPatterns = lib.filter (lib.hasSuffix "+") (
+    firewall.trustedInterfaces ++ lib.attrNames firewall.interfaces ++ nat.internalInterfaces
+  );
   keepsJournal = lib.any (
     mount: mount.fsType != "tmpfs" && lib.hasPrefix "${lib.removeSuffix "/" mount.mountPoint}/" "/var/log/journal/"
   ) (lib.attrValues config.fileSystems);
@@ -42,8 +46,15 @@ in
       boot.bcache.enable = prefer false;
       services.lvm.enable = prefer false;
       systemd.oomd.enable = prefer false;
-      # One program loads all rules, where iptables needs one for each.
-      networking.nftables.enable = prefer true;
+      # One program loads all rules, where iptables needs one for each. A jail that names iptables would fail only when
+      # it bans a client.
+      networking.nftables.enable = prefer (!config.services.fail2ban.enable);
+      # With an old `system.stateVersion`, each reload would delete the rules of containers.
+      networking.nftables.flushRuleset = lib.mkIf (nftables.ruleset == "" && nftables.rulesetFile == null) (prefer false);
+      assertions = lib.singleton {
+        assertion = nftables.enable -> iptablesPatterns == [ ];
+        message = "networking.firewall: the profile `lean` uses nftables, where ${lib.concatStringsSep ", " iptablesPatterns} matches no interface; write `*` in place of `+`, or set networking.nftables.enable = false.";
+      };
       # Nix cannot open a read-only store.
       microvm.registerClosure = prefer (microvm.writableStoreOverlay != null);
       # The root file system is in memory, so the journal would only be copied there.

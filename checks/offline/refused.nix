@@ -45,6 +45,10 @@ in
     state = "1GiB";
     volumes = [ (volume // { mountPoint = "/var"; }) ];
   } "blixard.vm.state: it declares the volume `state` at /var";
+  lean-with-a-pattern-of-iptables = ofGuestModule {
+    imports = [ blixard.vmProfiles.lean ];
+    networking.firewall.trustedInterfaces = [ "podman+" ];
+  } "podman+ matches no interface";
   state-with-unknown-unit = ofGuest { state = "20 gigs"; } "blixard.vm.state: invalid value";
   volume-at-a-dynamic-users-directory = ofGuestModule {
     services.uptime-kuma.enable = true;
