@@ -1,7 +1,6 @@
 # The host and the flake of `bench boot`. The host runs both Blixard and microvm.nix's own host module.
-{ nixpkgs, blixard, ... }@inputs:
+{ blixard, ... }@inputs:
 let
-  system = "x86_64-linux";
   mac = "02:00:00:00:00:01";
   plain = {
     imports = [ ./nginx.nix ];
@@ -27,22 +26,10 @@ let
   };
 in
 import ./guests.nix inputs
-// {
-  flake = nixpkgs.legacyPackages.${system}.writeTextDir "flake.nix" ''
-    {
-    ${import ../flake-inputs.nix inputs}
-      outputs = { blixard, ... }@inputs: { microvms = import (blixard + "/checks/harness/boot/guests.nix") inputs; };
-    }
-  '';
-  host =
-    (nixpkgs.lib.nixosSystem {
-      inherit system;
-      modules = [
-        blixard.nixosModules.blixard
-        blixard.inputs.microvm.nixosModules.host
-        ../../../templates/default/blixard.nix
-        ../switch/machine.nix
-        host
-      ];
-    }).config.system.build.containerInit;
+// import ../host-with-flake.nix inputs {
+  microvms = ''import (blixard + "/checks/harness/boot/guests.nix") inputs'';
+  modules = [
+    blixard.inputs.microvm.nixosModules.host
+    host
+  ];
 }
