@@ -12,16 +12,7 @@
 { version, encrypted }:
 let
   inherit (nixpkgs) lib;
-
-  blocks = import ../../offline/code-blocks.nix { inherit lib; } (
-    builtins.readFile ../../../docs/manual/applications.md
-  );
-  recipe =
-    file:
-    let
-      block = lib.findFirst (block: lib.elem file block.words) (throw "the manual has no recipe ${file}") blocks;
-    in
-    import (builtins.toFile file "{ ${lib.replaceString "example.org" "example.test" block.code} }");
+  recipe = import ../recipe.nix lib;
 
   common = {
     imports = [ ../../patient.nix ];
