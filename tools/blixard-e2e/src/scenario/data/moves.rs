@@ -21,7 +21,7 @@ pub(super) const RESTART: Scenario = Scenario {
 
 pub(super) const LIVE: Scenario = Scenario {
     name: "move_live",
-    shows: "a live move keeps every record and a TCP connection from a third host; the guest resumes after a failure in each phase",
+    shows: "a live move keeps every record and a TCP connection from a third host; the guest resumes after a failure in each phase, and restarts on another build",
     tier: Tier::Long,
     area: Area::Data,
     needs: Needs::Blixard,
@@ -251,7 +251,27 @@ fn live(context: &mut Context) -> anyhow::Result<()> {
     let acked = to.next_acked()?;
     target.shell(&signal_qemu("KILL"))?;
     Guest { host: target, name: "ledger" }.await_boot_after(0)?;
-    to.check_found(acked).map(drop)
+    to.check_found(acked)?;
+    move_to_another_build(from)
+}
+
+/// Changes the runner on a host where the guest has run, as if another builder had made it.
+const OTHER_BUILD: &str = r#"
+for runner in /nix/store/*/bin/microvm-run; do
+    path=${runner%/bin/*}
+    touch "$path/other-build"
+    references=$(nix-store --query --references "$path")
+    printf '%s\n' "$path" "" "$(echo $references | wc -w)" $references | nix-store --register-validity --reregister
+done"#;
+
+fn move_to_another_build(to: Ledger<'_>) -> anyhow::Result<()> {
+    const REASON: &str = "n3 and n2 have different builds of its closure";
+    to.host.shell(OTHER_BUILD)?;
+    expect_failure(to.client, &command(to, "--live"), 8, REASON)?;
+    await_gone(to)?;
+    let printed = to.client.shell(&format!("blixard {} 2>&1", command(to, "")))?;
+    ensure!(printed.contains("with a restart") && printed.contains(REASON), "{printed}");
+    check_writes(to).map(drop)
 }
 
 fn drain(context: &mut Context) -> anyhow::Result<()> {
