@@ -1,5 +1,8 @@
 blixard: {
-  imports = [ blixard.vmProfiles.web ];
+  imports = [
+    blixard.vmProfiles.lean
+    blixard.vmProfiles.web
+  ];
   blixard.vm.ports.http = {
     port = 80;
     domains = [ "Wiki.example.test" ];

@@ -56,6 +56,10 @@ with subtest("a guest without egress resolves only the cluster's names"):
     machine.succeed("blixard vm exec web -- getent ahostsv4 web.default.internal")
     machine.fail("blixard vm exec web -- getent ahostsv4 wiki.example.test")
 
+with subtest("a lean guest has its address and its resolver without systemd-networkd"):
+    machine.succeed("blixard vm exec web -- grep '^nameserver 10.213.0.1$' /etc/resolv.conf")
+    assert "systemd-networkd" not in machine.succeed("blixard vm exec web -- systemctl list-units --state running")
+
 with subtest("the proxy and its address outlive the daemon"):
     machine.succeed("systemctl stop blixardd")
     machine.succeed(PAGE)
