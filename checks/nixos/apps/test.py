@@ -7,8 +7,8 @@ def in_guest(script):
     return machine.succeed(f"blixard vm exec -n app -- sh -ec {shlex.quote(script)}")
 
 
-def await_problem(text):
-    machine.wait_until_succeeds(f"blixard status | grep {shlex.quote(text)}", timeout=180)
+def await_problem(text, timeout=180):
+    machine.wait_until_succeeds(f"blixard status | grep {shlex.quote(text)}", timeout=timeout)
 
 
 machine.wait_for_unit("blixardd.service")
@@ -38,8 +38,14 @@ with subtest("a failed job, a crash loop and a filling root file system take no 
     await_problem("has a problem: unit job.service is failed, unit worker.service is in a crash loop; port 81")
     machine.succeed(PAGE)
 
-with subtest("a dynamic user's directory and a home on a volume survive a restart"):
-    machine.succeed("blixard vm restart app", timeout=900)
+with subtest("a failed first boot names the last generation that has booted"):
+    in_guest("touch /var/lib/broken")
+    machine.succeed("blixard vm restart --no-wait app")
+    await_problem("in the first boot of generation 2", timeout=1200)
+    assert "generation 1 is the last that has booted" in machine.execute("blixard status")[1]
+    in_guest("rm /var/lib/broken; systemctl reset-failed; systemctl restart nginx")
+
+with subtest("a dynamic user's directory and a home on a volume have survived that restart"):
     machine.wait_until_succeeds(PAGE, timeout=600)
     assert in_guest("cat /var/lib/dynamic/boots /srv/app/boots").split() == ["boot"] * 4
     assert in_guest("cat /etc/edited") == "edited"
