@@ -258,6 +258,12 @@ def nginx_formatter() -> Files:
     return {"bin/nginxfmt": script(f"exec sed 's|^http {{|& {settings}|'")}
 
 
+def podman(output: Output) -> Files:
+    helpers = [*Path("/usr/lib/podman").iterdir(), Path("/usr/bin/conmon"), Path("/usr/bin/crun")]
+    files: Files = {f"libexec/podman/{path.name}": path.resolve() for path in helpers}
+    return files | programs("podman") | units_of(output, "podman")
+
+
 def replace_secret(output: Output) -> Files:
     """nixpkgs' own script. It needs a substitute only because its derivation has a compiler."""
     [source] = re.findall(r"/nix/store/\S+\.py", output.derivation.text("installPhase"))
@@ -306,6 +312,7 @@ RECIPES: dict[str, Recipe] = {
     "blixard-[0-9]*": mounted("blixard", "blixardd", "blixard-dev", "blixard-lease"),
     "gitea-[0-9]*": lambda output: mounted("gitea")(output) if output.name == "out" else {},
     "ntfy-sh-[0-9]*": mounted("ntfy"),
+    "podman-[0-9]*": podman,
     "replace-secret": replace_secret,
     "*-supervisor-*": fixed(supervisor),
     "python3-3*[0-9]": python,

@@ -7,6 +7,7 @@ mod hypervisors;
 mod kvm;
 mod lans;
 mod nixos_switch;
+mod podman;
 mod power_cut;
 mod real_kernel;
 mod share_data;
@@ -34,6 +35,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     adopt::SCENARIO,
     guest_switch::SCENARIO,
     guest_switch::FAULTS,
+    podman::SCENARIO,
     lans::SCENARIO,
     share_data::SCENARIO,
     share_data::ON_ZFS,
