@@ -75,9 +75,8 @@ fn failing_check_is_rolled_back_without_losing_traffic() {
 
 #[test]
 fn failing_option_of_a_check_is_rolled_back() {
-    let checked = changed(|spec| {
-        spec.health.checks = vec![serde_json::from_str(r#"{"kind": "http", "port": 80}"#).unwrap()];
-    });
+    let check = serde_json::from_str(r#"{"kind": "http", "port": 80, "path": "/"}"#).unwrap();
+    let checked = changed(|spec| spec.health.checks = vec![check]);
     let mut world = World::with(std::slice::from_ref(&checked));
     let Command::Deploy(mut deploy) = deployment(&[checked], OnFailure::RevertVm) else { panic!() };
     let options = HttpOptions { status: Some(204), ..HttpOptions::default() };
