@@ -65,6 +65,7 @@ use crate::model::ingress::Ingress;
 use crate::model::version::StateMachineVersion;
 
 pub use boot_history::BootHistory;
+pub(crate) use boot_history::FirstBoot;
 pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
 pub use deployment::{
     Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, GuardWait,

@@ -1,9 +1,9 @@
 //! Whether a generation has booted, or a running guest has only switched to it. Recorded from state machine version 12.
 
-use blixard_types::GenerationNumber;
+use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::{HealthHistory, HealthStatus, Phase, Run, Vm, VmReport};
+use super::{ClusterState, HealthHistory, HealthStatus, Phase, Run, Vm, VmReport};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -20,6 +20,36 @@ impl BootHistory {
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(super) fn is_default(&self) -> bool {
         *self == Self::Booted
+    }
+}
+
+/// The boot of a generation that has only been switched to. The numbers are those that `vm rollback` takes.
+pub(crate) struct FirstBoot<'a> {
+    /// The VM, or its group.
+    pub(crate) workload: &'a VmId,
+    pub(crate) generation: GenerationNumber,
+    pub(crate) last_booted: Option<GenerationNumber>,
+}
+
+impl ClusterState {
+    /// `None` unless the VM has begun such a boot, and has not become healthy since.
+    pub(crate) fn first_boot<'a>(&'a self, id: &'a VmId) -> Option<FirstBoot<'a>> {
+        let vm = self.vms.get(id)?;
+        let target = vm.target_generation()?;
+        let workload = self.workload_of(id);
+        // The numbers of a group's generations are those of its first replica.
+        let (_, first) = *self.members_of(workload).first()?;
+        let is_only_switched = first.target_generation().is_some_and(|generation| {
+            generation.closure == target.closure && generation.boot_history != BootHistory::Booted
+        });
+        let is_new_replica = workload != id && !vm.has_been_healthy();
+        let is_first_boot =
+            target.boot_history == BootHistory::FirstBoot || is_new_replica && is_only_switched;
+        is_first_boot.then(|| FirstBoot {
+            workload,
+            generation: first.target,
+            last_booted: first.last_booted(),
+        })
     }
 }
 

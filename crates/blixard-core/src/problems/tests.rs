@@ -15,14 +15,24 @@ use crate::model::version::StateMachineVersion;
 use crate::model::{CRASH_LOOP_MS, HealthStatus, StaleEvaluation};
 
 impl Cluster {
-    fn observed(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<String> {
+    fn found(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<notify::Problem> {
         let waiting = crate::scheduler::plan(&self.state, self.at).waiting;
         let view =
             ClusterView { state: &self.state, grants: &Grants::admin(), observed, waiting, now: self.at };
         let manual = include_str!("../../../../docs/manual/troubleshooting.md");
         assert!(manual.contains(&format!("| `{}` |", kind.name())), "undocumented: {kind:?}");
         let findings = derive(&view, measured).findings(&self.state).into_iter();
-        findings.filter(|(topic, _)| topic.kind == kind).filter_map(|(_, own)| Some(own?.summary)).collect()
+        findings.filter(|(topic, _)| topic.kind == kind).filter_map(|(_, problem)| problem).collect()
+    }
+
+    fn observed(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<String> {
+        self.found(kind, observed, measured).into_iter().map(|problem| problem.summary).collect()
+    }
+
+    /// The commands that the problems suggest.
+    pub(crate) fn hints(&self, kind: Kind) -> Vec<String> {
+        let found = self.found(kind, &Observation::default(), &[].into());
+        found.into_iter().map(|problem| problem.command).collect()
     }
 
     /// The sentences that a receiver gets.

@@ -3,7 +3,7 @@
 use super::{
     ClusterView, FAILURE_SHOWN_MS, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost,
 };
-use crate::model::{BootHistory, CRASH_LOOP_COUNT, CRASH_LOOP_MS, Run, RunResult, Unplaced};
+use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, FirstBoot, Run, RunResult, Unplaced};
 use crate::status::vm::VmStatus;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
@@ -50,15 +50,16 @@ fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow
     };
     let mut summary = summary.to_owned();
     let mut command = format!("vm {verb} {id}");
-    let is_first_boot =
-        vm.target_generation().is_some_and(|target| target.boot_history == BootHistory::FirstBoot);
     let has_host_failed = matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } });
-    if is_first_boot && !has_host_failed && matches!(status, VmStatus::Failed | VmStatus::Unhealthy) {
-        summary =
-            format!("{summary} in the first boot of generation {}, to which it had only switched", vm.target);
-        if let Some(booted) = vm.last_booted() {
+    let has_failed = !has_host_failed && matches!(status, VmStatus::Failed | VmStatus::Unhealthy);
+    if has_failed && let Some(FirstBoot { workload, generation, last_booted }) = state.first_boot(id) {
+        let subject = if workload == id { "it" } else { "its group" };
+        summary = format!(
+            "{summary} in the first boot of generation {generation}, to which {subject} had only switched"
+        );
+        if let Some(booted) = last_booted {
             summary = format!("{summary} (generation {booted} is the last that has booted)");
-            command = format!("vm rollback {id} {booted}");
+            command = format!("vm rollback {workload} {booted}");
         }
     }
     let own = (status != VmStatus::Healthy).then(|| view.reason(row));

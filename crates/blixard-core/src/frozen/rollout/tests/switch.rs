@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::deploy::switch_gaps;
+use crate::model::notification::TopicKind;
 
 fn switching(runner: &'static str, replicas: Option<u32>) -> Attribute {
     let mut attribute = web(runner, |rollout| rollout.replicas = replicas);
@@ -93,17 +94,17 @@ fn gaps_are_sought_once_for_a_group_and_not_for_a_restart() {
 
 impl World {
     /// The guest reboots from inside, and then has this health.
-    fn reboot(&mut self, health: HealthStatus) {
-        let host = self.host("web");
-        let epoch = self.cluster.vm("web").current_epoch().0;
-        let generation = self.cluster.vm("web").target.0;
+    fn reboot(&mut self, name: &str, health: HealthStatus) {
+        let host = self.host(name);
+        let epoch = self.cluster.vm(name).current_epoch().0;
+        let generation = self.cluster.vm(name).target.0;
         for health in [HealthStatus::Pending, health] {
-            self.cluster.ok(report(host, "web", epoch, running(generation, health)));
+            self.cluster.ok(report(host, name, epoch, running(generation, health)));
         }
     }
 
     fn problem(&self) -> String {
-        self.cluster.problems(crate::model::notification::TopicKind::Vm).concat()
+        self.cluster.problems(TopicKind::Vm).concat()
     }
 }
 
@@ -121,10 +122,24 @@ fn failed_first_boot_names_the_last_booted_generation() {
         world.deploy(&[next]);
         world.pass(5000);
     }
-    world.reboot(unhealthy());
+    world.reboot("web", unhealthy());
     let problem = world.problem();
     assert!(problem.contains("in the first boot of generation 13"), "{problem}");
     assert!(problem.contains("generation 1 is the last that has booted"), "{problem}");
+}
+
+#[test]
+fn failed_first_boot_of_a_replica_rolls_its_group_back() {
+    let mut world = World::with(&[switching("a", Some(3))]);
+    world.deploy(&[switching("b", Some(3))]);
+    world.pass(60_000);
+    world.command(RolloutCommand::Scale { group: vm("web"), replicas: 4 }).unwrap();
+    world.pass(500);
+    // The new replica has no earlier generation.
+    for replica in ["web-1", "web-3"] {
+        world.reboot(replica, unhealthy());
+    }
+    assert_eq!(world.cluster.hints(TopicKind::Vm), ["blixard vm rollback default/web 1"; 2]);
 }
 
 #[test]
@@ -136,7 +151,7 @@ fn change_of_settings_does_not_count_as_a_boot() {
     next.3.min_healthy_ms = Some(1);
     world.deploy(&[next]);
     world.pass(5000);
-    world.reboot(unhealthy());
+    world.reboot("web", unhealthy());
     let problem = world.problem();
     assert!(problem.contains("in the first boot of generation 3"), "{problem}");
     assert!(problem.contains("generation 1 is the last that has booted"), "{problem}");
@@ -147,8 +162,8 @@ fn generation_that_has_booted_once_is_an_ordinary_problem() {
     let mut world = World::with(&[switching("a", None)]);
     world.deploy(&[switching("b", None)]);
     world.pass(5000);
-    world.reboot(HealthStatus::Healthy);
-    world.reboot(unhealthy());
+    world.reboot("web", HealthStatus::Healthy);
+    world.reboot("web", unhealthy());
     let problem = world.problem();
     assert!(problem.contains("is unhealthy: broken"), "{problem}");
 }
