@@ -160,7 +160,9 @@ impl Assessor {
         let round = match &evidence.round {
             Round::UnitFailed(_) if is_tolerant => Round::Passed,
             // The next run may succeed before the health deadline, as that of a container's health check does.
-            Round::UnitFailed(units) if self.is_retried_in_time(evidence) => Round::Failed(units.clone()),
+            Round::UnitFailed(units) if self.is_retried_in_time(evidence) => {
+                Round::Failed(format!("{units}; waiting for a timer to retry"))
+            }
             // A service that never becomes active can keep the guest from finishing its boot.
             Round::Failed(own) if !crashes.is_empty() && failed_units::named_in(own).is_empty() => {
                 Round::Failed(format!("{own}; {reason}"))

@@ -117,7 +117,7 @@ fn unit_that_a_timer_retries_has_until_the_deadline() {
     let mut guest = Guest::booting(&[]);
     assert_eq!(guest.job_failed().at(10), Round::UnitFailed("job.service".to_owned()));
     guest.facts.retry_in_ms = Some(1000);
-    assert_eq!(guest.at(11), failed("job.service"));
+    assert_eq!(guest.at(11), failed("job.service; waiting for a timer to retry"));
     guest.facts.retry_in_ms = Some(DEADLINE_S * 1000);
     assert_eq!(guest.at(12), Round::UnitFailed("job.service".to_owned()), "that retry is too late");
 }
