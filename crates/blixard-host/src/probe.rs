@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most bytes of a response that a check reads.
-const HEAD_MAX_BYTES: u64 = 8192;
+const HEAD_MAX_BYTES: u64 = 64 * 1024;
 
 /// Runs the TCP and HTTP health checks of VMs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -158,7 +158,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_redirect_to_https_is_noted() {
+        let late_location =
+            format!("301 Moved\r\nSet-Cookie: {}\r\nLocation: https://a.test/", "a".repeat(12_000));
         let cases = [
+            (late_location.as_str(), CheckPass::RedirectedToHttps),
             ("301 Moved\r\nDate: now\r\nLOCATION:  HTTPS://a.test/", CheckPass::RedirectedToHttps),
             ("302 Found\r\nLocation: /login", CheckPass::Answered),
             ("302 Found\r\n\r\nLocation: https://a.test/", CheckPass::Answered),
