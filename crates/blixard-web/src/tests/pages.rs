@@ -409,3 +409,12 @@ async fn role_in_another_tenant_offers_nothing() {
         }
     }
 }
+
+#[tokio::test]
+async fn health_check_shows_its_options() {
+    let mut client = Client::signed_in().await;
+    let spec = r#"{"health": {"checks": [{"kind": "tcp"}, {"kind": "http", "port": 80}]}}"#;
+    let check_options = r#"{"1": {"status": 401}}"#;
+    client.api.returns("VmService/Get", &message!(Vm { vm: "a/b", spec, check_options }));
+    client.shows("/vms/a/b", "http 80 (expects status 401)").await;
+}

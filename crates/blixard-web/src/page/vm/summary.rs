@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use blixard_api::v1::{Allocation, UsageHistoryRequest};
 use blixard_model::codec::decode_spec;
 use blixard_model::codec::labels::is_reserved;
+use blixard_model::definition::CheckOptions;
 use blixard_view::{mebibytes, short_commit, size};
 use maud::{Markup, html};
 
@@ -111,13 +112,15 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
 
 fn health_checks(page: &VmPage) -> Markup {
     let checks = page.spec("/health/checks").as_array().map(Vec::as_slice).unwrap_or_default();
+    let options: CheckOptions = serde_json::from_str(&page.vm.check_options).unwrap_or_default();
     html! {
         @if page.has_agent() { div { "guest agent" } } @else if checks.is_empty() { "process only" }
-        @for check in checks {
+        @for (position, check) in checks.iter().enumerate() {
             div {
                 @for value in ["kind", "port", "path"].iter().filter_map(|key| check.get(key)) {
                     (value.as_str().map_or_else(|| value.to_string(), str::to_owned)) " "
                 }
+                @if let Some(options) = options.get(&position) { "(" (options) ")" }
             }
         }
     }
