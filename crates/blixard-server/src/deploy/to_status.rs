@@ -57,7 +57,7 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
         ),
         DeployError::MissingSecrets(missing) => with_hint(
             Status::failed_precondition(format!("{text}\n{}", listed(missing.iter()).join("\n"))),
-            "run `blixard secret set SECRET < FILE` for each",
+            "run `blixard secret set SECRET < FILE` for each; if another VM has one in `generatedSecrets`, deploy that VM too",
         ),
         DeployError::StoreShare { .. } => hinted(
             Code::InvalidArgument,

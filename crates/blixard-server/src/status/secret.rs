@@ -21,9 +21,10 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
         SecretRejection::Unknown { .. } => {
             with_hint(Status::not_found(text), "run `blixard secret list` to see the secrets")
         }
-        SecretRejection::Missing { id, .. } | SecretRejection::NoPrevious { id } => {
-            precondition(&format!("run `blixard secret set {id} < FILE`"))
-        }
+        SecretRejection::Missing { id, .. } => precondition(&format!(
+            "run `blixard secret set {id} < FILE`; if another VM has it in `generatedSecrets`, deploy that VM too"
+        )),
+        SecretRejection::NoPrevious { id } => precondition(&format!("run `blixard secret set {id} < FILE`")),
         SecretRejection::EarlierData { id, .. } | SecretRejection::NewerThanData { id, .. } => {
             precondition(&format!(
                 "set the earlier value with `blixard secret set {id} < FILE`; if the data does not depend on it, set any value"
