@@ -30,8 +30,10 @@ const SELECTION: &str = "BLIXARD_NIX_CHECKS";
 /// The name of `nix flake check` in the selection. The other names are those of the groups.
 const FLAKE: &str = "flake";
 
-/// The number of processes that share the cases.
+/// The number of processes that evaluate cases at the same time.
 const EVALUATORS: usize = 2;
+/// A process retains memory from each case.
+const CASES_PER_PROCESS: usize = 60;
 /// Timeout of one Nix process, on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_hours(1);
 /// Makes a Nix process that retains too many systems fail before it exhausts the machine's memory.
@@ -86,7 +88,11 @@ fn evaluate_all<'a>(host: &Host, cases: &'a [Case]) -> anyhow::Result<Vec<(&'a C
     let evaluate_share = |first| {
         let share: Vec<&Case> = cases.iter().skip(first).step_by(EVALUATORS).collect();
         let expressions: Vec<String> = share.iter().map(|case| case.expression()).collect();
-        Ok(share.into_iter().zip(repl::evaluate(host, &expressions)?).collect::<Vec<_>>())
+        let mut evaluations = Vec::new();
+        for batch in expressions.chunks(CASES_PER_PROCESS) {
+            evaluations.extend(repl::evaluate(host, batch)?);
+        }
+        Ok(share.into_iter().zip(evaluations).collect::<Vec<_>>())
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> =
