@@ -14,7 +14,13 @@ let
   config = {
     architecture = "amd64";
     os = "linux";
-    config.Cmd = shell "echo ${name} >>/data/index.html; exec /busybox httpd -f -h /data";
+    # The server waits for the first check's end. Otherwise the VM may be healthy before that check has failed.
+    config.Cmd = shell ''
+      echo ${name} >>/data/index.html
+      until test -e /checked; do /busybox sleep 1; done
+      /busybox sleep 10
+      exec /busybox httpd -f -h /data
+    '';
     config.StopSignal = "SIGKILL";
     config.Healthcheck = {
       # The first run fails, as for an application that does not listen yet.

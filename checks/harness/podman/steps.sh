@@ -16,7 +16,7 @@ deploy() {
     is "$2" curl --silent --show-error --max-time 120 --connect-to ::127.0.0.1: app.example.test
     # The check has failed once, and its timer has repeated it.
     has "Failed with result" blixard vm exec -n app -- journalctl --unit '[0-9a-f]*-[0-9a-f]*.service'
-    is healthy blixard vm exec -n app -- podman inspect --format '{{.State.Health.Status}}' app
+    soon is healthy blixard vm exec -n app -- podman inspect --format '{{.State.Health.Status}}' app
 }
 
 update() {
