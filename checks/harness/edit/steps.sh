@@ -47,7 +47,7 @@ names_its_gaps() {
 settings() {
     blixard vm exec -n app -- bash -c '
         cat /run/{restarted,post-boot} /srv/{replaced,linked} /etc/edited.conf /proc/sys/vm/{swappiness,vfs_cache_pressure}
-        grep -E "^(alice|bob):" /etc/shadow | cut -d : -f 1,2
+        grep -E "^(alice|bob):" /etc/shadow | cut -d : -f 1,2 | sort
         stat -c %U /run/blixard-secrets/token
         ss -Hltn | grep -oE ":700." | sort -u
         systemctl is-active reader
