@@ -40,6 +40,7 @@ with subtest("a path has its own port and sign-in, and its requests are logged")
     assert "x-frame-options: DENY" in machine.succeed(CURL)
     assert "has not admitted" in machine.succeed(f"{CURL}/private")
     assert machine.succeed(f"{CURL}/private/ping?secret").endswith("private")
+    assert "has not admitted" not in machine.succeed(f"{CURL}/private/ping/100%25%20done...txt")
     assert "/private/ping 200" in machine.succeed("blixard ingress logs wiki.example.test")
 
 with subtest("a guard covers only its paths, and a rollback brings it back"):

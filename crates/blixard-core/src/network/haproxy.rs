@@ -7,6 +7,7 @@ mod backends;
 mod frontends;
 pub mod log;
 mod scope;
+mod traversal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;

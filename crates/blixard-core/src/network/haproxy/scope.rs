@@ -3,15 +3,16 @@
 
 use std::fmt::Write as _;
 
-use blixard_model::path_set::PathSet;
+use blixard_model::path_set::{PathSet, is_below};
 
+use super::traversal;
 use crate::model::ingress::Guard;
 
 pub(super) const ADMITTED: &str = "{ var(txn.admitted) -m found }";
 const ADMIT: &str = "  http-request set-var(txn.admitted) bool(1)";
 const RESET: &str = "  http-request unset-var(txn.admitted)";
 
-/// A path that some server may decode to another one is never an exception.
+/// A path that some server may decode to another one. It is guarded if a guarded path shares its exempt prefix.
 const AMBIGUOUS: &str = r"{ path_reg -i '[^!-~]|[\\;]|[.][.]|%(?![2-9a-f][0-9a-f])|%(25|2e|2f|3b|5c|c0|c1|e0%80|f0%80|e2%80%a[456]|ef%b[89c])' }";
 
 /// A character outside ASCII that case folding or Unicode normalisation may turn into letters, or drop: spaces and
@@ -34,7 +35,7 @@ pub(super) fn exemptions(guard: &Guard, index: usize) -> String {
         rules.push(if is_guarded {
             format!("{RESET} if {{ path_reg -i '{}' }}", spellings(prefix))
         } else {
-            format!("{ADMIT} if {{ path,concat(/) -m beg {prefix}/ }} !{AMBIGUOUS}")
+            format!("{ADMIT} if {{ path,concat(/) -m beg {prefix}/ }} {}", stays_exempt(&guard.paths, prefix))
         });
     }
     for domain in &guard.domains {
@@ -48,6 +49,12 @@ pub(super) fn exemptions(guard: &Guard, index: usize) -> String {
         rules.push(format!("{ADMIT} unless domain{index}"));
     }
     rules.join("\n") + "\n"
+}
+
+/// The condition under which a path that begins with an exempt prefix cannot mean a guarded one.
+fn stays_exempt(paths: &PathSet, prefix: &str) -> String {
+    let has_guarded_part = paths.entries().any(|(path, is_guarded)| is_guarded && is_below(path, prefix));
+    if has_guarded_part { format!("!{AMBIGUOUS}") } else { traversal::stays_below_prefix() }
 }
 
 /// A pattern for a prefix in any case and encoding, with repeated slashes, with dots or spaces around its segments, or with

@@ -109,6 +109,19 @@ check_client() {
     is '' grep private pages
 }
 
+exception_covers_file_names() {
+    local name
+    for name in Acme%20Inc..pdf For%20All... ...And%20Justice 100%25%20done.txt a%3Bb.csv 'a;b' g%2Fp file%2520name.pdf \
+        Wait%20%E2%80%A6%20what %E7%AD%89%E2%80%A6%E2%80%A6 %E5%A0%B1%EF%BC%8850%EF%BC%85%EF%BC%89.pdf; do
+        is private get "/admin/ping/$name"
+    done
+    for name in ... ..%20/x .%20./x %20../x '..;/x' ..%3f a%5c..%5c.. a%252f..%252f.. %252e%252e/x %25%32%65%25%32%65/x %u002e%u002e/x \
+        %c0%ae%c0%ae/x %25c0%25ae%25c0%25ae/x .%2509./x ..%c3/x %ff../x .%E2%80%8B./x %E2%80%A5/x %EF%BC%8E%EF%BC%8E/x \
+        a%EF%BC%8F..%EF%BC%8F.. %EF%BC%852e%EF%BC%852e/x; do
+        lacks private get "/admin/ping/$name"
+    done
+}
+
 guarded_paths() {
     promote=auto
     flake wiki private 'auth = { vm = "sso"; path = "/"; only = [ "/admin" "/my/keys" "/'"$(printf %0199d 0)"'" ]; except = [ "/admin/ping" ]; };
@@ -121,6 +134,7 @@ guarded_paths() {
         /adm%C4%B1n /%EF%BD%81dmin /%u0061dmin /my//keys /my./keys /my/%E2%84%AAeys admin http://wiki.test/admin /metrics /Metrics/ //metrics; do
         lacks private get "$path"
     done
+    exception_covers_file_names
     is private signed_in /admin
     has 403 signed_in /metrics
     # The earlier generation guards every path itself, so nothing is kept.
