@@ -30,33 +30,43 @@ pub(crate) async fn routes(table: &str) -> Result<Vec<Ipv4Net>, HostNetworkError
 }
 
 fn parse_routes(json: &str) -> Vec<Ipv4Net> {
-    let route = |route: &Value| {
+    let routes: Vec<Value> = serde_json::from_str(json).unwrap_or_default();
+    foreign_targets(&routes)
+}
+
+/// A route's gateway and source count as routes to single addresses, because the host cannot do without them.
+pub(crate) fn foreign_targets(routes: &[Value]) -> Vec<Ipv4Net> {
+    let is_foreign = |route: &&Value| {
         let link = text(route, "dev");
-        let target =
-            route.get("dst")?.as_str().filter(|_| link != TUNNEL_LINK && !link.starts_with(LINK_PREFIX))?;
-        target.parse().ok().or_else(|| target.parse::<Ipv4Addr>().ok().map(Ipv4Net::from))
+        link != TUNNEL_LINK && !link.starts_with(LINK_PREFIX)
     };
-    let all: Vec<Value> = serde_json::from_str(json).unwrap_or_default();
-    all.iter().filter_map(route).filter(|net| net.prefix_len() >= 8).collect()
+    let parse =
+        |target: &str| target.parse().ok().or_else(|| target.parse::<Ipv4Addr>().ok().map(Ipv4Net::from));
+    let targets = routes
+        .iter()
+        .filter(is_foreign)
+        .flat_map(|route| ["dst", "gateway", "prefsrc"].map(|key| text(route, key)));
+    targets.filter_map(parse).filter(|net| net.prefix_len() >= 8).collect()
 }
 
 /// Only the main table counts. The routing rule for the range overrides other tables, which [`problems`] reports.
 pub(crate) async fn check_range(range: AddressRange) -> Result<(), HostNetworkError> {
-    overlap(range, routes("main").await?).map_or(Ok(()), |text| Err(HostNetworkError(text)))
+    check_overlap(range, &routes("main").await?)
 }
 
-fn overlap(range: AddressRange, routes: Vec<Ipv4Net>) -> Option<String> {
-    let route = routes.into_iter().find(|route| range.overlaps(*route))?;
-    Some(format!(
-        "the cluster's range {range} overlaps this host's route {route}: stop the VMs that have an address, and \
-         choose another range with `blixard cluster network enable --range CIDR`"
-    ))
+/// A route that is wider than the range does no harm, because those of the cluster network are more specific.
+pub(crate) fn check_overlap(range: AddressRange, routes: &[Ipv4Net]) -> Result<(), HostNetworkError> {
+    let Some(route) = routes.iter().find(|route| range.net().contains(*route)) else { return Ok(()) };
+    Err(HostNetworkError(format!(
+        "the cluster's range {range} overlaps this host's route {route}: remove the route, or stop the VMs that have an \
+         address and choose another range with `blixard cluster network enable --range CIDR`"
+    )))
 }
 
 pub(crate) async fn problems(map: &NetworkMap) -> Vec<String> {
     let routes = routes("all").await.unwrap_or_default();
     let mut problems = dropping_chains(&run("nft -json list ruleset", "").await.unwrap_or_default());
-    problems.extend(map.range.and_then(|range| overlap(range, routes)));
+    problems.extend(map.range.and_then(|range| check_overlap(range, &routes).err()).map(|error| error.0));
     problems
 }
 
@@ -141,5 +151,15 @@ mod tests {
         let json = r#"[{"dst":"default"},{"dst":"0.0.0.0/1"},{"dst":"10.0.0.0/8","dev":"eno1"},{"dst":"192.0.2.7"},
             {"dst":"10.213.0.0/16","dev":"blixard-wg"},{"dst":"10.213.0.2","dev":"bx0ad50002"}]"#;
         assert_eq!(format!("{:?}", parse_routes(json)), "[10.0.0.0/8, 192.0.2.7/32]");
+    }
+
+    #[test]
+    fn wider_route_overlaps_only_with_an_address_in_the_range() {
+        let overlaps =
+            |route: &str| check_overlap(AddressRange::DEFAULT, &parse_routes(&format!("[{route}]"))).is_err();
+        assert!(!overlaps(r#"{"dst":"10.0.0.0/8","gateway":"10.0.0.1"}"#));
+        assert!(overlaps(r#"{"dst":"10.0.0.0/8","prefsrc":"10.213.4.4"}"#));
+        assert!(overlaps(r#"{"dst":"default","gateway":"10.213.0.1"}"#));
+        assert!(overlaps(r#"{"dst":"10.213.0.0/16"}"#));
     }
 }
