@@ -11,6 +11,13 @@ with subtest("a guest without an address passes a check of its port"):
 with subtest("the published port answers on the host"):
     machine.wait_until_succeeds("curl --fail localhost:8080 | grep -i 'it works'", timeout=60)
 
+with subtest("only a route inside the cluster's range is a problem"):
+    machine.succeed("ip route add 10.0.0.0/8 dev lan0 && ip route add 10.213.200.0/24 dev lan0")
+    machine.wait_until_succeeds("blixard status | grep 'network problem.*route 10.213.200.0/24'", timeout=60)
+    machine.succeed("ip route delete 10.213.200.0/24")
+    machine.wait_until_succeeds("blixard network check", timeout=60)
+    machine.succeed("ip route delete 10.0.0.0/8")
+
 with subtest("the guest resolves its own name"):
     machine.wait_until_succeeds("blixard vm exec web -- ping -c 1 web.default.internal", timeout=60)
 

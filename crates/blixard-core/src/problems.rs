@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use blixard_types::text::count;
 use blixard_types::{TenantName, VmId};
 
-pub use self::view::{ClusterView, Measurements, NodeSpace, Observation, Space, VmRow, is_lost};
+pub use self::view::{ClusterView, Measurements, NodeMeasurement, Observation, Space, VmRow, is_lost};
 use crate::model::exit::split_console;
 use crate::model::notification::Topic;
 pub use crate::model::notification::TopicKind as Kind;
@@ -132,6 +132,7 @@ pub struct Problems {
 pub fn derive(view: &ClusterView<'_>, measured: &Measurements) -> Problems {
     let mut found = Problems::default();
     nodes::find(view, &mut found);
+    nodes::host_networks(view, measured, &mut found);
     disks::find(view, measured, &mut found);
     deployments::find(view, &mut found);
     data::find(view, &mut found);
@@ -173,7 +174,10 @@ impl Problems {
             let Problem { episode, command, hold_ms, .. } = first;
             all.insert(topic, Some(notify::Problem { episode, summary, command, hold_ms }));
         }
-        all.retain(|topic, _| topic.kind <= Kind::Vm || state.has(Feature::Problems));
+        all.retain(|topic, _| match topic.kind {
+            Kind::Network => state.has(Feature::NetworkProblems),
+            kind => kind <= Kind::Vm || state.has(Feature::Problems),
+        });
         all
     }
 }

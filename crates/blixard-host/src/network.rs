@@ -5,6 +5,7 @@
 
 mod ingress;
 mod requests;
+mod streak;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +21,7 @@ use blixard_core::fencing::assignment::Attachment;
 use blixard_core::model::NodeReport;
 use blixard_core::network::map::{NetworkMap, OutboundLimit};
 use blixard_core::network::report::ReportBudget;
-use blixard_core::ports::host_network::{HostNetwork, HostNetworkError};
+use blixard_core::ports::host_network::{HostNetwork, HostNetworkError, NetworkHealth};
 use blixard_core::ports::ingress::Proxy;
 use blixard_types::network::GUEST_MTU;
 use blixard_types::{NodeId, Spec, VmId, chain};
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
+use self::streak::Streak;
 use crate::ServerAccess;
 use crate::server_stream::{MESSAGE_BYTES_MAX, REVOKED};
 
@@ -50,6 +52,7 @@ const ROUTES_TIMEOUT: Duration = Duration::from_secs(1);
 struct Applied {
     map: Arc<NetworkMap>,
     error: Option<HostNetworkError>,
+    streak: Streak,
 }
 
 /// The host's part of the cluster network. The default has none, and lets every VM start.
@@ -133,13 +136,26 @@ impl ClusterNetwork {
     }
 }
 
+impl NetworkHealth for ClusterNetwork {
+    fn lasting_problems(&self) -> Vec<String> {
+        let Some(shared) = &self.0 else { return Vec::new() };
+        shared.applied.borrow().streak.lasting_problems().to_vec()
+    }
+}
+
 impl Shared {
     async fn apply(&self, mut wanted: watch::Receiver<Option<NetworkMap>>) {
         loop {
             let map = wanted.borrow_and_update().clone();
             if let Some(map) = map {
                 let error = self.kernel.apply(&map).await.err();
-                let before = self.applied.send_replace(Applied { map: Arc::new(map), error: error.clone() });
+                let problems = match &error {
+                    Some(error) => vec![error.to_string()],
+                    None => self.kernel.problems().await,
+                };
+                let streak = self.applied.borrow().streak.with(problems);
+                let before =
+                    self.applied.send_replace(Applied { map: Arc::new(map), error: error.clone(), streak });
                 if let Some(error) = error.filter(|error| before.error.as_ref() != Some(error)) {
                     tracing::error!(%error, "cannot configure the cluster network; retrying");
                 }
@@ -290,7 +306,7 @@ impl HostNetworkService for ClusterNetwork {
         request: Request<InspectNetworkRequest>,
     ) -> Result<Response<InspectNetworkResponse>, Status> {
         let shared = self.0.as_ref().ok_or_else(|| Status::failed_precondition("this node is not a host"))?;
-        let Applied { map, error } = shared.applied.borrow().clone();
+        let Applied { map, error, .. } = shared.applied.borrow().clone();
         let found = shared.kernel.inspect(&map, request.get_ref().probe).await;
         let serving = shared.serving.borrow().clone();
         let of_proxy = serving.as_ref().and_then(|serving| serving.report.problem.clone());

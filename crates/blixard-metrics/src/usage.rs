@@ -13,6 +13,7 @@ use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, Hos
 use blixard_api::v1::{
     DiskUsage, HostUsageRequest, HostUsageResponse, PlaceUsage, UsageHistory, UsageHistoryRequest,
 };
+use blixard_core::ports::host_network::NetworkHealth;
 use blixard_core::ports::meter::{GuestMeter, Meter, Space};
 use blixard_core::ports::places::{self, Places};
 use blixard_core::ports::{BoxFuture, Clock};
@@ -40,6 +41,7 @@ pub struct UsageMonitor {
     /// The directories whose free space is reported.
     directories: Vec<String>,
     places: OnceLock<Arc<dyn Places>>,
+    network: OnceLock<Arc<dyn NetworkHealth>>,
     units: Arc<MeteredUnits>,
     clock: Arc<dyn Clock>,
     latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
@@ -49,7 +51,16 @@ pub struct UsageMonitor {
 impl UsageMonitor {
     pub fn new(meter: Arc<dyn Meter>, units: Arc<MeteredUnits>, clock: Arc<dyn Clock>) -> Self {
         let (latest, history) = Default::default();
-        Self { meter, directories: Vec::new(), places: OnceLock::new(), units, clock, latest, history }
+        Self {
+            meter,
+            directories: Vec::new(),
+            places: OnceLock::new(),
+            network: OnceLock::new(),
+            units,
+            clock,
+            latest,
+            history,
+        }
     }
 
     #[must_use]
@@ -85,6 +96,11 @@ impl UsageMonitor {
     /// Adds the file systems of a host's volumes at absolute paths.
     pub fn add_places(&self, places: Arc<dyn Places>) {
         self.places.get_or_init(|| places);
+    }
+
+    /// Adds the problems of a host's network.
+    pub fn add_network(&self, network: Arc<dyn NetworkHealth>) {
+        self.network.get_or_init(|| network);
     }
 
     /// Adds the figures that a host's guests report.
@@ -132,6 +148,11 @@ impl UsageMonitor {
         let response = HostUsageResponse {
             disks: self.disks().await,
             places: self.places().await,
+            network_problems: self
+                .network
+                .get()
+                .map(|network| network.lasting_problems())
+                .unwrap_or_default(),
             ..Interval { from: &from, to: &to }.response()
         };
         *latest = Some((to, response.clone()));

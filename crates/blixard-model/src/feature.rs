@@ -147,6 +147,7 @@ features! {
         CheckOptions: "`headers` and `status` in a health check",
         BootHistory: "recording which generations have booted",
         ComparedClosures: "comparing the closures of both hosts before a live move",
+        NetworkProblems: "notifications of a host's network problems",
     }
 }
 

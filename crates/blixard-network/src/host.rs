@@ -236,6 +236,10 @@ impl HostNetwork for LinuxNetwork {
         })
     }
 
+    fn problems(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async { self.applied.lock().await.problems.clone() })
+    }
+
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
         Box::pin(async { self.applied.lock().await.report.clone() })
     }
@@ -258,7 +262,9 @@ impl HostNetwork for LinuxNetwork {
                     ));
                 }
                 drop(applied);
-                found.problems.extend(inspect::problems(map).await);
+                let mut further = inspect::problems(map).await;
+                further.retain(|problem| !found.problems.contains(problem));
+                found.problems.extend(further);
                 found.peers = inspect::peers(map, self.settings.node).await;
             }
             found

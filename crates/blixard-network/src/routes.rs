@@ -14,7 +14,7 @@ use blixard_types::network::{AddressRange, GUEST_MTU};
 use serde_json::Value;
 
 use crate::command::run;
-use crate::interfaces;
+use crate::{inspect, interfaces};
 
 /// Marks Blixard's routing rule. The Debian package's `prerm` has the same number.
 const RULE_PROTOCOL: &str = "213";
@@ -33,6 +33,7 @@ struct LinkRoutes {
     ipv6: String,
 }
 
+/// Also fails if another program has added a route into the range.
 pub(crate) async fn apply(
     map: &NetworkMap,
     node: NodeId,
@@ -59,7 +60,7 @@ pub(crate) async fn apply(
     if !commands.is_empty() {
         run("ip -force -batch -", &commands).await?;
     }
-    Ok(())
+    inspect::check_overlap(range, &inspect::foreign_targets(&routes))
 }
 
 pub(crate) async fn remove() {

@@ -1,4 +1,4 @@
-//! Gathers what [`blixard_core::problems`] needs: this server's copy of the state, probes of the other nodes, and their disks.
+//! Gathers what [`blixard_core::problems`] needs: this server's copy of the state, probes of the other nodes, and their measurements.
 //! Nothing here needs a quorum.
 
 pub(crate) mod liveness;
@@ -11,7 +11,7 @@ use blixard_api::v1::HostUsageRequest;
 use blixard_core::model::access::Grants;
 use blixard_core::ports::meter::{self, Inodes};
 use blixard_core::ports::places::PlaceUsage;
-use blixard_core::problems::{ClusterView, Measurements, NodeSpace, Space, is_lost};
+use blixard_core::problems::{ClusterView, Measurements, NodeMeasurement, Space, is_lost};
 use blixard_core::scheduler::Planner;
 use blixard_types::NodeId;
 use futures_util::{StreamExt as _, stream};
@@ -81,7 +81,7 @@ impl Monitor {
             up.map(|(id, _)| *id).collect()
         });
         let responses =
-            stream::iter(nodes).map(|node| self.space_of(node)).buffer_unordered(CONCURRENT_HOSTS);
+            stream::iter(nodes).map(|node| self.measure_node(node)).buffer_unordered(CONCURRENT_HOSTS);
         let all = responses
             .take_until(sleep(self.server.peers.timeout(MEASURE_TIMEOUT)))
             .filter_map(std::future::ready)
@@ -90,7 +90,7 @@ impl Monitor {
         Arc::clone(&measured.insert((Instant::now(), Arc::new(all))).1)
     }
 
-    async fn space_of(&self, node: NodeId) -> Option<(NodeId, NodeSpace)> {
+    async fn measure_node(&self, node: NodeId) -> Option<(NodeId, NodeMeasurement)> {
         let usage =
             self.hosts.monitoring_of(node).await.ok()?.usage(HostUsageRequest {}).await.ok()?.into_inner();
         let disks = usage.disks.into_iter().map(|disk| Space {
@@ -116,7 +116,12 @@ impl Monitor {
         });
         Some((
             node,
-            NodeSpace { disks: disks.collect(), volumes: volumes.collect(), places: places.collect() },
+            NodeMeasurement {
+                disks: disks.collect(),
+                volumes: volumes.collect(),
+                places: places.collect(),
+                network_problems: usage.network_problems,
+            },
         ))
     }
 }

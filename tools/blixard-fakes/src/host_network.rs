@@ -77,6 +77,10 @@ impl HostNetwork for FakeHostNetwork {
         })
     }
 
+    fn problems(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(ready(Vec::new()))
+    }
+
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
         let state = self.state();
         Box::pin(ready(state.map.and(state.report)))

@@ -92,6 +92,8 @@ pub enum TopicKind {
     CrashLoop,
     BackupCheck,
     Verification,
+    /// Stored only from state machine version 12.
+    Network,
 }
 
 impl TopicKind {

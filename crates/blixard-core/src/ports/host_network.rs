@@ -38,14 +38,23 @@ pub trait HostNetwork: Send + Sync + 'static {
     fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>>;
 
     /// Makes the host match `map`, and repairs what was changed since the last call. Fails if local VMs would not be
-    /// isolated. Other problems are retried by the next call, and reported by [`Self::inspect`].
+    /// isolated. Other problems are retried by the next call, and reported by [`Self::problems`].
     fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>>;
+
+    /// The problems that the last successful call of [`Self::apply`] has left.
+    fn problems(&self) -> BoxFuture<'_, Vec<String>>;
 
     /// The host's addresses and port conflicts at the last call of [`Self::apply`]. `None` while no VM has an address.
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>>;
 
     /// Looks for problems. With `probe`, also tests the tunnel to every other host.
     fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection>;
+}
+
+/// Tells the monitoring what is wrong with a host's network, without examining the host again.
+pub trait NetworkHealth: Send + Sync + 'static {
+    /// The problems that several attempts have not repaired, each with its fix if one is known.
+    fn lasting_problems(&self) -> Vec<String>;
 }
 
 /// What a network service may do.

@@ -4,8 +4,12 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use blixard_types::NodeId;
+use blixard_types::text::one_line;
 
-use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, is_lost};
+use super::{
+    ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Measurements, Problem, Problems, Severity, Subject,
+    is_lost,
+};
 use crate::model::{Eligibility, Node};
 use crate::network::map::NetworkMap;
 use crate::status::ingress::{certificate_problem, ingress_problems, sign_in_problem};
@@ -62,6 +66,20 @@ fn down(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Problem {
     Problem::new(Kind::Node, Subject::Node(node.name.to_string()), summary, &command)
         .with(Severity::Critical)
         .held(if is_maintained { MAINTENANCE_MS } else { hold_ms })
+}
+
+pub(super) fn host_networks(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
+    for (id, node) in &view.state.nodes {
+        let Some(measured) = measured.get(id) else {
+            found.undecided(Kind::Network, &node.name);
+            continue;
+        };
+        for problem in &measured.network_problems {
+            let summary = format!("has a network problem: {}", one_line(problem));
+            let subject = Subject::Node(node.name.to_string());
+            found.add(Problem::new(Kind::Network, subject, summary, "network check").held(LASTING_MS / 2));
+        }
+    }
 }
 
 fn network(view: &ClusterView<'_>, found: &mut Problems) {

@@ -78,7 +78,12 @@ fn observed_problems_last_as_long_as_their_observation() {
     let full = |name: &str| vec![Space { name: name.to_owned(), size_bytes: 100, ..Space::default() }];
     let measured = [(
         NodeId(1),
-        NodeSpace { disks: full("/nix"), volumes: full("default/web:data"), places: Vec::new() },
+        NodeMeasurement {
+            disks: full("/nix"),
+            volumes: full("default/web:data"),
+            places: Vec::new(),
+            network_problems: vec!["no route".to_owned()],
+        },
     )]
     .into();
     for (kind, expected) in [
@@ -86,11 +91,24 @@ fn observed_problems_last_as_long_as_their_observation() {
         (Kind::Node, "node n2 does not respond"),
         (Kind::Replication, "node n1 runs, but receives no log: the leader cannot reach it"),
         (Kind::Disk, "node n1 has only 0 MiB free in /nix"),
+        (Kind::Network, "node n1 has a network problem: no route"),
         (Kind::Volume, "VM default/web has only 0 MiB free on volume data"),
     ] {
         assert_eq!(cluster.observed(kind, &observed, &measured), [expected]);
         assert_eq!(cluster.problems(kind), [""; 0]);
     }
+}
+
+#[test]
+fn network_problem_is_not_sent_before_its_version() {
+    let mut cluster = cluster();
+    cluster.state.machine_version = StateMachineVersion::V11;
+    let node =
+        NodeMeasurement { network_problems: vec!["no route".to_owned()], ..NodeMeasurement::default() };
+    assert_eq!(
+        cluster.observed(Kind::Network, &Observation::default(), &[(NodeId(1), node)].into()),
+        [""; 0]
+    );
 }
 
 #[test]

@@ -27,16 +27,17 @@ pub struct Observation {
     pub free_bytes: BTreeMap<NodeId, u64>,
 }
 
-/// The file systems of each node that has responded.
-pub type Measurements = BTreeMap<NodeId, NodeSpace>;
+/// The measurements of each node that has responded.
+pub type Measurements = BTreeMap<NodeId, NodeMeasurement>;
 
 #[derive(Debug, Default)]
-pub struct NodeSpace {
+pub struct NodeMeasurement {
     /// Named by a directory.
     pub disks: Vec<Space>,
     /// Named `TENANT/VM:VOLUME`.
     pub volumes: Vec<Space>,
     pub places: Vec<PlaceUsage>,
+    pub network_problems: Vec<String>,
 }
 
 #[derive(Debug, Default)]

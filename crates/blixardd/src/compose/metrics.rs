@@ -69,6 +69,7 @@ impl<'a> NodeMetrics<'a> {
         let closures = Arc::new(MeteredFetcher::register(host.closures, &mut self.sources.registry));
         self.sources.local.push(watchdog.clone());
         self.usage.add_guests(Arc::new(host.guests.clone()));
+        self.usage.add_network(Arc::new(host.network.clone()));
         if let Some(places) = host.operations.places() {
             self.usage.add_places(places);
         }

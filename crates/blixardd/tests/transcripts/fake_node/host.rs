@@ -112,6 +112,7 @@ impl FakeHost {
         let units = Arc::new(MeteredUnits::new(units, clock.clone()));
         let usage = Arc::new(UsageMonitor::new(Arc::new(FakeMeter::default()), units, clock));
         usage.add_guests(Arc::new(self.host.guests.clone()));
+        usage.add_network(Arc::new(self.host.network.clone()));
         routes
             .add_service(usage.service())
             .add_service(self.host.operations.service())

@@ -2,7 +2,7 @@
 
 use blixard_core::model::Eligibility;
 use blixard_core::model::exit::CONSOLE_TAIL;
-use blixard_core::problems::{Measurements, NodeSpace, Space, derive};
+use blixard_core::problems::{Measurements, NodeMeasurement, Space, derive};
 
 use super::*;
 
@@ -59,7 +59,7 @@ async fn disk_without_a_measurement_has_not_recovered() {
     let usage = |available_bytes: u64| {
         let disks =
             vec![Space { name: "/data".to_owned(), available_bytes, size_bytes: 100 << 20, inodes: None }];
-        NodeSpace { disks, ..Default::default() }
+        NodeMeasurement { disks, ..Default::default() }
     };
     let measured = [(NodeId(1), usage(50 << 20)), (NodeId(2), usage(3 << 20))].into();
     assert_eq!(
@@ -69,6 +69,7 @@ async fn disk_without_a_measurement_has_not_recovered() {
     let subjects: Vec<_> = derive(&inputs.view(), &measured)
         .findings(&inputs.state)
         .into_keys()
+        .filter(|topic| topic.kind == blixard_core::problems::Kind::Disk)
         .map(|topic| topic.subject)
         .collect();
     assert_eq!(subjects, ["n2", "n3"]);
@@ -89,7 +90,7 @@ async fn only_the_host_of_a_vm_can_report_its_full_volume() {
             available_bytes: free_mib << 20,
             inodes: None,
         }];
-        let measured = [(NodeId(host), NodeSpace { volumes, ..Default::default() })].into();
+        let measured = [(NodeId(host), NodeMeasurement { volumes, ..Default::default() })].into();
         problems(&Inputs::of(&bench), &measured)
     };
     let full = "0 VM default/db has only 9 MiB free on volume data (blixard volume list)";
