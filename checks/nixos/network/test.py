@@ -18,6 +18,10 @@ with subtest("only a route inside the cluster's range is a problem"):
     machine.wait_until_succeeds("blixard network check", timeout=60)
     machine.succeed("ip route delete 10.0.0.0/8")
 
+with subtest("a flush of the rules leaves the guard, and the port comes back"):
+    machine.succeed("nft flush ruleset && nft list table inet blixard_guard")
+    machine.wait_until_succeeds("curl --fail localhost:8080 | grep -i 'it works'", timeout=60)
+
 with subtest("the guest resolves its own name"):
     machine.wait_until_succeeds("blixard vm exec web -- ping -c 1 web.default.internal", timeout=60)
 

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use blixard_core::ports::host_network::HostNetworkError;
 use tokio::io::AsyncWriteExt as _;
+use tokio::process::Child;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs a command whose arguments contain no spaces, and returns its output.
+/// Starts a command whose arguments contain no spaces, with pipes. Dropping the child kills it.
 #[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
-pub(crate) async fn run(line: &str, input: &str) -> Result<String, HostNetworkError> {
+pub(crate) fn spawn(line: &str) -> Result<Child, HostNetworkError> {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
     let mut command = tokio::process::Command::new(program);
@@ -21,13 +22,22 @@ pub(crate) async fn run(line: &str, input: &str) -> Result<String, HostNetworkEr
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
-    let failed = |reason: &dyn std::fmt::Display| HostNetworkError(format!("`{line}` failed: {reason}"));
-    let mut child = command.spawn().map_err(|cause| match cause.kind() {
+    command.spawn().map_err(|cause| match cause.kind() {
         ErrorKind::NotFound => {
             HostNetworkError(format!("the cluster network needs `{program}`: install {}", package(program)))
         }
-        _ => failed(&cause),
-    })?;
+        _ => failure(line, &cause),
+    })
+}
+
+pub(crate) fn failure(line: &str, reason: &dyn std::fmt::Display) -> HostNetworkError {
+    HostNetworkError(format!("`{line}` failed: {reason}"))
+}
+
+/// Runs a command to its end, and returns its output.
+pub(crate) async fn run(line: &str, input: &str) -> Result<String, HostNetworkError> {
+    let failed = |reason: &dyn std::fmt::Display| failure(line, reason);
+    let mut child = spawn(line)?;
     let stdin = child.stdin.take();
     let feed = async {
         if let Some(mut stdin) = stdin {

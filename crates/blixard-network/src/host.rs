@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
+use crate::guard::Guard;
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
@@ -65,6 +66,7 @@ struct Applied {
     map: Option<NetworkMap>,
     firewall: Firewall,
     ipv6: Firewall,
+    guard: Guard,
     flows: Flows,
     conflicts: BTreeSet<PortConflict>,
     report: Option<NodeReport>,
@@ -123,6 +125,7 @@ impl LinuxNetwork {
             applied.ipv6.apply("ip6", script).await?;
             forwards = self.forward_ipv6().await;
         }
+        applied.guard.ensure().await;
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
         let routes = routes::apply(map, node, range).await;
         applied.tunnel.greet_new_peers();

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use blixard_types::NodeId;
 use blixard_types::spec::Egress;
 
+use super::guard::{self, MARK_NEW};
 use super::map::{MapVm, NetworkMap};
 use super::plan::{LINK_PREFIX, Underlay, link_name};
 use super::rules::{exceptions, list};
@@ -66,9 +67,10 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay) -> Option<Stri
         }
         limits += &format!("{source} accept\n");
     }
+    let marking = guard::marking_chain();
     Some(format!(
         "{REMOVE}table ip6 blixard {{
-chain private {{
+{marking}chain private {{
     ip6 daddr != 2000::/3 reject
     ip6 daddr {{ {sites} }} reject
 }}
@@ -80,10 +82,12 @@ chain from_guest {{
 }}
 chain to_host {{
     type filter hook input priority -10;
+    {MARK_NEW}
     iifname {guest} reject
 }}
 chain through_host {{
     type filter hook forward priority -10;
+    {MARK_NEW}
     ct state established,related accept
     oifname {guest} drop
     iifname {guest} goto from_guest

@@ -11,6 +11,7 @@ use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::{Egress, Protocol};
 use blixard_types::{NodeId, Subnet, TenantName};
 
+use super::guard::{self, MARK_NEW};
 use super::map::NetworkMap;
 use super::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
@@ -36,6 +37,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTa
         limits(map, node),
         proxies(map, node, underlay, range),
         port_chains(ports),
+        guard::marking_chain(),
         chains(range),
     ];
     format!("{REMOVE}table ip blixard {{\n{}}}\n", parts.concat())
@@ -212,6 +214,7 @@ reject
 }}
 chain to_host {{
 type filter hook input priority -10;
+{MARK_NEW}
 iifname {guest} goto guest_to_host
 iifname {tunnel} goto tunnel_to_host
 iifname != "lo" ip daddr {range} drop
@@ -238,6 +241,7 @@ ip daddr != {range} jump limits
 }}
 chain through_host {{
 type filter hook forward priority -10;
+{MARK_NEW}
 ct state established,related accept
 oifname {guest} goto to_guest
 iifname {tunnel} drop

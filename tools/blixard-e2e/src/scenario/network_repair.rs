@@ -59,6 +59,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     ports::listener_takes_only_its_address(nodes)?;
     guest_reaches_no_node(nodes)?;
+    flush_keeps_connections_and_isolation(home)?;
     damage_is_repaired(nodes)?;
     dns::guest_resolves_what_its_host_does(home)?;
     let pings = Pings::start(home, &address_of(home, "steady")?, 0.01)?;
@@ -129,6 +130,19 @@ fn guest_reaches_no_node(Nodes { home, other, server }: Nodes<'_>) -> anyhow::Re
         "the guest reached the container's port"
     );
     Ok(())
+}
+
+/// The daemon is suspended, so that it cannot repair the rules first.
+fn flush_keeps_connections_and_isolation(home: &Host) -> anyhow::Result<()> {
+    let signal = "systemctl kill --kill-whom=main blixardd --signal";
+    home.await_success(&fetch(&format!("{}:8080", home.address())))?;
+    home.shell(&format!(
+        "exec 3<>/dev/tcp/{}/8080; trap '{signal} CONT' EXIT; {signal} STOP; nft flush ruleset; \
+         echo 'GET / HTTP/1.0' >&3; timeout 5 grep page <&3; \
+         if {IN_GUEST} curl -sS --max-time 0.5 10.213.0.1:8000; then exit 1; fi",
+        home.address()
+    ))
+    .map(drop)
 }
 
 fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {
