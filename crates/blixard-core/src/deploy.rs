@@ -3,6 +3,7 @@
 pub mod batches;
 pub mod cache_key;
 pub mod closure_diff;
+pub mod declaring_host;
 pub mod dry_run;
 pub mod features;
 pub mod generated_secrets;
@@ -26,5 +27,7 @@ pub mod reuse;
 pub mod rollback;
 pub mod spec_diff;
 pub mod switch_gaps;
+#[cfg(test)]
+mod tests;
 pub mod validate;
 pub mod waves;

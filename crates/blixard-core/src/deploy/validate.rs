@@ -63,6 +63,7 @@ impl ValidationError {
             ValidationProblem::MicrovmOption(_) => {
                 "docs/manual/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
             }
+            ValidationProblem::SameVm { .. } => "rename one of them, or give it another tenant",
             _ => "docs/reference/spec-v1.schema.json describes every key of `blixard`",
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, older_commit, references, refusals, replicas};
+use blixard_core::deploy::{declaring_host, dry_run, older_commit, references, refusals, replicas};
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
@@ -63,6 +63,7 @@ impl Resolved {
             .map(DeployError::from)
             .chain(self.bad_schedules(&flake, &expanded))
             .chain(store_shares(&state, &expanded))
+            .chain(self.other_hosts_guests(&state, &flake, &expanded))
             .map(|own| to_status(&own, &caller))
             .filter(|status| status.message() != said.message())
             .map(|status| {
@@ -91,6 +92,11 @@ impl Resolved {
         let store = &self.server.state;
 
         refuse_first(self.bad_schedules(flake, vms))?;
+        if vms.iter().any(|vm| vm.definition.runner.declared_in.is_some()) {
+            // The other guest may just have been deployed through another server.
+            self.server.consensus.linearize().await?;
+            store.read(|state| refuse_first(self.other_hosts_guests(state, flake, vms)))?;
+        }
         self.check_current(|state| Ok(state.check_repositories(&flake.rollout)?)).await?;
         let specs = specs(vms);
         self.check_current(|state| {
@@ -113,6 +119,19 @@ impl Resolved {
         }
         store.read(|state| refuse_first(store_shares(state, vms)))?;
         size::check(&self.order, flake, vms, store.read(|state| state.machine_version))
+    }
+
+    fn other_hosts_guests(
+        &self,
+        state: &ClusterState,
+        flake: &Flake,
+        vms: &[ValidatedVm],
+    ) -> Vec<DeployError> {
+        if self.order.take_over == TakeOver::Allow {
+            return Vec::new();
+        }
+        let conflicts = declaring_host::conflicts(state, vms, flake.configurations.as_deref());
+        conflicts.into_iter().map(DeployError::from).collect()
     }
 
     fn bad_schedules(&self, flake: &Flake, vms: &[ValidatedVm]) -> Vec<DeployError> {

@@ -1,5 +1,6 @@
 //! Why a deployment was not committed.
 
+use blixard_core::deploy::declaring_host::OtherHostsGuest;
 use blixard_core::deploy::validate::ValidationError;
 use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
@@ -50,6 +51,8 @@ pub(crate) enum DeployError {
     MissingSecrets(Vec<SecretRejection>),
     #[error("VM {vm}: no host shares {directory}, the source of the share {tag}: it is inside the Nix store")]
     StoreShare { vm: VmId, tag: String, directory: String },
+    #[error(transparent)]
+    OtherHostsGuest(#[from] OtherHostsGuest),
     #[error(transparent)]
     Build(#[from] BuildError),
     #[error("VM {vm}: {out}/{RUN_PROGRAM}: {problem}")]

@@ -64,6 +64,10 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
             "put the files into the guest with `environment.etc`, pass secrets with `blixard secret set`, or share a \
              directory that is in `host.shared_directories`",
         ),
+        DeployError::OtherHostsGuest(_) => hinted(
+            Code::FailedPrecondition,
+            "rename one of them in `microvm.vms`; if it is the same guest, pass `--take-over`, and it keeps its volumes",
+        ),
         DeployError::Runner { .. } => hinted(
             Code::InvalidArgument,
             "a runner must be a derivation that provides bin/microvm-run, like the runners of microvm.nix",

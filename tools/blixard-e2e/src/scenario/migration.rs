@@ -36,6 +36,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     refusals_name_microvm_options(host)?;
     bad_disks_are_refused(host)?;
     guests_of_a_host_start_with_an_imported_disk(host)?;
+    guest_of_another_host_is_not_replaced(host)?;
     socket_in_tmp_is_reached(host)?;
     replacing_a_volume_keeps_its_disk(host)?;
     disk_copied_by_hand_is_adopted(host)?;
@@ -135,6 +136,15 @@ fn guests_of_a_host_start_with_an_imported_disk(host: &Host) -> anyhow::Result<(
     let vms = host.run_ok(&["blixard", "vm", "list"])?;
     ensure!(vms.matches(" healthy ").count() == 3 && !vms.contains("manual"), "{vms}");
     Ok(())
+}
+
+fn guest_of_another_host_is_not_replaced(host: &Host) -> anyhow::Result<()> {
+    let second = configuration("second");
+    let expected = Expected { code: 6, mentions: &["guest of the host server"], hint: "--take-over" };
+    for command in ["plan", "deploy"] {
+        refused(host, &[command, &second], &expected)?;
+    }
+    host.run_ok(&["blixard", "deploy", "--dry-run", "--take-over", &second]).map(drop)
 }
 
 fn socket_in_tmp_is_reached(host: &Host) -> anyhow::Result<()> {

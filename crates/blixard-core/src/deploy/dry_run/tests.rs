@@ -1,23 +1,11 @@
-use blixard_types::{Revision, Spec};
+use blixard_types::Revision;
 
 use super::*;
+use crate::deploy::tests::validated;
 use crate::fixture::{
-    Cluster, SOURCE, SYSTEM, definition, delete, deploy, desired, place, report, running, spec, starting,
-    store_path, vm,
+    Cluster, SOURCE, definition, delete, deploy, desired, place, report, running, spec, starting, vm,
 };
 use crate::model::{Files, HealthStatus, SourceId};
-
-fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
-    let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
-    ValidatedVm {
-        vm: vm(name),
-        drv,
-        out,
-        system: SYSTEM.to_owned(),
-        definition: blixard_model::codec::decode_spec(&spec).into(),
-        spec,
-    }
-}
 
 fn previewed(cluster: &Cluster, source: &str, vms: Vec<ValidatedVm>) -> Result<Vec<VmPreview>, Rejection> {
     without(cluster, &[].into(), source, vms)
@@ -81,16 +69,16 @@ fn unchanged_vm_stays_and_changed_vm_restarts() {
     let cluster = with_web();
     check(
         &cluster,
-        vec![admitted("web", "a", spec(100))],
+        vec![validated("web", "a", spec(100))],
         &["default/web Unchanged 1>1 Unchanged(NodeId(1))"],
     );
-    check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
-    check(&cluster, vec![admitted("web", "a", spec(200))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
+    check(&cluster, vec![validated("web", "b", spec(100))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
+    check(&cluster, vec![validated("web", "a", spec(200))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
 }
 
 #[test]
 fn pruned_vm_frees_capacity() {
-    let (cluster, vms) = (with_web(), || vec![admitted("db", "a", spec(950))]);
+    let (cluster, vms) = (with_web(), || vec![validated("db", "a", spec(950))]);
     let waits = &previewed(&cluster, SOURCE, vms()).unwrap()[0].action;
     assert!(matches!(waits, PlannedAction::Waits(Some(_))), "{waits:?}");
     let placed = &without(&cluster, &[vm("web")].into(), SOURCE, vms()).unwrap()[0].action;
@@ -99,7 +87,7 @@ fn pruned_vm_frees_capacity() {
 
 #[test]
 fn new_vm_is_placed_or_waits_with_reason() {
-    let vms = vec![admitted("db", "a", spec(500)), admitted("huge", "a", spec(5000))];
+    let vms = vec![validated("db", "a", spec(500)), validated("huge", "a", spec(5000))];
     let seen = previewed(&with_web(), SOURCE, vms).unwrap();
     assert_eq!((seen[0].before, seen[0].change), (None, VmChange::Added));
     assert_eq!(seen[0].action, PlannedAction::Placed(NodeId(1)));
@@ -111,15 +99,15 @@ fn new_vm_is_placed_or_waits_with_reason() {
 fn stopped_vm_stays_stopped() {
     let mut cluster = with_web();
     cluster.ok(desired("web", Desired::Stopped));
-    check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Stopped"]);
+    check(&cluster, vec![validated("web", "b", spec(100))], &["default/web Changed 1>2 Stopped"]);
 }
 
 #[test]
 fn dry_run_reports_rejections() {
     let cluster = with_web();
-    let of_other = previewed(&cluster, "path:/other", vec![admitted("web", "a", spec(100))]);
+    let of_other = previewed(&cluster, "path:/other", vec![validated("web", "a", spec(100))]);
     assert!(matches!(of_other, Err(Rejection::OtherSource { .. })), "{of_other:?}");
-    let grown = previewed(&cluster, SOURCE, vec![admitted("web", "a", spec(5000))]);
+    let grown = previewed(&cluster, SOURCE, vec![validated("web", "a", spec(5000))]);
     assert!(matches!(grown, Err(Rejection::NoPlace { .. })), "{grown:?}");
 }
 
@@ -157,7 +145,7 @@ fn same_path_on_another_node_is_another_flake() {
     assert!(left(&local, user(2)).is_empty());
     assert_eq!(left(&remote, user(2)), [vm("db")], "a URL means the same on every node");
     let replaced = |by, runner: &str, source: &SourceId| {
-        check_machine(&cluster.state, source, by, &[admitted("web", runner, spec(100))])
+        check_machine(&cluster.state, source, by, &[validated("web", runner, spec(100))])
     };
     replaced(user(1), "b", &local).unwrap();
     replaced(user(2), "a", &local).unwrap();
@@ -166,7 +154,7 @@ fn same_path_on_another_node_is_another_flake() {
     assert_eq!(refused, format!("VM default/web is defined by {path} on n1, not by {path} on n2"));
     // A node that has left the cluster is ignored.
     cluster.state.nodes.remove(&NodeId(1));
-    check_machine(&cluster.state, &local, user(2), &[admitted("web", "b", spec(100))]).unwrap();
+    check_machine(&cluster.state, &local, user(2), &[validated("web", "b", spec(100))]).unwrap();
     assert_eq!(names_left(&cluster, (&local, user(2)), &BTreeSet::new()), [vm("web")]);
 }
 
@@ -178,8 +166,9 @@ fn take_over_of_local_flake_works_without_changes() {
         let Command::Deploy(web) = deploy(vec![definition("web", "a", spec(100))]) else { panic!() };
         Command::Deploy(Deploy { source: source.clone(), take_over, ..web })
     };
-    let replaced =
-        |cluster: &Cluster, by| check_machine(&cluster.state, &local, by, &[admitted("web", "b", spec(100))]);
+    let replaced = |cluster: &Cluster, by| {
+        check_machine(&cluster.state, &local, by, &[validated("web", "b", spec(100))])
+    };
     // From another flake, or from the same path on another node.
     for before in [SOURCE.parse().unwrap(), local.clone()] {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
