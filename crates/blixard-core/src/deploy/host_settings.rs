@@ -2,6 +2,8 @@
 //!
 //! It reads specs as JSON, so that one dry run also covers the VMs that have other problems.
 
+mod nesting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -9,6 +11,7 @@ use blixard_model::HostSettings;
 use blixard_types::spec::{is_pci_address, is_plain_directory};
 use serde_json::{Map, Value};
 
+use self::nesting::Nesting;
 use crate::model::{ClusterState, DirectoryUse, NodeFacts};
 
 fn quoted(text: &str) -> String {
@@ -21,6 +24,10 @@ fn items<'a>(spec: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + us
 
 fn text<'a>(item: &'a Value, key: &str) -> &'a str {
     item.get(key).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn is_written(share: &Value) -> bool {
+    share.get("readOnly") != Some(&Value::Bool(true))
 }
 
 /// The setting replaces the list, so it repeats the accounts that hosts have.
@@ -57,8 +64,13 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     let settings: Vec<_> = hosts().map(NodeFacts::settings).collect();
     let mut lines = links(&settings, specs);
     let (mut values, mut lists) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
-    for share in specs.iter().flat_map(|spec| items(spec, "shares")) {
-        let (source, writes) = (text(share, "source"), share.get("readOnly") != Some(&Value::Bool(true)));
+    let shares = || specs.iter().flat_map(|spec| items(spec, "shares"));
+    let written = shares().filter(|share| is_written(share)).map(|share| text(share, "source"));
+    let nesting =
+        Nesting::new(&hosts().collect::<Vec<_>>(), written.filter(|source| is_plain_directory(source)));
+    for share in shares() {
+        let source = text(share, "source");
+        let writes = is_written(share);
         let wanted = if writes { DirectoryUse::Write } else { DirectoryUse::Read };
         let is_listed = hosts().any(|host| host.policy.sharing.directories.get(source) >= Some(&wanted));
         if is_listed || !is_plain_directory(source) || source == "/nix/store" {
@@ -69,6 +81,8 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
                 "  # The share {} is inside the Nix store; use `environment.etc` or a secret.",
                 quoted(source)
             ));
+        } else if let Some(conflict) = nesting.conflict(source) {
+            lines.insert(conflict);
         } else {
             let value: &mut String =
                 values.entry(format!("shared_directories.{}.writable", quoted(source))).or_default();
@@ -81,12 +95,20 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
             if !hosts().flat_map(|host| host.shared.keys()).any(|own| own.as_str() == name) {
                 let path =
                     if is_plain_directory(image) { image.to_owned() } else { format!("/PATH/TO/{image}") };
-                values.insert(format!("shared_volumes.{}.path", quoted(name)), quoted(&path));
+                if let Some(conflict) = nesting.conflict(&path) {
+                    lines.insert(conflict);
+                } else {
+                    values.insert(format!("shared_volumes.{}.path", quoted(name)), quoted(&path));
+                }
             }
         } else if let Some((dir, _)) = image.rsplit_once('/').filter(|_| is_plain_directory(image))
             && !hosts().any(|host| host.policy.sharing.allows_image(image))
         {
-            lists.entry("image_directories").or_default().insert(quoted(dir));
+            if let Some(conflict) = nesting.conflict(dir) {
+                lines.insert(conflict);
+            } else {
+                lists.entry("image_directories").or_default().insert(quoted(dir));
+            }
         }
     }
     for device in specs.iter().flat_map(|spec| items(spec, "devices")).filter_map(Value::as_str) {
@@ -106,4 +128,46 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     (!lines.is_empty()).then(|| {
         format!("no host has these settings, which the VMs need:\n{}", Vec::from_iter(lines).join("\n"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::{Cluster, facts, session};
+
+    fn suggestions(listed: &[(&str, DirectoryUse)], spec: Value) -> String {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+        let mut facts = facts(1000);
+        facts
+            .policy
+            .sharing
+            .directories
+            .extend(listed.iter().map(|(path, allowed)| ((*path).to_owned(), *allowed)));
+        cluster.ok(session(1, 2, facts));
+        missing(&cluster.state, &[spec]).unwrap_or_default()
+    }
+
+    #[test]
+    fn paths_inside_a_writable_share_get_no_setting() {
+        let shares = json!([{ "source": "/srv/work" }, { "source": "/srv/work/keys", "readOnly": true }]);
+        let text =
+            suggestions(&[], json!({ "shares": shares, "volumes": [{ "image": "/srv/work/disks/a.img" }] }));
+        let settings: Vec<_> = text.lines().filter(|line| line.ends_with(';')).collect();
+        assert_eq!(
+            settings,
+            [r#"  services.blixard.settings.host.shared_directories."/srv/work".writable = true;"#]
+        );
+        assert!(text.contains(r#"# "/srv/work/keys" is inside the writable share "/srv/work""#), "{text}");
+    }
+
+    #[test]
+    fn listed_directories_conflict_in_both_directions() {
+        for (listed, source) in [("/srv", "/srv/work"), ("/srv/work", "/srv"), ("/srv/work/", "/srv")] {
+            let text =
+                suggestions(&[(listed, DirectoryUse::Write)], json!({ "shares": [{ "source": source }] }));
+            assert!(text.ends_with("make that share `readOnly`."), "{listed} and {source}: {text}");
+        }
+    }
 }

@@ -71,6 +71,11 @@ pub fn encode_image_directory(path: &str) -> String {
     format!("{path}/")
 }
 
+/// The reverse of [`encode_image_directory`]. `None` for the entry of a share.
+pub fn decode_image_directory(entry: &str) -> Option<&str> {
+    entry.strip_suffix('/')
+}
+
 /// Whether an entry among a host's shared directories is an image directory that contains `image`.
 pub fn is_image_directory_of(entry: &str, image: &str) -> bool {
     entry.ends_with('/') && image.starts_with(entry)
