@@ -210,12 +210,13 @@ pub fn backup_status_view(
             Some(&own.schedule),
             &state.data.cluster_backup,
             backups::cluster_health(state, now)?,
+            now,
         );
         return Some(v1::BackupStatus { repository: own.repository.url.clone(), ..view });
     };
     let own = state.data.protected.get(vm)?;
     let backup = own.settings.backup.as_ref()?;
-    let view = status_view(backup.schedule.as_ref(), &own.backups, backups::health_of(state, vm, now)?);
+    let view = status_view(backup.schedule.as_ref(), &own.backups, backups::health_of(state, vm, now)?, now);
     let error = upkeep::status_of(state, vm).and_then(|found| found.retention.as_ref()?.error.clone());
     let reason = error.filter(|_| view.reason.is_empty()).unwrap_or(view.reason);
     let checks = Some(checks_view(state, vm, &own.backups));
@@ -232,7 +233,12 @@ fn checks_view(state: &ClusterState, vm: &VmId, backups: &BackupStatus) -> v1::b
     }
 }
 
-fn status_view(schedule: Option<&Schedule>, status: &BackupStatus, health: BackupHealth) -> v1::BackupStatus {
+fn status_view(
+    schedule: Option<&Schedule>,
+    status: &BackupStatus,
+    health: BackupHealth,
+    now: UnixMillis,
+) -> v1::BackupStatus {
     let health = match health {
         BackupHealth::Waiting => v1::BackupHealth::Waiting,
         BackupHealth::Current => v1::BackupHealth::Current,
@@ -244,7 +250,7 @@ fn status_view(schedule: Option<&Schedule>, status: &BackupStatus, health: Backu
         time_zone: schedule.map(|schedule| schedule.time_zone.clone()).unwrap_or_default(),
         health: health.into(),
         last_at_ms: status.last.map(|at| at.0),
-        next_at_ms: schedule.and_then(|schedule| backups::next_due(schedule, status)).map(|at| at.0),
+        next_at_ms: schedule.and_then(|schedule| backups::next_due(schedule, status, now)).map(|at| at.0),
         reason: status
             .failure
             .as_ref()

@@ -25,7 +25,7 @@ pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1:
             vm.diagnosis().is_none_or(|diagnosis| !diagnosis.closed_ports.contains_key(&port))
         })
     };
-    let due = source.and_then(|(name, source)| state.certificate_due(name, source));
+    let due = source.and_then(|(name, source)| state.certificate_due(name, source, now));
     v1::IngressDomain {
         domain: domain.to_string(),
         url: state.ingress.url_of(domain) + path,

@@ -63,14 +63,25 @@ impl ListedBackup {
     }
 }
 
-/// The backups that retention may remove, of those that `is_expired` selects. `all` is ordered oldest first.
+/// Moves the backups that are dated in the future to the beginning of `all`, which is ordered by date.
+///
+/// `last` is the date of the backup that was made last. If that is in the future too, no other is known to be newer.
+pub fn order_by_age(all: &mut [ListedBackup], last: Option<UnixMillis>, now: UnixMillis) {
+    if !last.is_some_and(|last| last.is_future(now)) {
+        all.sort_by_key(|backup| !backup.taken.is_future(now));
+    }
+}
+
+/// The backups that retention may remove, of those that `is_expired` selects. `all` is ordered by date.
 pub fn removable<'a>(
     all: &'a [ListedBackup],
     series: &[NameSpan],
+    now: UnixMillis,
     is_expired: impl Fn(&ListedBackup) -> bool,
 ) -> Vec<&'a ListedBackup> {
     let (mut volumes, mut data, mut removable) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-    for backup in all.iter().rev().filter(|backup| series.is_empty() || backup.belongs_to(series)) {
+    let past = all.iter().filter(|backup| !backup.taken.is_future(now));
+    for backup in past.rev().filter(|backup| series.is_empty() || backup.belongs_to(series)) {
         let known = volumes.len() + data.len();
         // A recovery may forget a restore or an import, so the same identity may mean other data afterwards.
         volumes.extend(backup.identities.iter().map(|own| (backup.recovery, own)));
@@ -122,6 +133,7 @@ mod tests {
         backups.iter().map(|backup| backup.id.as_str()).collect()
     }
 
+    const NOW: UnixMillis = UnixMillis(100);
     const OLD: &str = r#"{"data":1}"#;
     const NEW: &str = r#"{"data":2}"#;
     const BOTH: &str = r#"{"data":1,"log":1}"#;
@@ -131,9 +143,20 @@ mod tests {
         let mut all =
             listed(&[(1, "{}"), (1, "{}"), (1, BOTH), (1, OLD), (1, OLD), (1, NEW), (1, NEW), (1, NEW)]);
         all[5].is_pinned = true;
-        assert_eq!(ids(&removable(&all, &[], |_| true)), "741");
+        assert_eq!(ids(&removable(&all, &[], NOW, |_| true)), "741");
         let reused = [NameSpan { vm: vm("db"), after: UnixMillis(5), until: None }];
-        assert_eq!(ids(&removable(&all, &reused, |_| true)), "7");
+        assert_eq!(ids(&removable(&all, &reused, NOW, |_| true)), "7");
+    }
+
+    #[test]
+    fn backup_from_the_future_is_kept_and_is_not_the_newest() {
+        let mut all = listed(&[(1, OLD); 3]);
+        all[2].taken = UnixMillis(3_600_000);
+        assert_eq!(ids(&removable(&all, &[], NOW, |_| true)), "1");
+        order_by_age(&mut all, Some(UnixMillis(3_600_000)), NOW);
+        assert_eq!(ids(&candidates(&all, ClusterId([1; 16]))), "3");
+        order_by_age(&mut all, Some(UnixMillis(2)), NOW);
+        assert_eq!(ids(&candidates(&all, ClusterId([1; 16]))), "2");
     }
 
     #[test]
@@ -142,7 +165,7 @@ mod tests {
         for later in &mut all[2..] {
             later.recovery = Some(7);
         }
-        assert_eq!(ids(&removable(&all, &[], |_| true)), "31");
+        assert_eq!(ids(&removable(&all, &[], NOW, |_| true)), "31");
     }
 
     #[test]
@@ -150,7 +173,7 @@ mod tests {
         let upgraded =
             serde_json::json!({ "data": DataId::original(ClusterId([1; 16]), &vm("db")) }).to_string();
         let all = listed(&[(1, "{}"), (1, &upgraded)]);
-        assert_eq!(ids(&removable(&all, &[], |_| true)), "1");
+        assert_eq!(ids(&removable(&all, &[], NOW, |_| true)), "1");
         assert_eq!(ids(&candidates(&all, ClusterId([1; 16]))), "2");
     }
 

@@ -23,6 +23,7 @@ use crate::model::notification::Topic;
 pub use crate::model::notification::TopicKind as Kind;
 use crate::model::{ClusterState, Feature};
 use crate::notify::{self, Findings};
+use crate::time::UnixMillis;
 
 /// A failure stops being a problem after a day, because its flake may never be deployed again.
 pub const FAILURE_SHOWN_MS: u64 = 24 * 3_600_000;
@@ -112,6 +113,11 @@ impl Problem {
     }
 }
 
+/// Whether a failure at this time is still a problem. A clock that was a little ahead hides none.
+fn is_shown(at: UnixMillis, now: UnixMillis) -> bool {
+    at.0.abs_diff(now.0) < FAILURE_SHOWN_MS
+}
+
 /// Console lines are left out, because they may hold a guest's secrets.
 fn because(summary: &str, reason: &str) -> String {
     match split_console(reason).0 {
@@ -133,6 +139,7 @@ pub fn derive(view: &ClusterView<'_>, measured: &Measurements) -> Problems {
     let mut found = Problems::default();
     nodes::find(view, &mut found);
     nodes::host_networks(view, measured, &mut found);
+    nodes::clocks(view, measured, &mut found);
     disks::find(view, measured, &mut found);
     deployments::find(view, &mut found);
     data::find(view, &mut found);
@@ -175,7 +182,7 @@ impl Problems {
             all.insert(topic, Some(notify::Problem { episode, summary, command, hold_ms }));
         }
         all.retain(|topic, _| match topic.kind {
-            Kind::Network => state.has(Feature::NetworkProblems),
+            Kind::Network | Kind::Clock => state.has(Feature::HostProblems),
             kind => kind <= Kind::Vm || state.has(Feature::Problems),
         });
         all

@@ -147,7 +147,8 @@ features! {
         CheckOptions: "`headers` and `status` in a health check",
         BootHistory: "recording which generations have booted",
         ComparedClosures: "comparing the closures of both hosts before a live move",
-        NetworkProblems: "notifications of a host's network problems",
+        HostProblems: "notifications of a node's network and clock",
+        FutureTimes: "ignoring the times that a wrong clock has stored",
     }
 }
 

@@ -93,6 +93,8 @@ impl Monitor {
     async fn measure_node(&self, node: NodeId) -> Option<(NodeId, NodeMeasurement)> {
         let usage =
             self.hosts.monitoring_of(node).await.ok()?.usage(HostUsageRequest {}).await.ok()?.into_inner();
+        let now = self.server.clock.wall();
+        let clock_ahead_ms = usage.host.as_ref().and_then(|sample| sample.at_ms.checked_signed_diff(now.0));
         let disks = usage.disks.into_iter().map(|disk| Space {
             name: disk.directory,
             available_bytes: disk.available_bytes,
@@ -121,6 +123,7 @@ impl Monitor {
                 volumes: volumes.collect(),
                 places: places.collect(),
                 network_problems: usage.network_problems,
+                clock_ahead_ms,
             },
         ))
     }

@@ -40,6 +40,7 @@ pub mod rng;
 mod server;
 mod shared;
 pub mod simulation;
+mod wall_clocks;
 mod workload;
 
 pub use invariants::Violation;

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use Fault::{
-    Crash, CrashAll, CutAll, CutOff, Daemon, Exit, Full, HandOver, Heal, Lossy, Members, OneWay, PowerCut,
-    Slow, Split, Stop, Storm, SyncsFail,
+    ClockJump, Crash, CrashAll, CutAll, CutOff, Daemon, Exit, Full, HandOver, Heal, Lossy, Members, OneWay,
+    PowerCut, Slow, Split, Stop, Storm, SyncsFail,
 };
 
 /// Faults for servers, including servers that are also hosts.
@@ -128,6 +128,8 @@ pub enum Fault {
     CutAll,
     /// A daemon is stopped on purpose. Such a run also pauses failover, and has VMs that outlive their lease.
     Stop,
+    /// A server's wall clock is set days or minutes ahead or back, or is corrected.
+    ClockJump,
 }
 
 /// A rule that is broken on purpose, to verify that the simulation detects it.
@@ -193,6 +195,7 @@ impl FaultProfile {
             Self::changes(),
             Self::surges(),
             Self::moves(),
+            Self::clocks(),
         ]
     }
 
@@ -296,6 +299,12 @@ impl FaultProfile {
     /// Like `cluster`, with fewer faults, while VMs move with their volumes and their memory.
     pub fn moves() -> Self {
         Self { name: "moves", has_moves: true, pause: (500, 4000), ..Self::cluster() }
+    }
+
+    /// Like `rollouts`, while the servers' wall clocks jump.
+    pub fn clocks() -> Self {
+        let faults = vec![(ClockJump, 8), (HandOver, 3), (Exit, 3), (Crash, 1), (CutOff, 1), (Heal, 2)];
+        Self { name: "clocks", faults, ..Self::rollouts() }
     }
 
     /// Members are added and removed, with network faults and crashes.

@@ -70,7 +70,8 @@ pub(crate) fn compose(
     node: &RaftNode,
     state_store: Arc<StateStore>,
 ) -> Option<(Server, LeaseRequests)> {
-    let outside = Arc::new(Outside { rng: shared.rng.fork() });
+    let outside =
+        Arc::new(Outside { rng: shared.rng.fork(), node: id, wall_clocks: shared.wall_clocks.clone() });
     let log: SharedConsensus = match shared.profile.broken {
         Some(BrokenRule::ForwardsAsNewCalls) => Arc::new(Renumbering::new(node.clone(), outside.clone())),
         _ => Arc::new(node.clone()),

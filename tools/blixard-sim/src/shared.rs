@@ -21,6 +21,7 @@ use crate::profile::FaultProfile;
 use crate::registers::Registers;
 use crate::rng::SeededRng;
 use crate::server::watcher::WatcherLogs;
+use crate::wall_clocks::WallClocks;
 use crate::workload::Progress;
 
 /// The phase of a run.
@@ -83,6 +84,7 @@ pub(crate) struct Shared {
     pub(crate) stop_signals: crate::outages::StopSignals,
     pub(crate) workload: Progress,
     pub(crate) time: Now,
+    pub(crate) wall_clocks: WallClocks,
     values: Arc<AtomicU64>,
     inner: Arc<Mutex<Inner>>,
 }
@@ -124,6 +126,7 @@ impl Shared {
             stop_signals: crate::outages::StopSignals::default(),
             workload: Progress::default(),
             time,
+            wall_clocks: WallClocks::default(),
             values: Arc::default(),
             inner: Arc::new(Mutex::new(inner)),
         }

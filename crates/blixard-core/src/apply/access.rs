@@ -49,8 +49,10 @@ impl ClusterState {
             }
             AccessCommand::RenewToken { hash, ttl_ms } => Ok(self.renew_api_token(*hash, *ttl_ms, context)?),
             AccessCommand::RecordTokenUse { hash } => {
+                let present = self.present(context.at);
                 let Some(token) = self.access.tokens.get_mut(hash) else { return Ok(Outcome::Unchanged) };
-                token.last_used = token.last_used.max(Some(context.at));
+                token.last_used =
+                    token.last_used.filter(|used| !used.is_future(present)).max(Some(context.at));
                 Ok(context.changed())
             }
         }

@@ -43,7 +43,11 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), Refused> {
         let last = self.ingress.certificates.get(name).map_or(0, |record| record.attempt);
-        let due = self.ingress.wanted().get(name).and_then(|source| self.certificate_due(name, *source));
+        let due = self
+            .ingress
+            .wanted()
+            .get(name)
+            .and_then(|source| self.certificate_due(name, *source, context.at));
         if attempt != last + 1 || due.is_none_or(|due| context.at < due) {
             return Err(Refused::Outdated { name: name.clone() });
         }
@@ -110,9 +114,10 @@ impl ClusterState {
             self.check_admin(context.by)?;
         }
         let name = name.clone();
+        let present = self.present(context.at);
         let record = self.ingress.certificates.entry(name.clone()).or_default();
-        if context.at < record.earliest_request() {
-            let minutes = record.earliest_request().since(context.at).div_ceil(60_000);
+        if context.at < record.earliest_request(present) {
+            let minutes = record.earliest_request(present).since(context.at).div_ceil(60_000);
             return Err(Refused::RateLimited { name, minutes }.into());
         }
         record.is_requested = true;
@@ -122,12 +127,14 @@ impl ClusterState {
 
     /// A domain that returns must not cost another order, so a certificate stays until it expires, while there is room.
     fn drop_unused_certificates(&mut self, context: ApplyContext) {
+        let present = self.present(context.at);
         let ingress = &mut self.ingress;
         let served = ingress.sites().filter_map(|site| Some(ingress.served(site.domain)?.0));
         let used: BTreeSet<Domain> = served.chain(ingress.wanted().into_keys()).cloned().collect();
         let mut room = DOMAINS_MAX;
         ingress.certificates.retain(|name, record| {
-            let end = record.issued.as_ref().map_or(record.earliest_attempt(), |issued| issued.not_after);
+            let end =
+                record.issued.as_ref().map_or(record.earliest_attempt(present), |issued| issued.not_after);
             used.contains(name)
                 || context.at < end && room.checked_sub(1).inspect(|left| room = *left).is_some()
         });

@@ -52,7 +52,10 @@ impl ClusterState {
                 }
                 change
             }
-            TaskCommand::TimeOut { .. } if vm.run_deadline().is_none_or(|deadline| context.at < deadline) => {
+            TaskCommand::TimeOut { .. }
+                if vm.run_deadline().is_none_or(|deadline| context.at < deadline)
+                    && self.misdated_timeout_ms(vm, context.at).is_none() =>
+            {
                 return Err(TaskRejection::NotDue { vm: id.clone() }.into());
             }
             TaskCommand::TimeOut { .. } => {
@@ -67,7 +70,13 @@ impl ClusterState {
             }
             TaskCommand::Cancel { .. } => self.cancel_run(id, context),
             TaskCommand::Fire { generation, due, .. } => {
-                self.accept_due_time(id, *generation, *due, in_progress)?;
+                // A corrected clock can reach a due time a second time.
+                let has_run = self.has(Feature::FutureTimes)
+                    && vm.task.runs.iter().any(|run| run.trigger == Trigger::Schedule { due: *due });
+                self.accept_due_time(id, *generation, *due, in_progress && !has_run, context.at)?;
+                if has_run {
+                    return Ok(context.changed());
+                }
                 if in_progress {
                     TaskChange::Skipped
                 } else {
@@ -94,9 +103,12 @@ impl ClusterState {
         generation: GenerationNumber,
         due: UnixMillis,
         is_skipped: bool,
+        now: UnixMillis,
     ) -> Result<(), TaskRejection> {
+        let present = self.present(now);
+        let is_next = |until: UnixMillis| due > until || until.is_future(present) && due <= now;
         let vm = self.vms.get(id).filter(|vm| vm.target == generation);
-        let is_due = vm.and_then(|vm| self.active_schedule(vm)).is_some_and(|(_, until)| due > until);
+        let is_due = vm.and_then(|vm| self.active_schedule(vm)).is_some_and(|(_, until)| is_next(until));
         let Some(vm) = self.vms.get_mut(id).filter(|_| is_due) else {
             return Err(TaskRejection::NotDue { vm: id.clone() });
         };

@@ -13,7 +13,6 @@ use blixard_types::VmId;
 
 use crate::model::{Cause, ClusterState, Step, StepPhase};
 use crate::rules::order;
-use crate::rules::retry::CLOCKS_DIFFER_MS;
 use crate::time::UnixMillis;
 
 /// How long a replica keeps running after it has left DNS and its published ports. This covers the lifetime of a DNS
@@ -93,7 +92,7 @@ impl Planner<'_> {
     fn has_passed(&mut self, since: UnixMillis, duration_ms: u64) -> bool {
         let until = UnixMillis(since.0.saturating_add(duration_ms));
         // A time far in the future comes from a clock that has since been corrected. Do not wait for it.
-        if self.now >= until || since.since(self.now) > CLOCKS_DIFFER_MS {
+        if self.now >= until || since.is_future(self.now) {
             return true;
         }
         self.plan.again_at = Some(self.plan.again_at.map_or(until, |at| at.min(until)));

@@ -82,7 +82,7 @@ impl ApiToken {
     /// Whether a use at this time should be recorded.
     #[must_use]
     pub fn is_use_due(&self, now: UnixMillis) -> bool {
-        self.last_used.is_none_or(|used| now.since(used) >= API_TOKEN_USE_INTERVAL_MS)
+        self.last_used.is_none_or(|used| !used.is_recent(now, API_TOKEN_USE_INTERVAL_MS))
     }
 }
 

@@ -25,7 +25,7 @@ impl Vm {
 
     pub fn keeps_crashing(&self, now: UnixMillis) -> bool {
         let recent =
-            self.exits.iter().filter(|(of, at)| *of == self.target && now.since(*at) < CRASH_LOOP_MS);
+            self.exits.iter().filter(|(of, at)| *of == self.target && at.is_recent(now, CRASH_LOOP_MS));
         recent.count() == CRASH_LOOP_COUNT
     }
 }

@@ -9,12 +9,20 @@ use super::command::{
 
 use super::{ClusterState, VmReport};
 use crate::model::command::{FenceCommand, MembershipCommand};
+use crate::time::UnixMillis;
 
 impl ClusterState {
     /// Whether every server supports the feature. Once this is true, it stays true.
     #[must_use]
     pub fn has(&self, feature: Feature) -> bool {
         self.machine_version.has(feature)
+    }
+
+    /// The time against which the rules of `apply` call a stored time [future](UnixMillis::is_future). Before
+    /// [`Feature::FutureTimes`], none is.
+    #[must_use]
+    pub fn present(&self, now: UnixMillis) -> UnixMillis {
+        if self.has(Feature::FutureTimes) { now } else { UnixMillis(u64::MAX) }
     }
 }
 

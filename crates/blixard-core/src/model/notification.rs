@@ -92,8 +92,9 @@ pub enum TopicKind {
     CrashLoop,
     BackupCheck,
     Verification,
-    /// Stored only from state machine version 12.
+    /// This and the following kinds are stored only from state machine version 12.
     Network,
+    Clock,
 }
 
 impl TopicKind {

@@ -152,6 +152,13 @@ impl ClusterState {
         Some((self.target_spec(vm)?.schedule.as_ref().filter(|_| is_active)?, until))
     }
 
+    /// The task's `timeoutMs`, if a clock that was ahead has dated the deadline of its run.
+    #[must_use]
+    pub fn misdated_timeout_ms(&self, vm: &Vm, now: UnixMillis) -> Option<u64> {
+        let timeout_ms = self.target_spec(vm)?.timeout_ms?;
+        vm.run_deadline()?.is_future(self.present(now).plus(timeout_ms)).then_some(timeout_ms)
+    }
+
     /// Whether the VM is a task without a schedule. Returning it to an earlier generation would run that again.
     pub(crate) fn runs_once(&self, vm: &Vm) -> bool {
         self.is_task(vm) && self.target_spec(vm).is_some_and(|spec| spec.schedule.is_none())

@@ -51,6 +51,7 @@ fn recovery(Topic { kind, subject }: &Topic) -> String {
         TopicKind::Operation => format!("VM {subject} no longer has an operation that cannot finish"),
         TopicKind::Data => format!("the data of VM {subject} no longer needs a decision"),
         TopicKind::CrashLoop => format!("VM {subject} no longer keeps crashing"),
+        TopicKind::Clock => format!("the clock of node {subject} agrees with the others again"),
         TopicKind::Network => format!("node {subject} no longer has a network problem"),
     }
 }

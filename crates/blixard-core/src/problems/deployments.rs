@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use blixard_types::{GitopsName, VmId};
 
-use super::{
-    ClusterView, FAILURE_SHOWN_MS, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Subject, because,
-};
+use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Subject, because, is_shown};
 use crate::frozen::rollout;
 use crate::model::access::TenantRole;
 use crate::model::gitops::Tracker;
@@ -102,7 +100,7 @@ fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
             episode: number.to_string(),
             ..problem(Kind::Deployment, summary, "show").about(&flake)
         };
-        let is_recent = record.end.is_some_and(|end| view.now.since(end.at) < FAILURE_SHOWN_MS);
+        let is_recent = record.end.is_some_and(|end| is_shown(end.at, view.now));
         found.add(match status {
             DeploymentStatus::Paused => problem(Kind::Rollout, "is paused", "resume").held(MAINTENANCE_MS),
             DeploymentStatus::Reverting => {
@@ -122,7 +120,7 @@ fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
 fn evaluations(view: &ClusterView<'_>, found: &mut Problems) {
     for stale in view.state.evaluations.stale() {
         let mut deployed = view.state.vms.iter().filter(|(_, vm)| vm.source == stale.source);
-        let is_recent = view.now.since(stale.at) < FAILURE_SHOWN_MS;
+        let is_recent = is_shown(stale.at, view.now);
         if deployed.any(|(id, _)| view.sees(id.tenant())) || is_recent && view.grants.admin {
             let summary = format!(
                 "a builder reused an outdated evaluation of {} in {}, which depends on the flake's store \

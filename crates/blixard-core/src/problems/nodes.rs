@@ -10,9 +10,11 @@ use super::{
     ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Measurements, Problem, Problems, Severity, Subject,
     is_lost,
 };
+use crate::model::pending::rough_age;
 use crate::model::{Eligibility, Node};
 use crate::network::map::NetworkMap;
 use crate::status::ingress::{certificate_problem, ingress_problems, sign_in_problem};
+use crate::time::CLOCKS_DIFFER_MS;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     if let Some(reason) = &view.observed.stale {
@@ -79,6 +81,34 @@ pub(super) fn host_networks(view: &ClusterView<'_>, measured: &Measurements, fou
             let subject = Subject::Node(node.name.to_string());
             found.add(Problem::new(Kind::Network, subject, summary, "network check").held(LASTING_MS / 2));
         }
+    }
+}
+
+/// Compares each clock with the median, so that the result is the same on a server whose own clock is wrong.
+pub(super) fn clocks(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
+    let mut offsets = Vec::new();
+    for (id, node) in &view.state.nodes {
+        match measured.get(id).and_then(|measured| measured.clock_ahead_ms) {
+            Some(ahead_ms) => offsets.push((ahead_ms, &node.name)),
+            None => found.undecided(Kind::Clock, &node.name),
+        }
+    }
+    offsets.sort();
+    let Some(&(median_ms, reference)) = offsets.get(offsets.len() / 2) else { return };
+    for (ahead_ms, name) in offsets {
+        let skew_ms = ahead_ms.abs_diff(median_ms);
+        if skew_ms <= CLOCKS_DIFFER_MS {
+            continue;
+        }
+        let amount =
+            if skew_ms < 120_000 { format!("{} seconds", skew_ms / 1000) } else { rough_age(skew_ms) };
+        let direction = if ahead_ms > median_ms { "ahead of" } else { "behind" };
+        let summary = format!(
+            "has a clock that is {amount} {direction} that of {reference}; check the time service on both"
+        );
+        found.add(
+            Problem::new(Kind::Clock, Subject::Node(name.to_string()), summary, "doctor").held(LASTING_MS),
+        );
     }
 }
 

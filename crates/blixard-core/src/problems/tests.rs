@@ -83,6 +83,7 @@ fn observed_problems_last_as_long_as_their_observation() {
             volumes: full("default/web:data"),
             places: Vec::new(),
             network_problems: vec!["no route".to_owned()],
+            clock_ahead_ms: None,
         },
     )]
     .into();
@@ -97,6 +98,22 @@ fn observed_problems_last_as_long_as_their_observation() {
         assert_eq!(cluster.observed(kind, &observed, &measured), [expected]);
         assert_eq!(cluster.problems(kind), [""; 0]);
     }
+}
+
+#[test]
+fn clocks_that_differ_are_a_problem() {
+    let cluster = cluster();
+    let problems = |offsets: [i64; 2]| {
+        let node =
+            |ahead_ms| NodeMeasurement { clock_ahead_ms: Some(ahead_ms), ..NodeMeasurement::default() };
+        let measured = (1..).map(NodeId).zip(offsets.map(node)).collect();
+        cluster.observed(Kind::Clock, &Observation::default(), &measured)
+    };
+    assert_eq!(problems([-3000, 2000]), [""; 0]);
+    assert_eq!(
+        problems([0, 90_000]),
+        ["node n1 has a clock that is 90 seconds behind that of n2; check the time service on both"]
+    );
 }
 
 #[test]

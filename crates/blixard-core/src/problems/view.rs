@@ -38,6 +38,8 @@ pub struct NodeMeasurement {
     pub volumes: Vec<Space>,
     pub places: Vec<PlaceUsage>,
     pub network_problems: Vec<String>,
+    /// How far the node's clock is ahead of this server's. It may be too low by the measurement's age.
+    pub clock_ahead_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]

@@ -1,8 +1,6 @@
 //! Problems of VMs and tasks.
 
-use super::{
-    ClusterView, FAILURE_SHOWN_MS, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost,
-};
+use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost, is_shown};
 use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, FirstBoot, Run, RunResult, Unplaced};
 use crate::status::vm::VmStatus;
 
@@ -78,7 +76,7 @@ fn task(view: &ClusterView<'_>, &VmRow { id, vm, status, .. }: &VmRow<'_>, found
     let Some((number, end)) = ended.find(|(_, end)| end.result != RunResult::Cancelled) else { return false };
     let RunResult::Failed { reason, .. } = &end.result else { return false };
     found.undecided(Kind::Task, id);
-    if status == VmStatus::Failed || view.now.since(end.at) < FAILURE_SHOWN_MS {
+    if status == VmStatus::Failed || is_shown(end.at, view.now) {
         let summary = because(&format!("has failed in run {number}"), reason);
         found.add(Problem::new(Kind::Task, Subject::Vm(id.clone()), summary, &format!("vm logs {id}")));
     }

@@ -192,13 +192,19 @@ impl ClusterState {
     }
 
     /// When the next attempt to obtain a certificate is due. `None` while a supplied one is current.
-    pub fn certificate_due(&self, name: &Domain, source: CertificateSupply<'_>) -> Option<UnixMillis> {
+    pub fn certificate_due(
+        &self,
+        name: &Domain,
+        source: CertificateSupply<'_>,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
         let unknown = Certificate::default();
         let record = self.ingress.certificates.get(name).unwrap_or(&unknown);
         let issued = record.issued.as_ref().filter(|_| !record.is_requested);
         let wanted = match (source, issued.map(|issued| (issued, &issued.origin))) {
             (CertificateSupply::Secret(secret), Some((_, Origin::Secret { id, version })))
-                if id == secret && self.secrets.values.get(id).is_some_and(|now| now.version == *version) =>
+                if id == secret
+                    && self.secrets.values.get(id).is_some_and(|current| current.version == *version) =>
             {
                 return None;
             }
@@ -209,7 +215,7 @@ impl ClusterState {
             ) if *server == acme.server && Some(*key) == self.secrets.key => issued.renewal_time(),
             _ => UnixMillis(0),
         };
-        Some(wanted.max(record.earliest_attempt()))
+        Some(wanted.max(record.earliest_attempt(self.present(now))))
     }
 
     /// The `Host` header for the HTTP checks of a guest's port.

@@ -14,9 +14,6 @@ pub const BACKOFF_FIRST_MS: u64 = 10_000;
 /// Maximum delay before a failed VM is placed again.
 pub const BACKOFF_MAX_MS: u64 = 300_000;
 
-/// Maximum difference between the clocks of successive leaders, unless one of them is wrong.
-pub(crate) const CLOCKS_DIFFER_MS: u64 = 10_000;
-
 /// Number of consecutive failures after which a service VM is not retried until an operator starts or redeploys it.
 pub const FAILURES_MAX: u32 = 5;
 
@@ -57,8 +54,7 @@ pub(crate) fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<
     }
     let doubled = first_ms.saturating_mul(1 << (tried - 1).min(20));
     let pause = doubled.min(BACKOFF_MAX_MS.max(first_ms));
-    // The failure has a timestamp in the future, from a clock that has since been corrected. Its age is unknown.
-    if now.0.saturating_add(CLOCKS_DIFFER_MS) < at.0 {
+    if at.is_future(now) {
         return None;
     }
     let until = UnixMillis(at.0.saturating_add(pause));

@@ -29,9 +29,19 @@ pub enum BackupHealth {
     Overdue,
 }
 
-/// The first due time that no backup covers.
-pub fn next_due(schedule: &Schedule, status: &BackupStatus) -> Option<UnixMillis> {
-    DueTimes::parse(schedule).ok()?.after(status.last.unwrap_or_default().max(status.since))
+/// The first due time that no backup covers. If the age of the last backup is unknown, the next is due at once.
+pub fn next_due(schedule: &Schedule, status: &BackupStatus, now: UnixMillis) -> Option<UnixMillis> {
+    let times = DueTimes::parse(schedule).ok()?;
+    let last = status.last.unwrap_or(status.since);
+    if last.is_future(now) {
+        return Some(now);
+    }
+    times.after(if status.since.is_future(now) { last } else { last.max(status.since) })
+}
+
+/// Whether a scheduled job that last ran at `last` must run again.
+pub(super) fn is_due_again(schedule: &Schedule, last: UnixMillis, now: UnixMillis) -> bool {
+    last.is_future(now) || has_due_time(schedule, last, now)
 }
 
 pub(super) fn has_due_time(schedule: &Schedule, after: UnixMillis, until: UnixMillis) -> bool {
@@ -39,9 +49,9 @@ pub(super) fn has_due_time(schedule: &Schedule, after: UnixMillis, until: UnixMi
 }
 
 pub fn is_due(schedule: &Schedule, status: &BackupStatus, now: UnixMillis) -> bool {
-    next_due(schedule, status).is_some_and(|due| due <= now)
+    next_due(schedule, status, now).is_some_and(|due| due <= now)
         && status.failure.as_ref().is_none_or(|failure| {
-            now.since(failure.at) >= RETRY_MS || has_due_time(schedule, failure.at, now)
+            now.since(failure.at) >= RETRY_MS || is_due_again(schedule, failure.at, now)
         })
 }
 
@@ -53,12 +63,15 @@ pub fn health(
     now: UnixMillis,
 ) -> BackupHealth {
     let is_late = |schedule| {
-        next_due(schedule, status)
+        next_due(schedule, status, now)
             .is_some_and(|due| now.since(due) > GRACE_MS && (!is_running || has_due_time(schedule, due, now)))
     };
     match status {
         BackupStatus { failure: Some(_), .. } => BackupHealth::Failed,
         _ if schedule.is_some_and(is_late) => BackupHealth::Overdue,
+        BackupStatus { last: Some(last), .. } if schedule.is_some() && last.is_future(now) => {
+            BackupHealth::Overdue
+        }
         BackupStatus { last: Some(_), .. } => BackupHealth::Current,
         _ => BackupHealth::Waiting,
     }
@@ -143,7 +156,7 @@ pub fn due_verification(
             own.settings.backup.as_ref()?,
             own.backups.verification.as_ref().map_or(own.backups.since, |last| last.at),
         );
-        has_due_time(schedule, last, now).then_some(())?;
+        is_due_again(schedule, last, now).then_some(())?;
         let (node, _) = state.created_images(id, |_| true).ok()?;
         let is_free = state.check_idle(id).is_ok()
             && state.data_host(id, node).is_ok()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_types::{NodeId, RepositoryName, VmId};
 
-use super::backups::{RETRY_MS, has_due_time, is_due};
+use super::backups::{RETRY_MS, has_due_time, is_due, is_due_again};
 use crate::model::command::OperationRequest;
 use crate::model::data::{Backend, Operation, Protected, Repository, Upkeep, UpkeepTask};
 use crate::model::{ClusterState, Feature};
@@ -85,7 +85,7 @@ pub fn is_check_due(
 ) -> bool {
     let last = status.and_then(|own| own.check.as_ref());
     repository.check.schedule.as_ref().is_some_and(|schedule| {
-        has_due_time(schedule, last.map_or(since, |last| last.at), now)
+        is_due_again(schedule, last.map_or(since, |last| last.at), now)
             || last.is_some_and(|last| last.error.is_some() && now.since(last.at) >= DAY_MS)
     })
 }
@@ -105,11 +105,16 @@ impl UsedRepository<'_> {
         self.vms.iter().filter_map(|(vm, _)| usable(vm)).min()
     }
 
+    /// Retention has covered the backups up to this time.
+    fn retained(&self, now: UnixMillis) -> UnixMillis {
+        self.status().map(|status| status.retained).filter(|at| !at.is_future(now)).unwrap_or_default()
+    }
+
     /// The VMs with `keep` whose newest backup retention has not covered.
-    pub fn unretained(&self) -> impl Iterator<Item = (&VmId, &Protected)> {
-        let retained = self.status().map(|own| own.retained);
+    pub fn unretained(&self, now: UnixMillis) -> impl Iterator<Item = (&VmId, &Protected)> {
+        let retained = self.retained(now);
         self.vms.iter().copied().filter(move |(_, own)| {
-            own.backups.last >= retained
+            own.backups.last.is_some_and(|last| last >= retained && !last.is_future(now))
                 && own.settings.backup.iter().any(|backup| backup.keep.rules().next().is_some())
         })
     }
@@ -138,11 +143,9 @@ impl UsedRepository<'_> {
 
     /// Whether a backup has waited for its retention for more than two days.
     pub fn is_retention_overdue(&self, now: UnixMillis) -> bool {
-        let (retained, limit) = (
-            self.status().map(|own| own.retained).unwrap_or_default(),
-            UnixMillis(now.0.saturating_sub(2 * DAY_MS)),
-        );
-        self.unretained().any(|(_, own)| {
+        let retained = self.retained(now);
+        let limit = UnixMillis(now.0.saturating_sub(2 * DAY_MS));
+        self.unretained(now).any(|(_, own)| {
             let schedule = own.settings.backup.as_ref().and_then(|backup| backup.schedule.as_ref());
             own.backups.last < Some(limit)
                 || schedule
@@ -153,9 +156,9 @@ impl UsedRepository<'_> {
     pub fn due(&self, now: UnixMillis) -> Option<UpkeepTask> {
         let last = self.status().and_then(|own| own.retention.as_ref());
         let may_repeat = |own: &Protected| {
-            last.is_none_or(|last| own.backups.last >= Some(last.at) || now.since(last.at) >= RETRY_MS)
+            last.is_none_or(|last| own.backups.last >= Some(last.at) || !last.at.is_recent(now, RETRY_MS))
         };
-        if self.unretained().any(|(_, own)| may_repeat(own)) && self.is_idle(now) {
+        if self.unretained(now).any(|(_, own)| may_repeat(own)) && self.is_idle(now) {
             return Some(UpkeepTask::Retention);
         }
         let since = self.vms.iter().map(|(_, own)| own.backups.since).min()?;

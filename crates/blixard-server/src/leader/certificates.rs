@@ -59,9 +59,9 @@ fn before_contact(reason: impl Into<String>) -> OrderFailure {
 }
 
 /// The certificate that is due first.
-fn next(state: &ClusterState, queue: Queue) -> Option<(UnixMillis, Domain)> {
+fn next(state: &ClusterState, queue: Queue, now: UnixMillis) -> Option<(UnixMillis, Domain)> {
     let wanted = state.ingress.wanted().into_iter().filter(|(_, source)| queue(source));
-    let due = wanted.filter_map(|(name, source)| Some((state.certificate_due(name, source)?, name)));
+    let due = wanted.filter_map(|(name, source)| Some((state.certificate_due(name, source, now)?, name)));
     due.min().map(|(at, name)| (at, name.clone()))
 }
 
@@ -77,7 +77,7 @@ impl Issuer {
         loop {
             changes.mark_unchanged();
             let now = self.server.clock.wall();
-            match self.server.state.read(|state| next(state, queue)) {
+            match self.server.state.read(|state| next(state, queue, now)) {
                 Some((at, name)) if at <= now => self.attempt(&name).await?,
                 due => {
                     let wait = due.map_or(SLEEP_MAX, |(at, _)| Duration::from_millis(at.since(now)));

@@ -20,24 +20,32 @@ const SLEEP_MAX_MS: u64 = 10_000;
 /// Delay before a due time is proposed again after a failure.
 const RETRY_DELAY_MS: u64 = 1000;
 
-/// Caches the next due time of each scheduled task.
 #[derive(Debug, Default)]
-pub(super) struct Timetable(BTreeMap<VmId, Entry>);
+pub(super) struct Timetable {
+    /// Caches the next due time of each scheduled task.
+    entries: BTreeMap<VmId, Entry>,
+    /// Replaces each deadline that a wrong clock has dated. The timeout counts from when this leader noticed.
+    corrected_deadlines: BTreeMap<(VmId, UnixMillis), UnixMillis>,
+}
 
 #[derive(Debug)]
 struct Entry {
     schedule: Schedule,
     until: UnixMillis,
+    /// Whether `until` was in the future, so that `next` counts from when that was noticed.
+    is_misdated: bool,
     /// `None` if this program cannot compute a due time.
     next: Option<(DueTimes, UnixMillis)>,
 }
 
 impl Entry {
-    fn new(vm: &VmId, schedule: &Schedule, until: UnixMillis) -> Self {
+    fn new(vm: &VmId, schedule: &Schedule, until: UnixMillis, present: UnixMillis) -> Self {
+        let is_misdated = until.is_future(present);
+        let after = if is_misdated { present } else { until };
         let times = DueTimes::parse(schedule);
         let times = times.inspect_err(|error| tracing::warn!(%vm, %error, "cannot schedule the task")).ok();
-        let next = times.and_then(|times| times.after(until).map(|next| (times, next)));
-        Self { schedule: schedule.clone(), until, next }
+        let next = times.and_then(|times| times.after(after).map(|next| (times, next)));
+        Self { schedule: schedule.clone(), until, is_misdated, next }
     }
 }
 
@@ -55,22 +63,31 @@ impl Timetable {
     }
 
     fn plan(&mut self, state: &ClusterState, now: UnixMillis) -> (Vec<(VmId, TaskCommand)>, Option<u64>) {
-        self.0.retain(|id, entry| {
+        let present = state.present(now);
+        self.entries.retain(|id, entry| {
             state.vms.get(id).and_then(|vm| state.active_schedule(vm)) == Some((&entry.schedule, entry.until))
+                && entry.is_misdated == entry.until.is_future(present)
         });
+        let corrected_before = std::mem::take(&mut self.corrected_deadlines);
         let (mut commands, mut pause_ms) = (Vec::new(), None);
         let mut wake_at = |at: UnixMillis| {
             let wait_ms = if at <= now { RETRY_DELAY_MS } else { at.since(now) };
             pause_ms = Some(wait_ms.min(pause_ms.unwrap_or(SLEEP_MAX_MS)));
         };
         for (id, vm) in &state.vms {
-            if let Some(deadline) = vm.run_deadline() {
+            if let Some(mut deadline) = vm.run_deadline() {
+                if let Some(timeout_ms) = state.misdated_timeout_ms(vm, now) {
+                    let key = (id.clone(), deadline);
+                    deadline = corrected_before.get(&key).copied().unwrap_or(now.plus(timeout_ms));
+                    self.corrected_deadlines.insert(key, deadline);
+                }
                 wake_at(deadline);
                 commands
                     .extend((deadline <= now).then(|| (id.clone(), TaskCommand::TimeOut { vm: id.clone() })));
             }
             let Some((schedule, until)) = state.active_schedule(vm) else { continue };
-            let entry = self.0.entry(id.clone()).or_insert_with(|| Entry::new(id, schedule, until));
+            let entry =
+                self.entries.entry(id.clone()).or_insert_with(|| Entry::new(id, schedule, until, present));
             let Some((times, next)) = &entry.next else { continue };
             wake_at(*next);
             if *next <= now {
@@ -85,8 +102,9 @@ impl Timetable {
 #[cfg(test)]
 mod tests {
     use blixard_core::model::Trigger;
-    use blixard_types::Spec;
+    use blixard_core::model::command::Envelope;
     use blixard_types::spec::VmKind;
+    use blixard_types::{LogPosition, RequestId, Spec};
 
     use super::*;
     use crate::leader::leases::tests::bench::Bench;
@@ -107,5 +125,33 @@ mod tests {
         let task = bench.server.state.read(|state| state.vms[&vm].task.clone());
         let triggers: Vec<_> = task.runs.iter().map(|run| run.trigger).collect();
         assert_eq!((triggers, task.skipped), (vec![Trigger::Schedule { due: UnixMillis(10_800_000) }], 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn times_from_the_future_delay_no_due_time_and_no_timeout() {
+        const HOUR_MS: u64 = 3_600_000;
+        let bench = Bench::elected(None);
+        let schedule = Some(Schedule { cron: "0 * * * *".to_owned(), time_zone: "UTC".to_owned() });
+        let spec = Spec { kind: VmKind::Task, schedule, timeout_ms: Some(60_000), ..Spec::minimal(1, 64) };
+        let vm = bench.deployed_with("job", spec);
+        let mut state = bench.server.state.read(ClusterState::clone);
+        let generation = state.vms[&vm].target;
+        let fire = |due| TaskCommand::Fire { vm: vm.clone(), generation, due: UnixMillis(due) };
+        let ahead = Envelope {
+            request: RequestId([7; 16]),
+            at: UnixMillis(720 * HOUR_MS),
+            by: None,
+            command: Command::Task(fire(720 * HOUR_MS)),
+        };
+        state.apply(&ahead, LogPosition { index: state.applied.index + 1, ..state.applied }).unwrap();
+
+        let mut timetable = Timetable::default();
+        let mut due = |now| -> Vec<_> {
+            timetable.plan(&state, UnixMillis(now)).0.into_iter().map(|(_, command)| command).collect()
+        };
+        assert_eq!(due(720 * HOUR_MS), []);
+        assert_eq!(due(HOUR_MS + 1), []);
+        assert_eq!(due(HOUR_MS + 60_001), [TaskCommand::TimeOut { vm: vm.clone() }]);
+        assert_eq!(due(2 * HOUR_MS).last(), Some(&fire(2 * HOUR_MS)));
     }
 }

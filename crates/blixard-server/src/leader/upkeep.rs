@@ -91,7 +91,7 @@ impl UpkeepJob {
         if task == UpkeepTask::Check {
             return Some(check);
         }
-        let vms = used.unretained().filter_map(|(vm, own)| {
+        let vms = used.unretained(now).filter_map(|(vm, own)| {
             let upload = Upload {
                 cluster: state.identity?.cluster,
                 taken: now,

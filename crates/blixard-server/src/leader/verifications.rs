@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_convert::encode_repository;
-use blixard_core::backups::candidates;
+use blixard_core::backups::{candidates, order_by_age};
 use blixard_core::model::command::{Command, DataCommand, Download, OperationRequest};
 use blixard_core::schedule::backups::due_verification;
 use blixard_types::{NodeId, RepositoryName, VmId};
@@ -59,7 +59,9 @@ async fn begin(
         encode_repository(server.open_repository(vm.tenant(), repository).await?)?,
         hosts.data_of(node).await?,
     );
-    let all = backups::list(&mut client, &open, &series).await?;
+    let mut all = backups::list(&mut client, &open, &series).await?;
+    let last = server.state.read(|state| state.data.protected.get(vm)?.backups.last);
+    order_by_age(&mut all, last, server.clock.wall());
     let newest = identity.and_then(|own| candidates(&all, own.cluster).first().copied());
     let newest =
         newest.ok_or_else(|| Status::not_found(format!("the repository {name} has no backup of the VM")))?;

@@ -42,6 +42,10 @@ struct Listed {
 }
 
 impl Listed {
+    fn taken(&self) -> UnixMillis {
+        UnixMillis(self.time.as_millisecond().try_into().unwrap_or_default())
+    }
+
     /// Whether restic has read a placeholder, or has left a file out.
     fn is_incomplete(&self) -> bool {
         let differs = |prefix, found: u64| {
@@ -86,16 +90,16 @@ fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
         let (volume, id) = tag.strip_prefix("data:")?.split_once('=')?;
         Some((volume.parse().ok()?, id.parse().ok()?))
     };
-    let backup = |Listed { id, original, time, hostname, tags, summary }| ListedBackup {
-        first_id: original,
-        id,
-        taken: UnixMillis(time.as_millisecond().try_into().unwrap_or_default()),
-        added_bytes: summary.data_added_packed,
-        vm: hostname.parse().ok(),
-        cluster: tags.iter().find_map(|tag| tag.strip_prefix("cluster:")?.parse().ok()),
-        identities: tags.iter().filter_map(identity).collect(),
-        is_pinned: tags.iter().any(|tag| tag == PINNED),
-        recovery: tags.iter().find_map(|tag| tag.strip_prefix("recovery:")?.parse().ok()),
+    let backup = |listed: Listed| ListedBackup {
+        taken: listed.taken(),
+        first_id: listed.original,
+        id: listed.id,
+        added_bytes: listed.summary.data_added_packed,
+        vm: listed.hostname.parse().ok(),
+        cluster: listed.tags.iter().find_map(|tag| tag.strip_prefix("cluster:")?.parse().ok()),
+        identities: listed.tags.iter().filter_map(identity).collect(),
+        is_pinned: listed.tags.iter().any(|tag| tag == PINNED),
+        recovery: listed.tags.iter().find_map(|tag| tag.strip_prefix("recovery:")?.parse().ok()),
     };
     listed.into_iter().map(backup).collect()
 }
@@ -202,30 +206,28 @@ pub(super) async fn expire(session: &ResticSession<'_>, all: &[(String, &Upload)
 
 /// restic decides which backups have expired, and [`backups::removable`] which of those must stay.
 async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Result<Vec<String>, CopyError> {
-    #[derive(Deserialize)]
-    struct Group {
-        keep: Option<Vec<Listed>>,
-        remove: Option<Vec<Listed>>,
-    }
-    let mut options: Vec<String> =
-        upload.keep.rules().map(|(rule, count)| format!("--keep-{rule}={count}")).collect();
-    if options.is_empty() {
+    if upload.keep.rules().next().is_none() {
         return Ok(Vec::new());
     }
     let series = &upload.history.series;
-    options.extend(series.iter().map(|span| format!("--host={}", span.vm)));
-    options.extend([format!("--host={host}"), format!("--tag={}", cluster_tag(upload))]);
     let (mut all, mut expired) = (Vec::new(), BTreeSet::new());
     // All names count as one series, unless another VM's backups under one of them would take the places of this one's.
     for grouping in ["--group-by=", "--group-by=host"] {
-        let mut call = Call::list(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
-        call.arguments.extend(options.iter().map(String::as_str));
-        let groups: Vec<Group> = parse(&session.run(&call).await?.stdout)?;
+        let mut groups = apply_rules(session, host, upload, grouping, 0).await?;
         // An incomplete backup may have taken the place of a good one, so the others wait for the next round.
-        let listed = groups.iter().flat_map(|group| group.keep.iter().chain(&group.remove).flatten());
+        let listed = groups.iter().flat_map(Group::all);
         let incomplete: Vec<_> = listed.filter(|own| own.is_incomplete()).map(|own| own.id.clone()).collect();
         if !incomplete.is_empty() {
             return Ok(incomplete);
+        }
+        // restic takes a backup that is dated in the future for the newest, so each needs a place of its own.
+        let future = groups
+            .iter()
+            .flat_map(Group::all)
+            .filter(|backup| backup.taken().is_future(upload.taken))
+            .count();
+        if future > 0 {
+            groups = apply_rules(session, host, upload, grouping, future as u64).await?;
         }
         expired =
             groups.iter().flat_map(|group| group.remove.iter().flatten()).map(|own| own.id.clone()).collect();
@@ -236,8 +238,38 @@ async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Re
             break;
         }
     }
-    Ok(backups::removable(&all, series, |backup| expired.contains(&backup.id))
+    Ok(backups::removable(&all, series, upload.taken, |backup| expired.contains(&backup.id))
         .into_iter()
         .map(|own| own.id.clone())
         .collect())
+}
+
+#[derive(Deserialize)]
+struct Group {
+    keep: Option<Vec<Listed>>,
+    remove: Option<Vec<Listed>>,
+}
+
+impl Group {
+    fn all(&self) -> impl Iterator<Item = &Listed> {
+        self.keep.iter().chain(&self.remove).flatten()
+    }
+}
+
+/// Asks restic what the rules of `keep` would remove, if each kept `extra` more backups.
+async fn apply_rules(
+    session: &ResticSession<'_>,
+    host: &str,
+    upload: &Upload,
+    grouping: &str,
+    extra: u64,
+) -> Result<Vec<Group>, CopyError> {
+    let rules =
+        upload.keep.rules().map(|(rule, count)| format!("--keep-{rule}={}", u64::from(count) + extra));
+    let mut options: Vec<String> = rules.collect();
+    options.extend(upload.history.series.iter().map(|span| format!("--host={}", span.vm)));
+    options.extend([format!("--host={host}"), format!("--tag={}", cluster_tag(upload))]);
+    let mut call = Call::list(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
+    call.arguments.extend(options.iter().map(String::as_str));
+    parse(&session.run(&call).await?.stdout)
 }

@@ -10,6 +10,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::rng::SeededRng;
+use crate::wall_clocks::WallClocks;
 
 /// The wall-clock time at which the simulation begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -18,6 +19,8 @@ const EPOCH_MS: u64 = 1_700_000_000_000;
 #[derive(Debug)]
 pub(super) struct Outside {
     pub(super) rng: SeededRng,
+    pub(super) node: NodeId,
+    pub(super) wall_clocks: WallClocks,
 }
 
 fn elapsed() -> u64 {
@@ -26,7 +29,7 @@ fn elapsed() -> u64 {
 
 impl Clock for Outside {
     fn wall(&self) -> UnixMillis {
-        UnixMillis(EPOCH_MS + elapsed())
+        UnixMillis((EPOCH_MS + elapsed()).saturating_add_signed(self.wall_clocks.ahead_ms(self.node)))
     }
 
     fn boot(&self) -> BootMillis {

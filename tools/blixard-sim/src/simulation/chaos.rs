@@ -7,6 +7,7 @@ use crate::disk::{Keep, Trouble};
 use crate::net::Link;
 use crate::profile::Fault;
 use crate::shared::Order;
+use crate::wall_clocks::ERRORS_MS;
 
 /// The fault after which the full membership must be restored.
 pub(super) const MEMBERS: Fault = Fault::Members;
@@ -63,6 +64,11 @@ impl Simulation {
             Fault::Stop => {
                 self.event(&format!("the daemon of node {one} is asked to stop"));
                 self.shared.stop_signals.send(one);
+            }
+            Fault::ClockJump => {
+                let ahead_ms = self.rng.pick(&ERRORS_MS).unwrap_or_default();
+                self.event(&format!("the wall clock of node {one} is {ahead_ms} ms ahead"));
+                self.shared.wall_clocks.set(one, ahead_ms);
             }
             Fault::Storm => {
                 self.event("a write storm begins");
@@ -159,6 +165,7 @@ impl Simulation {
         self.event("all faults are healed");
         self.shared.net.heal();
         for id in self.shared.nodes() {
+            self.shared.wall_clocks.set(id, 0);
             let disk = self.shared.disk(id);
             if self.shared.troubled(id) && disk.is_on() {
                 // A restart clears a disk fault or a scheduled power loss.

@@ -51,6 +51,17 @@ fn secrets_labels_and_scaling_keep_the_unavailability_budget() {
 }
 
 #[test]
+fn cluster_settles_after_jumps_of_the_wall_clock() {
+    let reports = run_clean(&FaultProfile::clocks(), 1..=2);
+    assert!(
+        reports
+            .iter()
+            .flat_map(|report| &report.events)
+            .any(|event| event.contains("is 2592000000 ms ahead"))
+    );
+}
+
+#[test]
 fn surges_stop_no_serving_replica() {
     let reports = run_clean(&FaultProfile::surges(), 1..=2);
     let takeovers: usize = reports.iter().map(|report| report.takeovers).sum();

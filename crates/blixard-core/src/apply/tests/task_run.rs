@@ -157,6 +157,24 @@ fn due_time_fires_once() {
 }
 
 #[test]
+fn schedule_resumes_after_the_clock_was_ahead() {
+    let mut cluster = deployed(scheduled("* * * * *"));
+    cluster.at = UnixMillis(600_000);
+    cluster.ok(fire(1, 600_000));
+    attempt(&mut cluster, succeeded());
+    cluster.at = UnixMillis(120_000);
+    let mut older = cluster.clone();
+    older.state.machine_version = StateMachineVersion::V11;
+    assert_eq!(older.apply(fire(1, 120_000)), Err(not_due()));
+    cluster.ok(fire(1, 120_000));
+    attempt(&mut cluster, succeeded());
+    assert_eq!(cluster.apply(fire(1, 120_000)), Err(not_due()));
+    cluster.at = UnixMillis(600_000);
+    cluster.ok(fire(1, 600_000));
+    assert_eq!(results(&cluster).len(), 2, "a due time ran twice");
+}
+
+#[test]
 fn overlapping_run_is_skipped() {
     let mut cluster = deployed(scheduled("* * * * *"));
     cluster.ok(fire(1, 60_000));

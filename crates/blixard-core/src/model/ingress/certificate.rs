@@ -11,6 +11,7 @@ use crate::time::UnixMillis;
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
+const PAUSE_MAX_MS: u64 = 24 * HOUR_MS;
 /// How many attempts count against an hour, and how many certificates against a week.
 const RECENT: usize = 4;
 
@@ -57,24 +58,27 @@ fn push_recent(times: &mut Vec<UnixMillis>, at: UnixMillis) {
 }
 
 /// When the oldest of the recent events leaves a window, if they fill it.
-fn window_end(times: &[UnixMillis], window_ms: u64) -> UnixMillis {
-    let oldest = times.first().filter(|_| times.len() >= RECENT);
+fn window_end(times: &[UnixMillis], window_ms: u64, now: UnixMillis) -> UnixMillis {
+    let oldest = times.first().filter(|oldest| times.len() >= RECENT && !oldest.is_future(now));
     oldest.map_or(UnixMillis(0), |oldest| UnixMillis(oldest.0.saturating_add(window_ms)))
 }
 
 impl Certificate {
-    /// The first moment at which an attempt may begin.
-    pub fn earliest_attempt(&self) -> UnixMillis {
-        self.next_attempt.max(self.limit_end())
+    /// The first moment at which an attempt may begin. A pause that a wrong clock has dated does not count.
+    pub fn earliest_attempt(&self, now: UnixMillis) -> UnixMillis {
+        let is_misdated = self.next_attempt.is_future(now.plus(PAUSE_MAX_MS))
+            || self.attempts.last().is_some_and(|last| last.is_future(now));
+        self.limit_end(now).max(if is_misdated { UnixMillis(0) } else { self.next_attempt })
     }
 
     /// The first moment at which a user may ask for a renewal.
-    pub fn earliest_request(&self) -> UnixMillis {
-        self.limit_end().max(window_end(&self.issuances, WEEK_MS))
+    pub fn earliest_request(&self, now: UnixMillis) -> UnixMillis {
+        self.limit_end(now).max(window_end(&self.issuances, WEEK_MS, now))
     }
 
-    fn limit_end(&self) -> UnixMillis {
-        window_end(&self.attempts, HOUR_MS).max(self.limited_until.unwrap_or_default())
+    fn limit_end(&self, now: UnixMillis) -> UnixMillis {
+        let limited_until = self.limited_until.filter(|end| !end.is_future(now.plus(WEEK_MS)));
+        window_end(&self.attempts, HOUR_MS, now).max(limited_until.unwrap_or_default())
     }
 
     /// Counts an attempt as failed until it ends. The pauses are 1, 4, 16 and 64 minutes, and so on up to a day.
@@ -82,7 +86,7 @@ impl Certificate {
         push_recent(&mut self.attempts, at);
         let counted = u32::try_from(self.attempts.len()).unwrap_or_default();
         let exponent = if self.attempts.len() < RECENT { counted - 1 } else { self.failures.min(6) };
-        self.next_attempt = UnixMillis(at.0.saturating_add((MINUTE_MS << (2 * exponent)).min(24 * HOUR_MS)));
+        self.next_attempt = UnixMillis(at.0.saturating_add((MINUTE_MS << (2 * exponent)).min(PAUSE_MAX_MS)));
         (self.attempt, self.failures) = (self.attempt + 1, self.failures.saturating_add(1));
     }
 

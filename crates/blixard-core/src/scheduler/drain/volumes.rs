@@ -93,7 +93,8 @@ pub(super) fn plan(
         }
         let Some(chosen) = request(state, planner, id, node) else { continue };
         let ended = last_failure(state, id, node).and_then(|failed| failed.end.as_ref());
-        let retry = ended.map(|end| (UnixMillis(end.at.0.saturating_add(RETRY_DELAY_MS)), &end.result));
+        let retry =
+            ended.filter(|end| !end.at.is_future(now)).map(|end| (end.at.plus(RETRY_DELAY_MS), &end.result));
         let blocker = match (chosen, retry) {
             (
                 Err(NoTarget::Rejected(Rejection::Data(DataRejection::Unmovable {

@@ -7,7 +7,7 @@ use blixard_convert::{encode_repository, vm_id};
 use blixard_core::backups;
 use blixard_core::backups::ListedBackup;
 use blixard_core::model::command::Download;
-use blixard_core::model::data::{NameSpan, StoredBackup};
+use blixard_core::model::data::{BackupStatus, NameSpan, StoredBackup};
 use blixard_core::model::pending::rough_age;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Feature, Role};
@@ -28,7 +28,8 @@ pub(super) struct Reader {
     series: Vec<NameSpan>,
     cluster: ClusterId,
     has_identities: bool,
-    verified: Vec<(String, UnixMillis)>,
+    status: BackupStatus,
+    opened: UnixMillis,
     pub(super) name: RepositoryName,
     pub(super) repository: OpenRepository,
     /// The hosts that may receive the volumes. The first one is asked.
@@ -96,7 +97,10 @@ impl Reader {
     }
 
     pub(super) async fn list(&mut self) -> Result<Vec<ListedBackup>, Status> {
-        list(&mut self.client, &self.repository, &self.series).await.map_err(|error| self.failed(&error))
+        let listed = list(&mut self.client, &self.repository, &self.series).await;
+        let mut all = listed.map_err(|error| self.failed(&error))?;
+        backups::order_by_age(&mut all, self.status.last, self.opened);
+        Ok(all)
     }
 
     /// The backup whose ID begins with `prefix`, or else the newest one, preferably of this cluster.
@@ -163,7 +167,12 @@ impl Reader {
             of_this_cluster: backup.cluster == Some(self.cluster),
             data: data.iter().map(ToString::to_string).collect(),
             pinned: backup.is_pinned,
-            verified_at_ms: self.verified.iter().rfind(|(id, _)| backup.has_had_id(id)).map(|(_, at)| at.0),
+            verified_at_ms: self
+                .status
+                .verified
+                .iter()
+                .rfind(|(id, _)| backup.has_had_id(id))
+                .map(|(_, at)| at.0),
             last_copy: !data.iter().all(is_elsewhere),
         }
     }
@@ -235,16 +244,17 @@ impl DataApi {
             own.after = UnixMillis(0);
         }
         let cluster = identity.ok_or_else(|| refused(Rejection::NotInitialised))?.cluster;
-        let verified = server
+        let status = server
             .state
-            .read(|state| Some(state.data.protected.get(&vm)?.backups.verified.clone()))
+            .read(|state| Some(state.data.protected.get(&vm)?.backups.clone()))
             .unwrap_or_default();
         Ok(Reader {
             vm,
             series,
             cluster,
             has_identities,
-            verified,
+            status,
+            opened: server.clock.wall(),
             name,
             repository,
             nodes,

@@ -1,8 +1,10 @@
 //! The scheduled work on repositories, and its problems.
 
 use super::*;
-use crate::model::data::{Attempt, UpkeepTask};
+use crate::model::data::{Attempt, BackupStatus, UpkeepTask};
+use crate::schedule::backups::{self, BackupHealth};
 use crate::schedule::upkeep;
+use crate::time::UnixMillis;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -62,6 +64,33 @@ fn failed_retention_is_repeated_later() {
 }
 
 #[test]
+fn times_from_the_future_delay_no_upkeep() {
+    let mut cluster = backed_up();
+    let corrected = cluster.at.plus(5000);
+    cluster.at.0 += 30 * DAY_MS;
+    cluster.ok(end(&cluster, UpkeepTask::Retention, None));
+    cluster.ok(end(&cluster, UpkeepTask::Check, None));
+    cluster.at = corrected;
+    for task in [UpkeepTask::Retention, UpkeepTask::Check] {
+        assert_eq!(due_after(&mut cluster, 0), Some(task));
+        cluster.ok(end(&cluster, task, None));
+    }
+    assert_eq!(due_after(&mut cluster, 0), None);
+}
+
+#[test]
+fn backup_of_unknown_age_is_repeated_at_once() {
+    let (nightly, now) = (blixard_types::spec::Schedule::nightly(), UnixMillis(10 * DAY_MS));
+    let future = now.plus(30 * DAY_MS);
+    let mut status = BackupStatus { since: future, last: Some(future), ..BackupStatus::default() };
+    assert!(backups::is_due(&nightly, &status, now));
+    assert_eq!(backups::health(Some(&nightly), &status, false, now), BackupHealth::Overdue);
+    status.last = Some(now);
+    let is_due_after = |ms| backups::is_due(&nightly, &status, now.plus(ms));
+    assert_eq!([1000, DAY_MS].map(is_due_after), [false, true]);
+}
+
+#[test]
 fn failed_check_reads_the_same_part_again() {
     let mut cluster = backed_up();
     let part = |cluster: &Cluster| {
@@ -78,8 +107,7 @@ fn missed_verification_waits_for_its_next_due_time() {
     let mut cluster = backed_up();
     cluster.state.data.settings.entry(vm("db")).or_default().verify =
         Some(blixard_types::spec::Schedule::nightly());
-    let is_due =
-        |cluster: &Cluster| crate::schedule::backups::due_verification(&cluster.state, cluster.at).is_some();
+    let is_due = |cluster: &Cluster| backups::due_verification(&cluster.state, cluster.at).is_some();
     cluster.at.0 += DAY_MS;
     assert!(is_due(&cluster));
     cluster.ok(Command::Data(DataCommand::MissVerification { vm: vm("db"), reason: "no memory".to_owned() }));

@@ -57,7 +57,10 @@ impl Tracked {
 
     fn due(&self) -> u64 {
         let (state, name) = (&self.cluster.state, domain("a.test"));
-        state.certificate_due(&name, state.ingress.policy.source_of(&name).unwrap().1).unwrap().0
+        state
+            .certificate_due(&name, state.ingress.policy.source_of(&name).unwrap().1, self.cluster.at)
+            .unwrap()
+            .0
     }
 
     fn begin(&self) -> Command {
@@ -87,6 +90,21 @@ impl Tracked {
 
 fn renew() -> Command {
     Command::Ingress(IngressCommand::Renew { domain: domain("a.test") })
+}
+
+#[test]
+fn attempts_from_the_future_delay_no_order() {
+    let mut net = Tracked::with_domain();
+    net.cluster.at = UnixMillis(30 * DAY);
+    for _ in 0..4 {
+        net.attempt(Err(true));
+    }
+    net.cluster.at = UnixMillis(DAY);
+    assert!(net.due() > 30 * DAY, "an older state machine decides as it did");
+    net.cluster.state.machine_version = StateMachineVersion::V12;
+    assert_eq!(net.due(), 0);
+    net.attempt(Err(true));
+    assert!((DAY + 1..=2 * DAY).contains(&net.due()), "{}", net.due());
 }
 
 #[test]

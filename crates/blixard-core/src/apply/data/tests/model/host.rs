@@ -333,7 +333,10 @@ impl World {
         };
         self.repository.push((backup, contents));
         let all: Vec<_> = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
-        let expired = crate::backups::removable(&all, &history.series, |backup| backup.id != id);
+        let expired =
+            crate::backups::removable(&all, &history.series, crate::time::UnixMillis(u64::MAX), |backup| {
+                backup.id != id
+            });
         for (backup, contents) in
             self.repository.extract_if(.., |(backup, _)| expired.contains(&&*backup)).collect::<Vec<_>>()
         {
