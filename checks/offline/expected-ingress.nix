@@ -63,6 +63,10 @@ lib.runTests {
   testGuardedPathsReachTheSpec =
     is [ "/wiki/admin" ]
       (runner { ports.http = lib.recursiveUpdate route { auth.only = [ "/wiki/admin" ]; }; }).blixard.ports.http.auth.only;
+  testAllowPreflightReachesTheSpec =
+    is true
+      (runner { ports.http = lib.recursiveUpdate route { auth.allowPreflight = true; }; })
+      .blixard.ports.http.auth.allowPreflight;
   testEgressReachesTheSpec = is "none" limited.blixard.network.egress;
   # Older builders and servers refuse these keys.
   testUnusedKeysOfAGuestAreOmitted = is [ ] (

@@ -103,9 +103,17 @@ let
     speaks = "http";
     auth = null;
   };
-  # Older builders refuse `auth.only`.
+  # Older builders refuse these keys.
+  unusedAuth = {
+    only = [ ];
+    allowPreflight = false;
+  };
   withoutUnusedAuth =
-    port: if port.auth.only or null == [ ] then port // { auth = removeAttrs port.auth [ "only" ]; } else port;
+    port:
+    port
+    // lib.optionalAttrs (port.auth or null != null) {
+      auth = lib.filterAttrs (key: value: unusedAuth ? ${key} -> value != unusedAuth.${key}) port.auth;
+    };
   portsWith =
     keep:
     lib.mapAttrs (

@@ -19,6 +19,7 @@ blixard: {
       vm = "web";
       path = "/missing";
       except = [ "/private/ping" ];
+      allowPreflight = true;
     };
   };
   services.nginx.appendHttpConfig = "server { listen 81; return 200 private; }";

@@ -41,6 +41,8 @@ with subtest("a path has its own port and sign-in, and its requests are logged")
     assert "has not admitted" in machine.succeed(f"{CURL}/private")
     assert machine.succeed(f"{CURL}/private/ping?secret").endswith("private")
     assert "has not admitted" not in machine.succeed(f"{CURL}/private/ping/100%25%20done...txt")
+    PREFLIGHT = "--request OPTIONS --header 'Origin: https://app.test' --header 'Access-Control-Request-Method: PUT'"
+    assert machine.succeed(f"{CURL}/private {PREFLIGHT}").endswith("private")
     assert "/private/ping 200" in machine.succeed("blixard ingress logs wiki.example.test")
 
 with subtest("a guard covers only its paths, and a rollback brings it back"):

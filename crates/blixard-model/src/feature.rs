@@ -139,7 +139,7 @@ features! {
         ApiFields: "the API's fields that replace separate calls and metadata",
         SettingsHistory: "the rollback of routes, backups, update rules and names",
         GradualSecrets: "a rolling change of secrets for VMs that serve an unproven generation",
-        GuardedPaths: "`auth.only` and `allowClientsOn`",
+        GuardedPaths: "`auth.only`, `auth.allowPreflight` and `allowClientsOn`",
         RestoreChecks: "checking a restore before its commit, and cancelling one that cannot finish",
         PausedCopies: "copying the volumes of a running cloud-hypervisor or Firecracker guest",
         PinBackup: "`blixard backup pin`",

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::definition::{CheckOptions, Health};
 use crate::{Definition, codec};
 
-/// The ports whose guards cover only some paths, by name.
+/// The ports whose guards cover only some requests, by name.
 pub type GuardedPorts = BTreeMap<String, GuardedPaths>;
 
 /// The paths to which each guard of a port applies. An empty set stands for all.
@@ -18,6 +18,9 @@ pub type GuardedPorts = BTreeMap<String, GuardedPaths>;
 pub struct GuardedPaths {
     pub clients: BTreeSet<PathPrefix>,
     pub auth: BTreeSet<PathPrefix>,
+    /// Whether the sign-in leaves out the CORS preflights for its paths.
+    #[serde(rename = "allowPreflight", skip_serializing_if = "std::ops::Not::not")]
+    pub allow_preflight: bool,
 }
 
 /// The serde form is the stored one.
@@ -47,6 +50,7 @@ impl Settings {
             port.allow_clients_on.clone_from(&paths.clients);
             if let Some(auth) = &mut port.auth {
                 auth.only.clone_from(&paths.auth);
+                auth.allow_preflight = paths.allow_preflight;
             }
         }
         definition
@@ -57,7 +61,8 @@ impl Definition {
     pub fn guarded_paths(&self) -> GuardedPorts {
         let ports = self.ports.iter().map(|(name, port)| {
             let auth = port.auth.as_ref().map(|auth| auth.only.clone()).unwrap_or_default();
-            (name.clone(), GuardedPaths { clients: port.allow_clients_on.clone(), auth })
+            let allow_preflight = port.auth.as_ref().is_some_and(|auth| auth.allow_preflight);
+            (name.clone(), GuardedPaths { clients: port.allow_clients_on.clone(), auth, allow_preflight })
         });
         ports.filter(|(_, paths)| *paths != GuardedPaths::default()).collect()
     }

@@ -72,7 +72,7 @@ pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
             && session.is_some_and(|session| !session.facts.machine_version.has(Feature::GuardedPaths))
         {
             problems.push(format!(
-                "{name}: it is too old for `auth.only` and `allowClientsOn`, and guards all paths: upgrade it"
+                "{name}: it is too old for `auth.only`, `auth.allowPreflight` and `allowClientsOn`, and guards all requests: upgrade it"
             ));
         }
         if proxy.ports.contains(&443) && !state.may_terminate_tls(id) && !state.ingress.wanted().is_empty() {

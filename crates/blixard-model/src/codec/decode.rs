@@ -121,6 +121,7 @@ fn port(stored: released::Port, route: Option<&Route>, http: Option<&HttpRoute>)
             headers,
             except,
             only: [].into(),
+            allow_preflight: false,
         }),
     }
 }

@@ -26,6 +26,7 @@ fn without_newer_keys(mut json: Value) -> Value {
     let ports = json.get_mut("ports").and_then(Value::as_object_mut).into_iter().flatten();
     for auth in ports.filter_map(|(_, port)| port.get_mut("auth")?.as_object_mut()) {
         auth.remove("only");
+        auth.remove("allowPreflight");
     }
     json
 }

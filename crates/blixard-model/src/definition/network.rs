@@ -126,6 +126,10 @@ pub struct Auth {
     /// The paths that need the sign-in, such as `/admin`. If the list is empty, all do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub only: BTreeSet<PathPrefix>,
+    /// Whether a browser's CORS preflight reaches the guest without a sign-in. The guest must answer `OPTIONS` with nothing private.
+    #[serde(default, rename = "allowPreflight", skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = false))]
+    pub allow_preflight: bool,
 }
 
 fn default_sign_in_port() -> String {

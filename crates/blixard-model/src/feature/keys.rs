@@ -41,6 +41,11 @@ impl Definition {
                 Feature::GuardedPaths,
                 any_port(|port| port.auth.as_ref().is_some_and(|auth| !auth.only.is_empty())),
             ),
+            (
+                "`auth.allowPreflight`",
+                Feature::GuardedPaths,
+                any_port(|port| port.auth.as_ref().is_some_and(|auth| auth.allow_preflight)),
+            ),
             ("`allowClientsOn`", Feature::GuardedPaths, any_port(|port| !port.allow_clients_on.is_empty())),
             (
                 "`backup.schedule` for cloud-hypervisor or Firecracker",

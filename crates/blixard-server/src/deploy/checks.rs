@@ -206,6 +206,8 @@ fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
                 http_changes(state.ingress.http_of(workload, name), &http.cloned().unwrap_or_default());
             let [old_paths, new_paths] = [&state.ingress.guarded_paths, &flake.rollout.guarded_paths]
                 .map(|all| all.get(workload).and_then(|ports| ports.get(name)).cloned().unwrap_or_default());
+            let preflight = (old_paths.allow_preflight != new_paths.allow_preflight)
+                .then(|| format!("has `auth.allowPreflight` {}", new_paths.allow_preflight));
             let limits = [
                 ("allowClientsOn", old_paths.clients, new_paths.clients),
                 ("auth.only", old_paths.auth, new_paths.auth),
@@ -218,6 +220,7 @@ fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
                 route_changes(&old, &new)
                     .chain(http)
                     .chain(limits)
+                    .chain(preflight)
                     .map(|change| format!("{workload}: port {name} {change}")),
             );
         }

@@ -17,6 +17,9 @@ pub struct Guard {
     /// Empty for all domains of the port.
     pub domains: BTreeSet<Domain>,
     pub paths: PathSet,
+    /// Whether CORS preflights are exempt.
+    #[serde(default, rename = "allowPreflight", skip_serializing_if = "std::ops::Not::not")]
+    pub allow_preflight: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +78,7 @@ impl GuardRule {
 impl Guard {
     /// The guards for a port's `allowClients` and `auth`, on all paths but the exceptions.
     pub(crate) fn of(clients: &BTreeSet<Subnet>, auth: Option<&Auth>) -> Vec<Self> {
-        let guard = |rule, paths| Self { rule, domains: BTreeSet::new(), paths };
+        let guard = |rule, paths| Self { rule, domains: BTreeSet::new(), paths, allow_preflight: false };
         let of_clients =
             (!clients.is_empty()).then(|| guard(GuardRule::Clients(clients.clone()), PathSet::all()));
         let of_auth = auth.map(|auth| {
@@ -107,7 +110,12 @@ impl Guard {
             rule: self.rule.clone(),
             domains: [domain.clone()].into(),
             paths: self.paths.intersection(paths),
+            allow_preflight: self.allow_preflight,
         }
+    }
+
+    fn is_as_strict_as(&self, other: &Self) -> bool {
+        self.rule.is_as_strict_as(&other.rule) && (other.allow_preflight || !self.allow_preflight)
     }
 
     /// The part of the guard that `others` do not cover.
@@ -115,7 +123,7 @@ impl Guard {
         for other in others {
             let has_domains = other.domains.is_empty()
                 || !self.domains.is_empty() && self.domains.iter().all(|domain| other.applies_to(domain));
-            if has_domains && (cover == Cover::AnyGuard || other.rule.is_as_strict_as(&self.rule)) {
+            if has_domains && (cover == Cover::AnyGuard || other.is_as_strict_as(&self)) {
                 self.paths = self.paths.difference(&other.paths);
             }
         }
@@ -125,7 +133,12 @@ impl Guard {
     /// Adds the part that the list lacks. Guards that differ only in their domains become one.
     pub(crate) fn add_to(self, guards: &mut Vec<Self>) {
         let Some(rest) = self.without(guards, Cover::AsStrict) else { return };
-        match guards.iter_mut().find(|guard| guard.rule == rest.rule && guard.paths == rest.paths) {
+        let is_alike = |guard: &&mut Self| {
+            guard.rule == rest.rule
+                && guard.paths == rest.paths
+                && guard.allow_preflight == rest.allow_preflight
+        };
+        match guards.iter_mut().find(is_alike) {
             Some(guard) if rest.domains.is_empty() => guard.domains.clear(),
             Some(guard) => guard.domains.extend(rest.domains),
             None => guards.push(rest),
@@ -145,6 +158,9 @@ impl fmt::Display for Guard {
         }
         if self.paths != PathSet::all() {
             write!(out, " for {}", self.paths)?;
+        }
+        if self.allow_preflight {
+            write!(out, ", except for preflights")?;
         }
         Ok(())
     }
@@ -198,6 +214,7 @@ impl Ingress {
             return guards;
         };
         for guard in &mut guards {
+            guard.allow_preflight = limits.allow_preflight && guard.auth().is_some();
             let only = if guard.auth().is_some() { &limits.auth } else { &limits.clients };
             if !only.is_empty() {
                 guard.paths = guard.paths.intersection(&below(only));

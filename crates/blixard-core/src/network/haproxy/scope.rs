@@ -12,6 +12,11 @@ pub(super) const ADMITTED: &str = "{ var(txn.admitted) -m found }";
 const ADMIT: &str = "  http-request set-var(txn.admitted) bool(1)";
 const RESET: &str = "  http-request unset-var(txn.admitted)";
 
+/// What a browser sends before a request to another origin. It never has a body.
+const PREFLIGHT: &str = "{ method OPTIONS } { req.hdr(origin) -m found } \
+    { req.hdr(access-control-request-method) -m found } !{ req.hdr_val(content-length) gt 0 } \
+    !{ req.hdr(transfer-encoding) -m found }";
+
 /// A path that some server may decode to another one. It is guarded if a guarded path shares its exempt prefix.
 const AMBIGUOUS: &str = r"{ path_reg -i '[^!-~]|[\\;]|[.][.]|%(?![2-9a-f][0-9a-f])|%(25|2e|2f|3b|5c|c0|c1|e0%80|f0%80|e2%80%a[456]|ef%b[89c])' }";
 
@@ -47,6 +52,9 @@ pub(super) fn exemptions(guard: &Guard, index: usize) -> String {
     }
     if !guard.domains.is_empty() {
         rules.push(format!("{ADMIT} unless domain{index}"));
+    }
+    if guard.allow_preflight {
+        rules.push(format!("{ADMIT} if {PREFLIGHT}"));
     }
     rules.join("\n") + "\n"
 }

@@ -43,5 +43,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     leads.kill()?;
     step(survivor, "abort_after_failover")?;
     step(site.outside, "check_client")?;
-    step(survivor, "guarded_paths")
+    step(survivor, "guarded_paths")?;
+    step(survivor, "exemptions")
 }

@@ -134,12 +134,28 @@ guarded_paths() {
         /adm%C4%B1n /%EF%BD%81dmin /%u0061dmin /my//keys /my./keys /my/%E2%84%AAeys admin http://wiki.test/admin /metrics /Metrics/ //metrics; do
         lacks private get "$path"
     done
-    exception_covers_file_names
     is private signed_in /admin
     has 403 signed_in /metrics
     # The earlier generation guards every path itself, so nothing is kept.
     lacks keeps blixard rollback --yes
     soon has "$refusal" get /
+}
+
+exemptions() {
+    local origin=(-H 'Origin: http://app.test') asks=(-H 'Access-Control-Request-Method: PUT')
+    promote=auto
+    has "$refusal" get / -X OPTIONS "${origin[@]}" "${asks[@]}"
+    flake wiki private 'auth = { vm = "sso"; path = "/"; allowPreflight = true; };'
+    has 'may admit more clients' blixard plan ./vms
+    flake wiki private 'auth = { vm = "sso"; path = "/"; except = [ "/admin/ping" ]; allowPreflight = true; };'
+    blixard deploy ./vms
+    soon is private get / -X OPTIONS "${origin[@]}" "${asks[@]}"
+    has "$refusal" get / -X PUT "${origin[@]}" "${asks[@]}"
+    has "$refusal" get / -X OPTIONS "${origin[@]}"
+    has "$refusal" get / -X OPTIONS "${origin[@]}" "${asks[@]}" --data body
+    exception_covers_file_names
+    blixard rollback --yes
+    soon has "$refusal" get / -X OPTIONS "${origin[@]}" "${asks[@]}"
 }
 
 "$1"
