@@ -191,6 +191,11 @@ lib.mapAttrs (_: plain) {
   "blixard-lease.service" = unit (units { }).blixard-lease;
   "blixard-drain.service" = unit (units { }).blixard-drain;
   "blixard-fence.service" = unit (units { }).blixard-fence;
+  "docker-rules.json" =
+    let
+      machine = (node { }).extendModules { modules = [ { virtualisation.docker.enable = true; } ]; };
+    in
+    text { inherit (machine.config.systemd.services.blixard-docker-rules) wantedBy partOf after script; };
   "network.json" = text (network joined);
   "network-alone.json" = text (network {
     bridge = {

@@ -63,6 +63,29 @@ in
       })
     ];
 
+    # Docker can set the policy of forwarding to drop. It has this chain only if it manages iptables.
+    systemd.services.blixard-docker-rules = lib.mkIf config.virtualisation.docker.enable {
+      description = "Accept the packets of Blixard's VMs in Docker's firewall";
+      wantedBy = [ "docker.service" ];
+      partOf = [ "docker.service" ];
+      after = [ "docker.service" ];
+      path = [ pkgs.iptables ];
+      serviceConfig = {
+        Type = "oneshot";
+        RemainAfterExit = true;
+      };
+      script = ''
+        for tables in iptables ip6tables; do
+          $tables --wait --list-rules DOCKER-USER >/dev/null 2>&1 || continue
+          for match in "-i bx+" "-o bx+" "-o blixard-wg"; do
+            # shellcheck disable=SC2086
+            $tables --wait --check DOCKER-USER $match -j ACCEPT 2>/dev/null ||
+              $tables --wait --insert DOCKER-USER $match -j ACCEPT
+          done
+        done
+      '';
+    };
+
     networking.dhcpcd.denyInterfaces = links;
     networking.networkmanager.unmanaged = map (link: "interface-name:${link}") links;
     # Has no effect unless systemd-networkd runs.

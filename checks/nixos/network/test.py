@@ -18,6 +18,11 @@ with subtest("only a route inside the cluster's range is a problem"):
     machine.wait_until_succeeds("blixard network check", timeout=60)
     machine.succeed("ip route delete 10.0.0.0/8")
 
+with subtest("a firewall that drops the guests' packets is a problem"):
+    machine.succeed("nft 'table ip other { chain c { type filter hook forward priority 5; policy drop; }; }'")
+    machine.wait_until_succeeds("blixard status | grep 'chain c in table other drops forwarded packets'", timeout=60)
+    machine.succeed("nft delete table ip other")
+
 with subtest("a flush of the rules leaves the guard, and the port comes back"):
     machine.succeed("nft flush ruleset && nft list table inet blixard_guard")
     machine.wait_until_succeeds("curl --fail localhost:8080 | grep -i 'it works'", timeout=60)

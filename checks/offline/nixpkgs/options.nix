@@ -123,6 +123,7 @@ in
       tmpfiles.settings = freeform;
     };
 
+    virtualisation.docker.enable = flag false;
     # The store paths that a machine of a NixOS test starts with.
     virtualisation.additionalPaths = list types.path;
   };

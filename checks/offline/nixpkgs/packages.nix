@@ -362,6 +362,7 @@ lib.fix (
     "jq"
     "lego"
     "libusb1"
+    "iptables"
     "nftables"
     "openssh"
     "openssl"

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
+use crate::forwarding::{Forwarding, ForwardingProbe};
 use crate::guard::Guard;
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
@@ -36,6 +37,9 @@ const DNS_UNIT: &str = "blixard-dns.service";
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the names of other hosts are looked up again.
 const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
+
+/// How often `network check` repeats a packet that has not arrived.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The configuration of a host's network.
 #[derive(Debug, Clone)]
@@ -67,12 +71,28 @@ struct Applied {
     firewall: Firewall,
     ipv6: Firewall,
     guard: Guard,
+    probe: ForwardingProbe,
+    /// The problem of a firewall, while it drops the probe's packets.
+    blocked: Option<HostNetworkError>,
     flows: Flows,
     conflicts: BTreeSet<PortConflict>,
     report: Option<NodeReport>,
     tunnel: Tunnel,
     resolved: BTreeMap<String, (IpAddr, Instant)>,
     problems: Vec<String>,
+}
+
+impl Applied {
+    async fn test_forwarding(&mut self) -> Forwarding {
+        let forwarding = self.probe.poll();
+        if forwarding != Forwarding::Blocked {
+            self.problems.retain(|problem| self.blocked.as_ref().is_none_or(|blocked| blocked.0 != *problem));
+            self.blocked = None;
+        } else if self.blocked.is_none() {
+            self.blocked = Some(inspect::blocked_forwarding().await);
+        }
+        forwarding
+    }
 }
 
 impl LinuxNetwork {
@@ -127,12 +147,22 @@ impl LinuxNetwork {
         }
         applied.guard.ensure().await;
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
-        let routes = routes::apply(map, node, range).await;
+        applied.probe.ensure(range).await;
+        let routes = routes::apply(map, node, range, applied.probe.has_links()).await;
+        applied.test_forwarding().await;
         applied.tunnel.greet_new_peers();
         let flows = applied.flows.apply(ports, own).await;
         let dns = self.services.ensure(self.dns_service(range)).await;
-        let steps =
-            [listed, forwards, tunnel, routes, flows, dns.map_err(|error| HostNetworkError(chain(&error)))];
+        let firewall = applied.blocked.clone().map_or(Ok(()), Err);
+        let steps = [
+            listed,
+            forwards,
+            tunnel,
+            routes,
+            firewall,
+            flows,
+            dns.map_err(|error| HostNetworkError(chain(&error))),
+        ];
         let problems: Vec<_> = steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect();
         for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
             tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");
@@ -250,11 +280,17 @@ impl HostNetwork for LinuxNetwork {
     fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection> {
         Box::pin(async move {
             let routes = inspect::routes("all").await.unwrap_or_default();
-            let routes = routes.iter().map(ToString::to_string).collect();
-            let mut found = Inspection { routes, ..Inspection::default() };
+            let mut found = Inspection {
+                routes: routes.iter().map(ToString::to_string).collect(),
+                ..Inspection::default()
+            };
             if probe && map.active_range().is_some() {
+                while self.applied.lock().await.test_forwarding().await == Forwarding::Pending {
+                    tokio::time::sleep(PROBE_INTERVAL).await;
+                }
                 let applied = self.applied.lock().await;
                 found.problems.clone_from(&applied.problems);
+                let blocked = applied.blocked.clone();
                 let fix = "stop the program, or publish another port";
                 found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
                 if applied.report.as_ref().is_some_and(|report| report.addresses.len() == REPORT_ENTRIES_MAX)
@@ -265,7 +301,8 @@ impl HostNetwork for LinuxNetwork {
                     ));
                 }
                 drop(applied);
-                let mut further = inspect::problems(map).await;
+                let overlap = map.range.and_then(|range| inspect::check_overlap(range, &routes).err());
+                let mut further: Vec<_> = blocked.into_iter().chain(overlap).map(|error| error.0).collect();
                 further.retain(|problem| !found.problems.contains(problem));
                 found.problems.extend(further);
                 found.peers = inspect::peers(map, self.settings.node).await;

@@ -49,7 +49,7 @@ pub(crate) fn foreign_targets(routes: &[Value]) -> Vec<Ipv4Net> {
     targets.filter_map(parse).filter(|net| net.prefix_len() >= 8).collect()
 }
 
-/// Only the main table counts. The routing rule for the range overrides other tables, which [`problems`] reports.
+/// Only the main table counts. The routing rule for the range overrides other tables, which `network check` reports.
 pub(crate) async fn check_range(range: AddressRange) -> Result<(), HostNetworkError> {
     check_overlap(range, &routes("main").await?)
 }
@@ -63,37 +63,34 @@ pub(crate) fn check_overlap(range: AddressRange, routes: &[Ipv4Net]) -> Result<(
     )))
 }
 
-pub(crate) async fn problems(map: &NetworkMap) -> Vec<String> {
-    let routes = routes("all").await.unwrap_or_default();
-    let mut problems = dropping_chains(&run("nft -json list ruleset", "").await.unwrap_or_default());
-    problems.extend(map.range.and_then(|range| check_overlap(range, &routes).err()).map(|error| error.0));
-    problems
+/// The problem of a host that does not forward its guests' packets.
+pub(crate) async fn blocked_forwarding() -> HostNetworkError {
+    HostNetworkError(explain_blocked(&run("nft -json list chains", "").await.unwrap_or_default()))
 }
 
-/// Other tables that drop forwarded packets by default, and never mention the guests' links. An `accept` in Blixard's
-/// table cannot override them.
-fn dropping_chains(ruleset: &str) -> Vec<String> {
+/// Names the likely cause, if the rules show one. An `accept` in Blixard's table cannot override another table.
+fn explain_blocked(ruleset: &str) -> String {
     let ruleset: Value = serde_json::from_str(ruleset).unwrap_or_default();
     let objects = ruleset.get("nftables").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let mentions_guests = |table: &str| {
-        let rules = objects.iter().filter_map(|object| object.get("rule"));
-        rules
-            .filter(|rule| text(rule, "table") == table)
-            .any(|rule| rule.to_string().contains(&format!("\"{LINK_PREFIX}")))
+    let chains: Vec<_> = objects.iter().filter_map(|object| object.get("chain")).collect();
+    let drops = |chain: &&&Value| {
+        text(chain, "hook") == "forward" && text(chain, "policy") == "drop" && text(chain, "family") != "ip6"
     };
-    let chains = objects.iter().filter_map(|object| object.get("chain"));
-    chains
-        .filter(|chain| text(chain, "hook") == "forward" && text(chain, "policy") == "drop")
-        .filter(|chain| text(chain, "family") != "ip6" && !mentions_guests(text(chain, "table")))
-        .map(|chain| {
-            format!(
-                "the firewall's chain {} in table {} drops forwarded packets: accept those from and to the interfaces \
-                 {LINK_PREFIX}* and {TUNNEL_LINK} there",
-                text(chain, "name"),
-                text(chain, "table"),
-            )
-        })
-        .collect()
+    let culprit = chains.iter().find(drops).map_or_else(
+        || "the firewall".to_owned(),
+        |chain| format!("the firewall's chain {} in table {}", text(chain, "name"), text(chain, "table")),
+    );
+    let fix = if chains.iter().any(|chain| text(chain, "name") == "DOCKER-USER") {
+        format!(
+            "run `iptables -I DOCKER-USER -i {LINK_PREFIX}+ -j ACCEPT` after each start of Docker, and the same with \
+             `-o {LINK_PREFIX}+` and `-o {TUNNEL_LINK}`"
+        )
+    } else {
+        format!("accept those from and to the interfaces {LINK_PREFIX}* and {TUNNEL_LINK} there")
+    };
+    format!(
+        "{culprit} drops forwarded packets, so other machines and VMs cannot reach this host's VMs: {fix}"
+    )
 }
 
 pub(crate) async fn peers(map: &NetworkMap, own: NodeId) -> Vec<PeerProbe> {
@@ -151,6 +148,18 @@ mod tests {
         let json = r#"[{"dst":"default"},{"dst":"0.0.0.0/1"},{"dst":"10.0.0.0/8","dev":"eno1"},{"dst":"192.0.2.7"},
             {"dst":"10.213.0.0/16","dev":"blixard-wg"},{"dst":"10.213.0.2","dev":"bx0ad50002"}]"#;
         assert_eq!(format!("{:?}", parse_routes(json)), "[10.0.0.0/8, 192.0.2.7/32]");
+    }
+
+    #[test]
+    fn blocked_forwarding_names_the_chain_and_the_fix_for_docker() {
+        let docker = r#"{"nftables":[{"chain":{"table":"filter","name":"DOCKER-USER"}},
+            {"chain":{"family":"ip","table":"filter","name":"FORWARD","hook":"forward","policy":"drop"}}]}"#;
+        let problem = explain_blocked(docker);
+        assert!(
+            problem.contains("chain FORWARD in table filter") && problem.contains("-I DOCKER-USER"),
+            "{problem}"
+        );
+        assert!(explain_blocked("").starts_with("the firewall drops forwarded packets"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::plan::{TUNNEL_LINK, link_name};
+use blixard_core::network::plan::{PROBE_LINKS, TUNNEL_LINK, link_name, probe_addresses};
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
 use blixard_types::network::{AddressRange, GUEST_MTU};
@@ -38,6 +38,7 @@ pub(crate) async fn apply(
     map: &NetworkMap,
     node: NodeId,
     range: AddressRange,
+    has_probe: bool,
 ) -> Result<(), HostNetworkError> {
     let local = map.vms.values().filter(|vm| vm.node == Some(node));
     let vms = local.map(|vm| LinkRoutes {
@@ -54,7 +55,14 @@ pub(crate) async fn apply(
         may_be_starting: false,
         ipv6: String::new(),
     });
-    let links: Vec<_> = tunnel.into_iter().chain(vms).collect();
+    let probes = PROBE_LINKS.into_iter().zip(probe_addresses(range)).map(|(name, address)| LinkRoutes {
+        name: name.to_owned(),
+        address: range.gateway(),
+        route: address.to_string(),
+        may_be_starting: false,
+        ipv6: String::new(),
+    });
+    let links: Vec<_> = tunnel.into_iter().chain(vms).chain(probes.filter(|_| has_probe)).collect();
     let (routes, rules) = (list(&format!("route show root {range}")).await?, list("rule show").await?);
     let commands = rule_commands(&rules, range) + &link_commands(&links, &interfaces::read()?, &routes);
     if !commands.is_empty() {

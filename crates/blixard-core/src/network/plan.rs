@@ -105,6 +105,15 @@ pub(super) fn example_with_replicas() -> NetworkMap {
 /// The host's end of each VM's veth has this prefix, followed by the VM's address in hexadecimal.
 pub const LINK_PREFIX: &str = "bx";
 
+/// The links between which a host sends packets to test its firewall. To other programs' rules, they look like guests'.
+pub const PROBE_LINKS: [&str; 2] = ["bx-probe0", "bx-probe1"];
+
+/// The addresses behind [`PROBE_LINKS`]. No VM or host gets the first or the last one of the range.
+#[must_use]
+pub fn probe_addresses(range: AddressRange) -> [Ipv4Addr; 2] {
+    [range.net().network(), range.net().broadcast()]
+}
+
 /// The name of the host's end of the link to the VM with this address.
 #[must_use]
 pub fn link_name(address: Ipv4Addr) -> String {

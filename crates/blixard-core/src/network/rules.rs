@@ -13,7 +13,7 @@ use blixard_types::{NodeId, Subnet, TenantName};
 
 use super::guard::{self, MARK_NEW};
 use super::map::NetworkMap;
-use super::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
+use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
@@ -174,6 +174,7 @@ fn round_robin(matched: &str, backends: &[Backend]) -> String {
 fn chains(range: AddressRange) -> String {
     let (gateway, guest, tunnel) =
         (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
+    let [sender, receiver] = PROBE_LINKS;
     format!(
         r#"chain redirect_incoming {{
 type nat hook prerouting priority -100;
@@ -231,6 +232,7 @@ ct status dnat accept
 iifname {tunnel} ip saddr @nodes accept
 iifname {tunnel} jump tenants
 iifname {guest} jump tenants
+iifname "{sender}" oifname "{receiver}" accept
 drop
 }}
 chain from_guest {{

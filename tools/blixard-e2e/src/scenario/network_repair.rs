@@ -60,6 +60,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ports::listener_takes_only_its_address(nodes)?;
     guest_reaches_no_node(nodes)?;
     flush_keeps_connections_and_isolation(home)?;
+    dropping_firewall_is_a_problem(home)?;
     damage_is_repaired(nodes)?;
     dns::guest_resolves_what_its_host_does(home)?;
     let pings = Pings::start(home, &address_of(home, "steady")?, 0.01)?;
@@ -141,8 +142,19 @@ fn flush_keeps_connections_and_isolation(home: &Host) -> anyhow::Result<()> {
          echo 'GET / HTTP/1.0' >&3; timeout 5 grep page <&3; \
          if {IN_GUEST} curl -sS --max-time 0.5 10.213.0.1:8000; then exit 1; fi",
         home.address()
-    ))
-    .map(drop)
+    ))?;
+    home.await_success("nft list table ip blixard").map(drop)
+}
+
+/// The rule names the guests' links and has no policy, so only a packet shows what it does.
+fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
+    home.shell(
+        "nft 'table ip other { chain c { type filter hook forward priority 5; oifname bx* drop; }; }'",
+    )?;
+    home.await_success("{ blixard status || true; } | grep 'the firewall drops forwarded packets'")?;
+    home.shell("nft insert rule ip other c oifname 'bx*' accept")?;
+    home.await_success("blixard network check")?;
+    home.shell("nft delete table ip other").map(drop)
 }
 
 fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {

@@ -218,7 +218,7 @@ fn live(context: &mut Context) -> anyhow::Result<()> {
     let id = disturb_copy(to, "--live", "systemctl kill --signal=KILL 'blixard-confined-mirror-*'")?;
     check_aborted([from, to], id, "has failed")?;
     let id = stall_migration(to)?;
-    target.shell(&format!("! ip -br link | grep '^bx.* UP ' && {}", signal_qemu("KILL")))?;
+    target.shell(&format!("! ip -br link | grep '^bx[0-9a-f].* UP ' && {}", signal_qemu("KILL")))?;
     check_aborted([from, to], id, "has failed")?;
     // The guest is sealed while the only server is frozen.
     let id = stall_migration(to)?;

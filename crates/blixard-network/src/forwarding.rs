@@ -1,0 +1,129 @@
+//! Tests whether the host forwards its guests' packets. Any other program's rules can prevent that.
+//!
+//! Two sockets stand in for guests, each in a network namespace that lasts only as long as the socket.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Duration;
+
+use blixard_core::network::plan::{PROBE_LINKS, probe_addresses};
+use blixard_core::ports::host_network::HostNetworkError;
+use blixard_types::network::AddressRange;
+use nix::sched::{CloneFlags, unshare};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::command::run;
+
+/// The daemon may not bind a port below 1024.
+const PORT: u16 = 7449;
+/// How long no packet may arrive before that counts.
+const BLOCKED_AFTER: Duration = Duration::from_millis(1500);
+/// The kernel needs a moment to remove the links of the previous daemon.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Forwarding {
+    Works,
+    Blocked,
+    /// A packet may be on its way.
+    Pending,
+    /// The host cannot set up the test.
+    Untested,
+}
+
+#[derive(Default)]
+pub(crate) struct ForwardingProbe {
+    sockets: Option<Sockets>,
+    attempted: Option<Instant>,
+    unanswered_since: Option<Instant>,
+}
+
+struct Sockets {
+    sender: UdpSocket,
+    receiver: UdpSocket,
+    addresses: [Ipv4Addr; 2],
+}
+
+impl ForwardingProbe {
+    /// Creates the links unless they exist. [`crate::routes`] configures their ends on the host.
+    pub(crate) async fn ensure(&mut self, range: AddressRange) {
+        if self.sockets.is_some() || self.attempted.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
+            return;
+        }
+        self.attempted = Some(Instant::now());
+        self.unanswered_since = None;
+        let sockets = Sockets::open(range).await;
+        self.sockets = sockets.inspect_err(|error| tracing::debug!(%error, "cannot test the firewall")).ok();
+    }
+
+    pub(crate) const fn has_links(&self) -> bool {
+        self.sockets.is_some()
+    }
+
+    /// Sends a packet, and judges by those that have arrived. It never waits.
+    pub(crate) fn poll(&mut self) -> Forwarding {
+        let Some(Ok(has_arrived)) = self.sockets.as_ref().map(Sockets::exchange) else {
+            // Another program may have deleted a link.
+            self.sockets = None;
+            return Forwarding::Untested;
+        };
+        if has_arrived {
+            self.unanswered_since = None;
+            Forwarding::Works
+        } else if self.unanswered_since.get_or_insert_with(Instant::now).elapsed() < BLOCKED_AFTER {
+            Forwarding::Pending
+        } else {
+            Forwarding::Blocked
+        }
+    }
+}
+
+impl Sockets {
+    async fn open(range: AddressRange) -> Result<Self, HostNetworkError> {
+        let [source, destination] = probe_addresses(range);
+        let [sending_link, receiving_link] = PROBE_LINKS;
+        let sender = open_behind(sending_link, source, range.gateway()).await?;
+        let receiver = open_behind(receiving_link, destination, range.gateway()).await?;
+        Ok(Self { sender, receiver, addresses: [source, destination] })
+    }
+
+    /// Fails if a link is gone.
+    fn exchange(&self) -> std::io::Result<bool> {
+        let [source, destination] = self.addresses;
+        // This only looks up the route, which goes with its link.
+        self.receiver.connect((source, PORT))?;
+        match self.sender.send_to(&[0], (destination, PORT)) {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+            _ => {}
+        }
+        Ok(std::iter::from_fn(|| self.receiver.recv(&mut [0]).ok()).count() > 0)
+    }
+}
+
+/// Returns a socket in a new namespace, whose only link leads to the host's `link`.
+async fn open_behind(
+    link: &str,
+    address: Ipv4Addr,
+    gateway: Ipv4Addr,
+) -> Result<UdpSocket, HostNetworkError> {
+    let commands = format!(
+        "link add probe type veth peer name {link} netns {}\naddress add {address}/32 dev probe\n\
+         link set probe up\nroute add default via {gateway} dev probe onlink\n",
+        std::process::id()
+    );
+    let failed = |cause: &dyn std::fmt::Display| HostNetworkError(format!("cannot create {link}: {cause}"));
+    let (result, opened) = oneshot::channel();
+    let runtime = Handle::current();
+    // The namespace applies to the thread and its child processes, so no other work may run on it.
+    let open = move || -> Result<UdpSocket, Box<dyn std::error::Error + Send + Sync>> {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        runtime.block_on(run("ip -batch -", &commands))?;
+        let socket = UdpSocket::bind((address, PORT))?;
+        socket.set_nonblocking(true)?;
+        Ok(socket)
+    };
+    std::thread::Builder::new().spawn(move || drop(result.send(open()))).map_err(|cause| failed(&cause))?;
+    opened.await.map_err(|cause| failed(&cause))?.map_err(|cause| failed(&cause))
+}
