@@ -4,6 +4,8 @@
 const MODULE_ARGUMENTS: [&str; 5] = ["pkgs", "lib", "config", "modulesPath", "blixard"];
 /// The usual arguments of a flake's `outputs`, which a module gets only through `specialArgs`.
 const FLAKE_ARGUMENTS: [&str; 3] = ["self", "inputs", "nixpkgs"];
+/// The date of the oldest revision that docs/manual/plain-microvm-nix.md names.
+const OLDEST_MICROVM_NIX: &str = "2026-06-13";
 
 /// The fix for an evaluation's error, if the error is a known one.
 pub(super) fn hint(message: &str) -> Option<String> {
@@ -17,6 +19,20 @@ pub(super) fn hint(message: &str) -> Option<String> {
     if let Some(name) = FLAKE_ARGUMENTS.into_iter().find(|name| is_undefined(name) || is_not_passed(name)) {
         return Some(format!(
             "to use `{name}` in a VM's file, pass it with `mkMicrovms {{ specialArgs = {{ inherit {name}; }}; }}`, and begin the file with `{{ {name}, ... }}:`"
+        ));
+    }
+    if message.contains("option `microvm.") && message.contains("is already declared") {
+        return Some(
+            "the guest imports two copies of microvm.nix; add `inputs.blixard.inputs.microvm.follows = \"microvm\";` to flake.nix, with the name of your own input in the quotes"
+                .to_owned(),
+        );
+    }
+    if message.contains("option `microvm.")
+        && message.contains("does not exist")
+        && message.contains("/modules/guest")
+    {
+        return Some(format!(
+            "the guest module needs microvm.nix of {OLDEST_MICROVM_NIX} or later; run `nix flake update microvm`"
         ));
     }
     if message.contains("option `blixard.profiles' does not exist") {
@@ -42,6 +58,14 @@ mod tests {
             ("undefined variable 'blixard'", "`{ blixard, ... }:`"),
             ("attribute 'self' missing", "specialArgs = { inherit self; }"),
             ("undefined variable 'inputs'", "specialArgs = { inherit inputs; }"),
+            (
+                "The option `microvm.guest.enable' in `a.nix' is already declared in `b.nix'.",
+                "microvm.follows",
+            ),
+            (
+                "The option `microvm.balloon' does not exist. Definition values:\n- In `/s/modules/guest/memory.nix'",
+                "nix flake update microvm",
+            ),
             ("The option `blixard.profiles' does not exist.", "imports = ["),
             ("A definition for option `blixard.vm.ports' is not of type `attribute set'", "publish = 8080"),
         ] {
