@@ -32,6 +32,11 @@ let
   isOverridden = option: option.highestPrio < (lib.mkDefault null).priority;
   # Just weaker than a plain definition, so that a user's value reaches assertions.nix instead of causing a conflict.
   derive = condition: value: lib.mkIf condition (lib.mkOverride (lib.modules.defaultOverridePriority + 1) value);
+  hostCredentials = lib.attrNames (
+    lib.filterAttrs (
+      _: path: !lib.any (prefix: lib.hasPrefix prefix (toString path)) [ builtins.storeDir "/run/blixard-credentials/" ]
+    ) (microvm.credentialFiles or { })
+  );
   unknownTags = lib.subtractLists (lib.catAttrs "tag" microvm.shares) cfg.stateShares;
 in
 {
@@ -50,6 +55,13 @@ in
   };
 
   config = {
+    warnings =
+      converted.warnings
+      ++ converted.laterRefusals
+      ++ map (
+        name:
+        "microvm.credentialFiles.${name}: the hypervisor may be unable to read this file, and another host lacks it; use blixard.vm.credentials or blixard.vm.secrets"
+      ) hostCredentials;
     assertions =
       map (message: {
         assertion = false;

@@ -102,8 +102,8 @@ let
           if proto == "virtiofs" then { socket = if socket == null then null else normalize socket; } else { }
         );
 
-      refuse = condition: message: if condition then [ message ] else [ ];
-      refuseEach =
+      messageIf = condition: message: if condition then [ message ] else [ ];
+      messagesOfEach =
         option: check:
         builtins.concatLists (
           builtins.genList (
@@ -116,7 +116,7 @@ let
 
       interfaceRefusals =
         { type, id, ... }:
-        refuse (type == "bridge")
+        messageIf (type == "bridge")
           "type: ${id} has the type \"bridge\", for which QEMU needs root; use \"tap\", and name the bridge in `host.bridge` of blixardd.toml";
 
       volumeRefusals =
@@ -129,10 +129,10 @@ let
         let
           shared = "set `autoCreate = false` and name an existing image in `host.shared_volumes` of blixardd.toml";
         in
-        refuse (autoCreate && mkfsExtraArgs != [ ])
+        messageIf (autoCreate && mkfsExtraArgs != [ ])
           "mkfsExtraArgs: not supported, because mkfs runs as root on the host; remove it (`blixard volume import` adopts a disk that you formatted yourself)"
         ++
-          refuse (autoCreate && imageType != "raw")
+          messageIf (autoCreate && imageType != "raw")
             "imageType: Blixard creates raw images only, not ${imageType}; use \"raw\" (`qemu-img convert -O raw` converts a disk), or ${shared}";
 
       shareRefusals =
@@ -141,18 +141,18 @@ let
           extraArgs ? [ ],
           ...
         }:
-        refuse (
+        messageIf (
           proto == "virtiofs" && extraArgs != [ ]
         ) "extraArgs: not supported, because the host's virtiofsd runs as root; remove it";
 
       deviceRefusals =
         { bus, path, ... }:
-        refuse (bus != "pci")
+        messageIf (bus != "pci")
           "bus: ${path} is a USB device, which Blixard cannot pass through; pass its USB controller, which is a PCI device";
 
       # The hypervisor can write only to its temporary directories, the VM's own directories and its 9p shares.
       socket = if (microvm.socket or null) == null then "" else normalize microvm.socket;
-      socketDirectories = [
+      writableDirectories = [
         "/tmp"
         "/var/tmp"
         "/dev/shm"
@@ -160,10 +160,11 @@ let
       ++ map (one: normalize one.source) (
         builtins.filter (one: one.proto == "9p" && !(one.readOnly or false)) microvm.shares
       );
-      socketIsUsable =
-        !(isAbsolute socket)
-        || builtins.any (directory: isBelow directory socket) socketDirectories
-        || builtins.replaceStrings [ "vms/default/${vmName name}/" ] [ "" ] socket != socket;
+      isWritable =
+        path:
+        builtins.any (directory: isBelow directory path) writableDirectories
+        || builtins.replaceStrings [ "vms/default/${vmName name}/" ] [ "" ] path != path;
+      socketIsUsable = !(isAbsolute socket) || isWritable socket;
 
       # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Here the runner is the user's.
       firecracker = microvm.firecracker.extraConfig or { };
@@ -175,36 +176,116 @@ let
       ) (firecracker.drives or (map (one: { is_read_only = one.readOnly or false; }) microvm.volumes));
       ignoresShutdown =
         !(firecracker ? boot-source.boot_args) && !(builtins.elem "i8042.nopnp=0" microvm.kernelParams);
-      warn = condition: text: if condition then builtins.trace "warning: ${name}: ${text}" else value: value;
+      runnerWarnings =
+        messageIf (isFirecracker && losesWrites)
+          "Firecracker ignores this guest's `fsync`, so a crash of the host can corrupt its volumes; import blixard.nixosModules.guest, or see docs/manual/hypervisors.md"
+        ++
+          messageIf (isFirecrackerOnX86 && ignoresShutdown)
+            "this Firecracker guest may ignore a shutdown request, and is then killed; add \"i8042.nopnp=0\" to `boot.kernelParams`";
       withWarnings =
         value:
-        warn (isFirecracker && losesWrites)
-          "Firecracker ignores this guest's `fsync`, so a crash of the host can corrupt its volumes; import blixard.nixosModules.guest, or see docs/manual/hypervisors.md"
-          (
-            warn (isFirecrackerOnX86 && ignoresShutdown)
-              "this Firecracker guest may ignore a shutdown request, and is then killed; add \"i8042.nopnp=0\" to `boot.kernelParams`"
-              value
-          );
+        builtins.foldl' (rest: text: builtins.trace "warning: ${name}: ${text}" rest) value (runnerWarnings ++ warnings);
+
+      # The options that only the host module of microvm.nix applies. checks/offline/expected-microvm-options.nix has all.
+      hasVirtiofs = builtins.any (one: one.proto == "virtiofs") microvm.shares;
+      ownVirtiofsd = "ignored, because Blixard configures the host's virtiofsd; remove it";
+      virtiofsdDefaults = {
+        group = "kvm";
+        inodeFileHandles = "prefer";
+        threadPoolSize = "`nproc`";
+      };
+      isChanged = defaults: given: key: given.${key} or null != null && given.${key} != defaults.${key};
+      changedKeys = defaults: given: builtins.filter (isChanged defaults given) (builtins.attrNames defaults);
+      shareWarnings =
+        given:
+        map (key: "${key}: ${ownVirtiofsd}") (
+          if given.proto == "virtiofs" then changedKeys { cache = "auto"; posixAcl = true; } given else [ ]
+        );
+      hasOwnVirtiofsd =
+        microvm ? virtiofsd.package
+        && microvm ? vmHostPackages
+        && microvm.virtiofsd.package.name != microvm.vmHostPackages.virtiofsd.name;
+      # microvm.nix defines these scripts itself, for the devices that Blixard sets up in their place.
+      hasInterface = wanted: builtins.any (one: one.type == wanted) microvm.interfaces;
+      generatedScripts = {
+        tap-up = hasInterface "tap";
+        tap-down = hasInterface "tap";
+        macvtap-up = hasInterface "macvtap";
+        macvtap-down = hasInterface "macvtap";
+        pci-setup = microvm.devices != [ ];
+        virtiofsd-run = hasVirtiofs;
+      };
+      isExtended =
+        script:
+        let
+          lines = builtins.filter builtins.isString (builtins.split "\n" microvm.binScripts.${script});
+          isGenerated = line: builtins.match " *(set -e?ou pipefail|fi|if \\[ -e /sys/class/net/.*|.*/bin/ip (link (delete|set) '[^']*'( up)?|tuntap add .*))?" line != null;
+        in
+        builtins.elem script [ "tap-up" "tap-down" ] && !builtins.all isGenerated lines;
+      ownScripts = builtins.filter (script: !(generatedScripts.${script} or false) || isExtended script) (
+        builtins.filter (script: generatedScripts ? ${script}) (builtins.attrNames (microvm.binScripts or { }))
+      );
+
+      # A path in an argument, such as that of `unix:/var/lib/microvms/web/tty.sock,server=on`.
+      pathsIn =
+        argument:
+        map (found: builtins.elemAt found 1) (
+          builtins.filter builtins.isList (
+            builtins.split "(^|[=:, ])(/(home|mnt|root|run|srv|var)/[^, ]*)" (builtins.unsafeDiscardStringContext (toString argument))
+          )
+        );
+      isUnwritable = path: !isWritable path && builtins.substring 0 12 path != "/run/blixard";
+      unwritablePaths = builtins.filter isUnwritable (
+        builtins.concatMap pathsIn (microvm.${microvm.hypervisor}.extraArgs or [ ])
+      );
+      overlay = microvm.writableStoreOverlay or null;
+      holdsOverlay =
+        one:
+        one.proto == "virtiofs"
+        && one.mountPoint or null != null
+        && isBelow (normalize one.mountPoint) "${normalize overlay}/";
+
+      # These hold with and without the guest module.
+      warnings =
+        messagesOfEach "shares" shareWarnings
+        ++ map (key: "microvm.virtiofsd.${key}: ${ownVirtiofsd}") (
+          if hasVirtiofs then changedKeys virtiofsdDefaults (microvm.virtiofsd or { }) else [ ]
+        )
+        ++
+          messageIf (hasVirtiofs && hasOwnVirtiofsd)
+            "microvm.virtiofsd.package: ignored; set `services.blixard.settings.host.virtiofsd_command` on the host"
+        ++
+          messageIf (microvm.registerWithMachined or false)
+            "microvm.registerWithMachined: ignored, so `machinectl` does not list the VM; use `blixard vm` commands"
+        ++ map (
+          script:
+          "microvm.binScripts.${script}: Blixard never runs it; move your commands to a unit of the host that depends on blixard-vm@${vmName name}.target"
+        ) ownScripts
+        ++ map (
+          path:
+          "microvm.${microvm.hypervisor}.extraArgs: the hypervisor cannot write to ${path}, or create a socket there; if it must, use a relative name, which is in the VM's directory"
+        ) unwritablePaths
+        ++
+          messageIf (overlay != null && builtins.any holdsOverlay microvm.shares)
+            "microvm.writableStoreOverlay: ${overlay} is on virtiofs, which here lacks the attributes that overlayfs needs; mount a volume there";
 
       itemRefusals =
-        refuseEach "interfaces" interfaceRefusals
-        ++ refuseEach "volumes" volumeRefusals
-        ++ refuseEach "shares" shareRefusals
-        ++ refuseEach "devices" deviceRefusals;
+        messagesOfEach "interfaces" interfaceRefusals
+        ++ messagesOfEach "volumes" volumeRefusals
+        ++ messagesOfEach "shares" shareRefusals
+        ++ messagesOfEach "devices" deviceRefusals;
+      # A guest with the guest module has always deployed with these, so there they are warnings.
+      laterRefusals =
+        messageIf (hasVirtiofs && (microvm.virtiofsd.extraArgs or [ ]) != [ ])
+          "microvm.virtiofsd.extraArgs: not supported, because the host's virtiofsd runs as root; remove it"
+        ++
+          messageIf (!socketIsUsable)
+            "microvm.socket: the hypervisor cannot write to \"${socket}\"; remove the option, or use a relative name such as \"control.sock\"";
       refusals =
         itemRefusals
+        ++ laterRefusals
         ++
-          refuse
-            (
-              builtins.any (one: one.proto == "virtiofs") microvm.shares
-              && (microvm.virtiofsd.extraArgs or [ ]) != [ ]
-            )
-            "microvm.virtiofsd.extraArgs: not supported, because the host's virtiofsd runs as root; remove it"
-        ++
-          refuse (!socketIsUsable)
-            "microvm.socket: the hypervisor cannot write to \"${socket}\"; remove the option, or use a relative name such as \"control.sock\""
-        ++
-          refuse (isFirecrackerOnX86 && hasOddVcpus && firecracker.machine-config.smt or true)
+          messageIf (isFirecrackerOnX86 && hasOddVcpus && firecracker.machine-config.smt or true)
             "microvm.vcpu: Firecracker cannot start with SMT and ${toString microvm.vcpu} vCPUs; use an even number, or set `microvm.firecracker.extraConfig.machine-config.smt = false`";
 
       # The same formula as modules/guest/hypervisor-memory.nix.
@@ -262,7 +343,7 @@ let
       // (if microvm.hypervisor == "qemu" && microvm.socket or "" == null then { labels."blixard/no-qmp" = "true"; } else { });
     in
     {
-      inherit derived itemRefusals;
+      inherit derived itemRefusals laterRefusals warnings;
       spec = withWarnings derived // { microvmNix = { inherit refusals; }; };
     };
 in
