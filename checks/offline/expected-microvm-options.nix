@@ -86,6 +86,12 @@ lib.runTests {
   testOptionsAreReportedWithoutTheModule = is [ ] (unreported withoutModule);
   testOptionsAreReportedWithTheModule = is [ ] (unreported withModule);
   testDefaultsAreNotReported = is [ ] (withoutModule ordinary ++ withModule ordinary);
+  testForwardedPortBesideTheClusterNetworkGetsItsReplacement =
+    let
+      microvm = interface "user" // { forwardPorts = [ { host.port = 2222; guest.port = 22; } ]; };
+      inherit (guest [ { inherit microvm; blixard.vm.network.mode = "cluster"; } ]) config;
+    in
+    is true (lib.any (lib.hasInfix "blixard.vm.ports.p22 = { port = 22; publish = 2222; };") config.warnings);
   testHostCredentialIsReported = is true (
     isNamedIn "credentialFiles" (withModule { credentialFiles.key = "/etc/key"; })
   );

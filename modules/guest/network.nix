@@ -53,6 +53,19 @@ let
   hasOtherLinks = cfg.network.lans != { } || lib.concatLists interfaces.definitions != [ ];
   mayHaveRoutes = hasOtherLinks || mayHaveCard;
 
+  # In the VM's namespace, the hypervisor's user-mode network reaches nothing, and nothing reaches its ports.
+  ownInterfaces = lib.filter (interface: !(interface ? isBlixards)) config.microvm.interfaces;
+  isUserMode = interface: interface.type == "user";
+  hasOnlyUserMode = ownInterfaces != [ ] && lib.all isUserMode ownInterfaces && cfg.network.lans == { } && !mayHaveCard;
+  publishLine =
+    forward:
+    "blixard.vm.ports.p${toString forward.guest.port} = { port = ${toString forward.guest.port}; publish = ${toString forward.host.port};"
+    + lib.optionalString (forward.proto != "tcp") " protocol = \"${forward.proto}\";"
+    + " };";
+  forwardWarning =
+    forward:
+    "microvm.forwardPorts: beside the cluster network, the host's port ${toString forward.host.port} stays closed; replace the entry with `${publishLine forward}`, which opens it on all addresses of every host.";
+
   checkedPorts = lib.remove null (lib.catAttrs "port" cfg.health.checks);
   portsOf =
     protocol:
@@ -78,6 +91,12 @@ let
       ${ip} rule delete priority 213 2>/dev/null || true
       ${ip} rule add priority 213 from "$(<blixard.address)" table 213 protocol kernel
     ''
+    # These precede the default route that the hypervisor's DHCP server offers.
+    + lib.optionalString hasOnlyUserMode ''
+      for half in 0.0.0.0/1 128.0.0.0/1; do
+        ${ip} route replace $half via "$(<blixard.gateway)" dev ${name} onlink
+      done
+    ''
     + lib.optionalString cfg.network.ipv6 ''
       ${ip} address replace "$(<blixard.address6)" dev ${name} nodad
       ${ip} neighbour replace fe80::1 lladdr 02:62:6c:78:00:02 dev ${name} router
@@ -92,7 +111,7 @@ let
     ''
     + lib.optionalString usesResolvconf ''
       printf 'nameserver %s\nsearch %s\n' "$(<network.dns)" "$(<network.search_domains)" |
-        ${lib.getExe' config.networking.resolvconf.package "resolvconf"} -a ${name}
+        ${lib.getExe' config.networking.resolvconf.package "resolvconf"} ${lib.optionalString hasOnlyUserMode "-m 0 "}-a ${name}
     '';
     lan = ''
       [ -e blixard.mac ] || exit 0
@@ -192,6 +211,8 @@ in
     })
 
     (lib.mkIf isCluster {
+      warnings = map forwardWarning (lib.filter (forward: forward.from == "host") config.microvm.forwardPorts);
+
       networking.firewall = {
         allowedTCPPorts = portsOf "tcp" ++ checkedPorts;
         allowedUDPPorts = portsOf "udp";

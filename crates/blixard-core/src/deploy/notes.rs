@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::UpdateStrategy;
-use blixard_types::spec::{OnPartition, ShareProtocol};
+use blixard_types::spec::{InterfaceKind, OnPartition, ShareProtocol};
 use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
 use crate::deploy::validate::ValidatedVm;
+use crate::host::attach::has_tap;
 use crate::model::command::{DeployData, Note};
 use crate::model::data::{Operation, OperationKind, declares};
 use crate::model::{ClusterState, Creation, managed};
@@ -32,6 +33,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
         found.names(state, own, data);
         found.volumes(state, own);
         found.shares(state, own);
+        found.interfaces(own);
     }
     let replaced =
         absent.iter().filter(|id| state.rollouts.handovers.get(*id).is_none_or(|own| own.heir.is_none()));
@@ -153,6 +155,14 @@ impl Notes {
             .volumes_of(owner)
             .filter(|(name, _)| !used.contains(name) && before.is_some_and(|before| declares(before, name)));
         self.unused.extend(unused.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
+    }
+
+    /// The guest module leaves such an interface out of the spec, and warns itself.
+    fn interfaces(&mut self, ValidatedVm { vm, spec, .. }: &ValidatedVm) {
+        let user_mode = spec.interfaces.iter().find(|interface| interface.kind == InterfaceKind::User);
+        if let Some(interface) = user_mode.filter(|_| has_tap(spec)) {
+            self.warn(vm, &format!("beside `network`, its user-mode interface {} reaches nothing, and its forwarded ports stay closed; publish them with `ports.NAME = {{ port = GUEST; publish = HOST; }}`", interface.id));
+        }
     }
 
     fn shares(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {
