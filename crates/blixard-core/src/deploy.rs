@@ -8,6 +8,7 @@ pub mod dry_run;
 pub mod features;
 pub mod generated_secrets;
 pub mod history;
+pub mod host_paths;
 pub mod host_settings;
 pub mod live_copies;
 pub mod losses;

@@ -16,7 +16,7 @@ mod early_build;
 mod error;
 mod evaluate;
 pub(crate) mod failure;
-mod live_copies;
+mod host_paths;
 pub(crate) mod prune;
 mod rehearse;
 mod secrets;

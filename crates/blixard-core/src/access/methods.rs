@@ -104,7 +104,7 @@ pub static METHODS: &[Method] = &[
     internal("/blixard.v1.HostDataService/ReadBackup"),
     internal("/blixard.v1.HostDataService/Read"),
     internal("/blixard.v1.HostDataService/AcceptData"),
-    internal("/blixard.v1.HostDataService/CheckLiveCopy"),
+    internal("/blixard.v1.HostDataService/CheckPaths"),
     internal("/blixard.v1.HostFileService/Read"),
     internal("/blixard.v1.MoveTargetService/Call"),
     internal("/blixard.v1.MoveTargetService/Connect"),

@@ -23,12 +23,12 @@ pub struct LiveCopy {
     pub lacks_socket: bool,
 }
 
-/// For each host that has answered, why it cannot copy an `image`.
+/// For each host that has answered, why it cannot copy or use an `image`.
 pub type Obstacles = BTreeMap<NodeId, BTreeMap<String, String>>;
 
 /// `state` is the result of [`ClusterState::before_checks`].
 pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
-    let live_copy = |ValidatedVm { vm, spec, system, definition, .. }: &ValidatedVm| {
+    let live_copy = |validated @ ValidatedVm { vm, spec, definition, .. }: &ValidatedVm| {
         let is_scheduled = definition.backup.as_ref().is_some_and(|backup| backup.schedule.is_some());
         let volumes: Vec<_> = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume).collect();
         let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing().is_directory());
@@ -47,19 +47,19 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
         if !is_scheduled || spec.kind != VmKind::Service || images.is_empty() && !lacks_socket {
             return None;
         }
-        let pinned = state.volumes_on(state.data_owner(vm), spec);
-        let needs = HostRequirement::of(system, spec);
-        let hosts = state.nodes.iter().filter(|(id, node)| {
-            pinned.map_or_else(|| host::meets(node, &needs).is_ok(), |pinned| pinned == **id)
-        });
-        Some(LiveCopy {
-            vm: vm.clone(),
-            images,
-            lacks_socket,
-            hosts: hosts.map(|(id, node)| (*id, node.name.to_string())).collect(),
-        })
+        Some(LiveCopy { vm: vm.clone(), images, lacks_socket, hosts: possible_hosts(state, validated) })
     };
     vms.iter().filter_map(live_copy).collect()
+}
+
+/// The hosts on which a VM may run, with their names.
+pub(super) fn possible_hosts(state: &ClusterState, vm: &ValidatedVm) -> Vec<(NodeId, String)> {
+    let pinned = state.volumes_on(state.data_owner(&vm.vm), &vm.spec);
+    let needs = HostRequirement::of(&vm.system, &vm.spec);
+    let hosts = state.nodes.iter().filter(|(id, node)| {
+        pinned.map_or_else(|| host::meets(node, &needs).is_ok(), |pinned| pinned == **id)
+    });
+    hosts.map(|(id, node)| (*id, node.name.to_string())).collect()
 }
 
 impl LiveCopy {

@@ -33,4 +33,7 @@ pub trait Places: Send + Sync + 'static {
     /// Why a volume with this `image`, which need not exist, could not be copied without the mirrors of QEMU while its guest
     /// runs.
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>>;
+
+    /// Why no VM could start with the share or the image at this absolute path.
+    fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>>;
 }

@@ -2,7 +2,7 @@
 
 use blixard_api::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
 use blixard_api::v1::{
-    AcceptDataRequest, AcceptDataResponse, CheckLiveCopyRequest, CheckLiveCopyResponse, ExportVolumeResponse,
+    AcceptDataRequest, AcceptDataResponse, CheckPathsRequest, CheckPathsResponse, ExportVolumeResponse,
     HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse, HostBackupsRequest,
     ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
 };
@@ -96,16 +96,20 @@ impl HostDataService for Operations {
         Ok(Response::new(AcceptDataResponse { volumes: accepted.iter().map(ToString::to_string).collect() }))
     }
 
-    async fn check_live_copy(
+    async fn check_paths(
         &self,
-        request: Request<CheckLiveCopyRequest>,
-    ) -> Result<Response<CheckLiveCopyResponse>, Status> {
+        request: Request<CheckPathsRequest>,
+    ) -> Result<Response<CheckPathsResponse>, Status> {
         let places = self.places().ok_or_else(not_a_host)?;
-        let mut response = CheckLiveCopyResponse::default();
-        for image in request.into_inner().images {
-            if let Some(obstacle) = places.live_copy_obstacle(image.clone()).await {
-                response.obstacles.insert(image, chain(&obstacle));
-            }
+        let mut response = CheckPathsResponse::default();
+        let CheckPathsRequest { images, for_start } = request.into_inner();
+        for image in images {
+            let obstacle = if for_start {
+                places.start_obstacle(image.clone()).await
+            } else {
+                places.live_copy_obstacle(image.clone()).await.map(|obstacle| chain(&obstacle))
+            };
+            response.obstacles.extend(obstacle.map(|obstacle| (image, obstacle)));
         }
         Ok(Response::new(response))
     }

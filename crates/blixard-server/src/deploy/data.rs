@@ -8,7 +8,7 @@ use blixard_convert::encode_repository;
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, live_copies, losses, references, refusals, renames};
+use blixard_core::deploy::{dry_run, host_paths, live_copies, losses, references, refusals, renames};
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::data::{Backend, NameSpan};
 use blixard_core::model::pending::restore_hint;
@@ -64,7 +64,7 @@ impl Resolved {
         flake: &mut Flake,
         vms: &[ValidatedVm],
     ) -> Result<Vec<Note>, DeployError> {
-        let (mut found, live_copies) = self.server.state.read(|state| {
+        let (mut found, live_copies, new_paths) = self.server.state.read(|state| {
             let then = state.before_checks(&refusals::specs(vms), &flake.rollout, flake.identity())?;
             let mut found =
                 notes::of(&then, vms, &flake.rollout.data, &self.gone(state, flake).unwrap_or_default());
@@ -74,9 +74,12 @@ impl Resolved {
                 warnings.extend(losses::take_overs(state, &flake.vms, flake.identity()));
             }
             found.notes.splice(..0, warnings);
-            Ok::<_, Rejection>((found, live_copies::of(&then, vms)))
+            // A deployment's own start reports such a path.
+            let new_paths = if self.order.is_preview { host_paths::of(&then, vms) } else { Vec::new() };
+            Ok::<_, Rejection>((found, live_copies::of(&then, vms), new_paths))
         })?;
         self.warn_of_live_copies(&live_copies, &mut found).await;
+        self.warn_of_new_paths(&new_paths, &mut found).await;
         if !self.server.state.read(|state| state.has(Feature::Handovers)) {
             return Ok(found.notes);
         }

@@ -71,6 +71,14 @@ impl ListedPaths {
         self.images.iter().chain(&self.written).cloned().collect()
     }
 
+    pub(super) fn check_usable(&self, backing: Backing<'_>, survey: &Survey) -> Result<(), String> {
+        if !survey.has_directory {
+            let subject = if backing.is_directory() { "the" } else { "its" };
+            return Err(format!("{subject} directory does not exist; create it, or mount its file system"));
+        }
+        self.check_listed(backing, survey)
+    }
+
     fn check_listed(&self, backing: Backing<'_>, survey: &Survey) -> Result<(), String> {
         let is_listed = if backing.is_directory() {
             self.written.contains(backing.path())
@@ -196,14 +204,7 @@ impl DiskVolumes {
             Some(loss) => return Err(VolumeError::Lost { volume, path: backing.path().to_owned(), loss }),
             None => {}
         }
-        if !survey.has_directory {
-            let subject = if backing.is_directory() { "the" } else { "its" };
-            return Err(refused(
-                image,
-                format!("{subject} directory does not exist; create it, or mount its file system"),
-            ));
-        }
-        self.listed.check_listed(backing, &survey).map_err(|reason| refused(image, reason))?;
+        self.listed.check_usable(backing, &survey).map_err(|reason| refused(image, reason))?;
         // The daemon opens images itself, and its sandbox keeps the mounts of their directories from its start.
         if !backing.is_directory() && Path::new(&survey.real).parent().and_then(identify) != survey.directory
         {

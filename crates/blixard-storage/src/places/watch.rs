@@ -185,4 +185,14 @@ impl Places for DiskVolumes {
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>> {
         Box::pin(async move { self.check_live_copy(&image).await.err() })
     }
+
+    fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let survey = self.survey(&image).await.ok()?;
+            let backing = Backing::decode(&image);
+            // A share that holds no state need not be listed as writable.
+            let is_checked = !backing.is_directory() || !survey.has_directory;
+            self.listed.check_usable(backing, &survey).err().filter(|_| is_checked)
+        })
+    }
 }

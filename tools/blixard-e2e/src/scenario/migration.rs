@@ -34,6 +34,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell(&format!("truncate -s 64M {OLD_DISK}; mkfs.ext4 -q -b 4096 -L OLD {OLD_DISK}"))?;
 
     refusals_name_microvm_options(host)?;
+    dry_run_makes_the_checks_of_a_start(host)?;
     bad_disks_are_refused(host)?;
     guests_of_a_host_start_with_an_imported_disk(host)?;
     guest_of_another_host_is_not_replaced(host)?;
@@ -88,6 +89,24 @@ fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
     let expected =
         Expected { code: 7, mentions: &["microvms.server"], hint: "`.#nixosConfigurations.server`" };
     refused(host, &["deploy", &format!("{FLAKE}#server")], &expected)
+}
+
+fn dry_run_makes_the_checks_of_a_start(host: &Host) -> anyhow::Result<()> {
+    host.shell(
+        r#"mkdir -p /srv/images; truncate -s 8M /srv/real.img; ln -s ../real.img /srv/images/link.img
+        printf '[host]\nimage_directories = ["/srv/images"]\nshared_directories."/srv/absent".writable = true\n' \
+            >>/etc/blixard/blixardd.toml
+        systemctl restart blixardd"#,
+    )?;
+    let printed = host.shell(&format!("blixard deploy --dry-run {} 2>&1", configuration("obstructed")))?;
+    for obstacle in [
+        "cannot write to /var/lib/old/tty.sock",
+        "it leads to /srv/real.img",
+        "/srv/absent: the directory does not exist",
+    ] {
+        ensure!(printed.contains(obstacle), "no `{obstacle}` in {printed}");
+    }
+    Ok(())
 }
 
 fn configuration_name_is_mapped(host: &Host) -> anyhow::Result<()> {

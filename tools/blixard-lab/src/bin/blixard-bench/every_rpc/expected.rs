@@ -366,7 +366,7 @@ fn daemon() -> Vec<Case> {
         ("HostFileService", &["Read"]),
         (
             "HostDataService",
-            &["ListBackups", "QueryBackups", "ReadBackup", "Read", "AcceptData", "CheckLiveCopy"],
+            &["ListBackups", "QueryBackups", "ReadBackup", "Read", "AcceptData", "CheckPaths"],
         ),
         ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),

@@ -1,0 +1,51 @@
+//! Finds the paths of a host that a deployment begins to use. Only the host can tell whether a VM could start with them.
+
+use std::collections::BTreeSet;
+
+use blixard_model::Backing;
+use blixard_model::codec::HasBacking;
+use blixard_model::codec::storage::host_images;
+use blixard_types::{NodeId, Spec, VmId};
+
+use super::live_copies::{Obstacles, possible_hosts};
+use super::validate::ValidatedVm;
+use crate::model::ClusterState;
+
+/// The shares and images at absolute paths that are new to a VM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewPaths {
+    pub vm: VmId,
+    /// Each is encoded like a volume's `image`.
+    pub images: Vec<String>,
+    /// The hosts that allow them, with their names.
+    pub hosts: Vec<(NodeId, String)>,
+}
+
+fn paths_of(spec: &Spec) -> BTreeSet<String> {
+    let shares = spec.shares.iter().filter(|share| !share.is_store()).map(HasBacking::backing);
+    let directories = shares.filter(|backing| backing.is_in_place()).map(Backing::encode);
+    directories.chain(host_images(spec).map(str::to_owned)).collect()
+}
+
+/// `state` is the result of [`ClusterState::before_checks`].
+pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<NewPaths> {
+    let new_paths = |vm: &ValidatedVm| {
+        let current = state.vms.get(&vm.vm).and_then(|current| state.target_spec(current));
+        let used = current.map(paths_of).unwrap_or_default();
+        let images: Vec<_> = paths_of(&vm.spec).difference(&used).cloned().collect();
+        (!images.is_empty()).then(|| NewPaths { vm: vm.vm.clone(), images, hosts: possible_hosts(state, vm) })
+    };
+    vms.iter().filter_map(new_paths).collect()
+}
+
+impl NewPaths {
+    /// One for each path that is an obstacle on some host. A unit of the host may still create it before the start.
+    pub fn warnings(&self, obstacles: &Obstacles) -> Vec<String> {
+        let warning = |image: &String| {
+            let (host, obstacle) =
+                self.hosts.iter().find_map(|(node, name)| Some((name, obstacles.get(node)?.get(image)?)))?;
+            Some(format!("it cannot start on {host} with {}: {obstacle}", Backing::decode(image).path()))
+        };
+        self.images.iter().filter_map(warning).collect()
+    }
+}
