@@ -83,6 +83,18 @@ impl<'a> Browser<'a> {
         self.post("/url", &json!({ "url": url })).map(drop)
     }
 
+    /// Loads a URL in the background, and waits until the URLs of two tabs contain `destination`.
+    pub(crate) fn open_second_tab(&self, url: &str, destination: &str) -> anyhow::Result<()> {
+        self.devtools("Target.createTarget", &json!({ "url": url, "background": true }))?;
+        wait::until("the second tab", LIMIT, || {
+            let listed = self.devtools("Target.getTargets", &json!({}))?;
+            let tabs = listed.get("targetInfos").and_then(Value::as_array).into_iter().flatten();
+            let urls = tabs.filter_map(|tab| tab.get("url")?.as_str());
+            let arrived = urls.filter(|url| url.contains(destination)).count();
+            Ok(if arrived == 2 { Seen::Done(()) } else { Seen::Instead(listed.to_string()) })
+        })
+    }
+
     pub(crate) fn evaluate(&self, expression: &str) -> anyhow::Result<Value> {
         self.post("/execute/sync", &json!({ "script": format!("return {expression}"), "args": [] }))
     }

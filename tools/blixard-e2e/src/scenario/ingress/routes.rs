@@ -69,7 +69,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 const FILES: &str = "tools/blixard-e2e/src/scenario/ingress/routes";
 
 fn install_programs(workspace: &Workspace, host: &Host) -> anyhow::Result<()> {
-    for (name, version) in [("grpcurl", ">=1.9"), ("oauth2-proxy", ">=7.8")] {
+    for (name, version) in [("grpcurl", ">=1.9"), ("oauth2-proxy", ">=7.10")] {
         host.copy_in(&conda::program(workspace, name, version)?, &format!("/usr/local/bin/{name}"), 0o755)?;
     }
     // Installing the package would start a server on this machine.
@@ -95,6 +95,7 @@ fn install_programs(workspace: &Workspace, host: &Host) -> anyhow::Result<()> {
 fn signs_in(host: &Host) -> anyhow::Result<()> {
     let browser = Browser::start(host)?;
     browser.open("http://wiki.example.localhost/start?a=b")?;
+    browser.open_second_tab("http://wiki.example.localhost/other", "id.example.localhost/login")?;
     browser.click("button")?;
     browser.await_text("body", "x-auth-request-email: ada@example.localhost")?;
     browser.await_text("body", "GET /start?a=b")
