@@ -22,6 +22,10 @@ with subtest("doctor finds no failure"):
 with subtest("a secret is stored from standard input"):
     assert machine.succeed("printf swordfish | blixard secret set db-password") == "default/db-password: version 1\n"
 
+with subtest("a bug report has the versions, and no secret"):
+    printed = machine.succeed("blixard doctor --report")
+    assert "Kernel:" in printed and ": Blixard " in printed and "swordfish" not in printed, printed
+
 with subtest("a flake is deployed and its guest is healthy"):
     machine.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/ && nix flake lock /root/infra")
     machine.succeed("blixard deploy /root/infra#web", timeout=1200)

@@ -257,6 +257,10 @@ pub(crate) enum Command {
         /// The daemon's `host.state_dir`, whose free space is checked.
         #[arg(long, value_name = "DIR", default_value = "/var/lib/blixard", value_parser = no_stream())]
         state_dir: PathBuf,
+        /// Also print what a bug report needs: versions, hardware, nodes and the kinds of problems. It has names, but no
+        /// secrets and no logs.
+        #[arg(long)]
+        report: bool,
     },
     /// Print the versions of this program and of the daemon.
     #[command(after_help = "Example:\n  blixard version --json")]
@@ -350,8 +354,8 @@ async fn run_formatted(
             context::run(global, &command, &environment.remote_access, &mut input, out)
         }
         Command::Version => version::run(out, format, target).await,
-        Command::Doctor { state_dir } => {
-            doctor::run(out, format, target, (environment.probe)(state_dir)).await
+        Command::Doctor { state_dir, report } => {
+            doctor::run(out, format, target, report, (environment.probe)(state_dir)).await
         }
         Command::Cluster(ClusterCommand::Join { .. }) if matches!(target, Target::Api(_)) => {
             Err(Failure::usage("`cluster join` cannot use an API token")

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use serde::Serialize;
+
 /// The facts about this machine that `blixard doctor` checks.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -23,6 +25,20 @@ pub(crate) struct Machine {
     pub(crate) disks: Vec<Disk>,
     /// Whether a time service has synchronized the clock; `None` if unknown.
     pub(crate) clock_synchronized: Option<bool>,
+    pub(crate) platform: Platform,
+}
+
+/// The facts that only a bug report needs. One that cannot be read is `None`.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Platform {
+    pub(crate) os: Option<String>,
+    pub(crate) kernel: Option<String>,
+    pub(crate) cpu: Option<String>,
+    /// The hypervisor or the container in which this machine runs.
+    pub(crate) virtualization: Option<String>,
+    /// The type of the state directory's file system.
+    pub(crate) file_system: Option<String>,
 }
 
 #[derive(Debug)]
@@ -45,6 +61,7 @@ pub(crate) async fn probe(state_dir: PathBuf) -> Machine {
         output("timedatectl", &["show", "--property=NTPSynchronized", "--value"]),
     );
     Machine {
+        platform: platform(&state_dir).await,
         kvm: File::options().read(true).write(true).open("/dev/kvm").map(drop).map_err(|error| error.kind()),
         boot_id: fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().to_owned()),
         nix_version,
@@ -60,6 +77,29 @@ pub(crate) async fn probe(state_dir: PathBuf) -> Machine {
         disks: [state_dir, "/nix/store".into()].map(disk).into(),
         clock_synchronized: synchronized.map(|value| value.trim() == "yes"),
     }
+}
+
+async fn platform(state_dir: &Path) -> Platform {
+    let existing = state_dir.ancestors().find(|dir| dir.exists()).unwrap_or(state_dir).to_string_lossy();
+    let findmnt = ["--noheadings", "--output=FSTYPE", "--target", &existing];
+    let (virtualization, file_system) =
+        tokio::join!(output("systemd-detect-virt", &[]), output("findmnt", &findmnt));
+    let last_line = |text: String| Some(text.lines().last()?.trim().to_owned());
+    Platform {
+        os: value_in("/etc/os-release", "PRETTY_NAME", '='),
+        kernel: fs::read_to_string("/proc/sys/kernel/osrelease").ok().and_then(last_line),
+        cpu: value_in("/proc/cpuinfo", "model name", ':'),
+        virtualization: virtualization.and_then(last_line),
+        file_system: file_system.and_then(last_line),
+    }
+}
+
+/// The first value of a key, in a file with one key on each line.
+fn value_in(path: &str, key: &str, separator: char) -> Option<String> {
+    let text = fs::read_to_string(path).ok()?;
+    let (_, value) =
+        text.lines().filter_map(|line| line.split_once(separator)).find(|(name, _)| name.trim() == key)?;
+    Some(value.trim().trim_matches('"').to_owned())
 }
 
 /// Measures the free disk space for a directory. Before installation the directory does not exist, so its nearest

@@ -89,6 +89,7 @@ pub(crate) fn healthy_machine() -> Machine {
         cgroup_controllers: Some("cpuset cpu io memory pids\n".to_owned()),
         disks: vec![Disk { path: "/nix/store".into(), free_bytes: Some(20 << 30), free_inodes: None }],
         clock_synchronized: Some(true),
+        platform: crate::machine::Platform { kernel: Some("6.12.1".to_owned()), ..Default::default() },
     }
 }
 

@@ -1,6 +1,7 @@
 //! `blixard doctor`: runs the checks, and prints their results.
 
 mod checks;
+mod report;
 
 use std::io::{self, Write as _};
 
@@ -15,18 +16,22 @@ use crate::output::{Format, Out, json};
 use crate::resources::status;
 use crate::session::call;
 use checks::{Check, Status, check_machine, cluster};
+use report::BugReport;
 
 #[derive(Serialize)]
-struct Report {
+struct Outcome {
     /// False if any check of `blixard doctor` failed.
     ok: bool,
     checks: Vec<Check>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    report: Option<BugReport>,
 }
 
 pub(super) async fn run(
     out: &mut Out<'_>,
     format: Format,
     target: &Target,
+    with_report: bool,
     machine: impl Future<Output = Machine>,
 ) -> Result {
     let read = status::try_connect(target, StatusRequest { members: true, ..StatusRequest::default() }).await;
@@ -37,6 +42,7 @@ pub(super) async fn run(
         daemon.fix = Some(hint.to_owned());
     }
     let skipped = |detail| vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }];
+    let mut platform = None;
     let mut checks = match target {
         Target::Socket(_) => {
             let (machine, mut nodes) = (machine.await, Vec::new());
@@ -47,7 +53,10 @@ pub(super) async fn run(
                 nodes = listed.into_inner().nodes;
             }
             let own = nodes.into_iter().find(|node| Some(&node.boot_id) == machine.boot_id.as_ref());
-            check_machine(&machine, own.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm))
+            let checks =
+                check_machine(&machine, own.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm));
+            platform = Some(machine.platform);
+            checks
         }
         Target::Api(_) => {
             skipped("the cluster is remote; run `blixard doctor` on a node to check it".to_owned())
@@ -59,7 +68,7 @@ pub(super) async fn run(
         }
     };
     checks.extend([daemon, peers]);
-    if let Some(channel) = channel {
+    if let Some(channel) = &channel {
         let request = call(ListDomainsRequest { stale: true });
         checks.extend(
             channel
@@ -72,9 +81,13 @@ pub(super) async fn run(
         );
     }
     let failed = checks.iter().filter(|check| check.status == Status::Failed).count();
+    let report = if with_report { Some(BugReport::gather(platform, channel.as_ref()).await) } else { None };
     let written = match format {
-        Format::Json => json::write(out, &Report { ok: failed == 0, checks }),
-        Format::Table => checks.iter().try_for_each(|check| Ok(write(out, check)?)),
+        Format::Json => json::write(out, &Outcome { ok: failed == 0, checks, report }),
+        Format::Table => checks
+            .iter()
+            .try_for_each(|check| Ok(write(out, check)?))
+            .and_then(|()| report.iter().try_for_each(|report| Ok(report.write(out)?))),
     };
     if failed > 0 {
         return Err(Failure::unfinished(format!("{} failed", count(failed, "check"))));

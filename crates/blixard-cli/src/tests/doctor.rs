@@ -41,6 +41,14 @@ async fn machine_is_checked_without_daemon() {
 }
 
 #[tokio::test]
+async fn report_needs_no_daemon() {
+    let ran = blixard_with("/nonexistent/socket".as_ref(), "doctor --report --json", |_| {}).await;
+    let report = &ran.json()["report"];
+    assert_eq!(report["machine"]["kernel"], "6.12.1");
+    assert!(report["nodes"].is_null(), "{report}");
+}
+
+#[tokio::test]
 async fn warning_does_not_fail_command() {
     let ran = daemon("", "0.0.0").blixard("doctor --json").await;
     assert_eq!((ran.code, &ran.json()["ok"]), (0, &true.into()));
