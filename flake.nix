@@ -69,7 +69,16 @@
       # The VMs that `nix run .#deploy` deploys.
       microvms = self.lib.mkMicrovms { } { hello = self.vmProfiles.minimal; };
       apps = lib.recursiveUpdate (self.lib.deployApps self) (
-        forEach (pkgs: _: { demo = import ./nix/demo.nix { inherit pkgs self; }; })
+        forEach (
+          pkgs: _: {
+            demo = import ./nix/demo.nix { inherit pkgs self; };
+            selftest = {
+              type = "app";
+              program = lib.getExe (import ./nix/selftest { inherit pkgs; blixard = self; });
+              meta.description = "Check a cluster with throwaway guests";
+            };
+          }
+        )
       );
 
       templates = {

@@ -168,6 +168,7 @@ const UNGROUPED: &[Scenario] = &[
     profiles_boot::SCENARIO,
     nixos_tests::SCENARIO,
     nixos_tests::ON_REAL_NIXOS,
+    nixos_tests::SELFTEST,
     real_nixos::SCENARIO,
     real_apps::SCENARIO,
     tutorial::SCENARIO,

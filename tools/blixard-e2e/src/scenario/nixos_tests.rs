@@ -34,6 +34,18 @@ pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
     run: run_on_real_nixos,
 };
 
+pub(super) const SELFTEST: Scenario = Scenario {
+    name: "selftest",
+    shows: "the self-test passes on two hosts, names a blocked tunnel port and a wrong MTU, and leaves nothing behind",
+    tier: Tier::Long,
+    area: Area::Nix,
+    needs: Needs::Blixard,
+    run: |context| run_real(context, &SELFTEST_MACHINES),
+};
+
+/// The test of the scenario `selftest`.
+const SELFTEST_MACHINES: Test = Test { name: "selftest", machines: &["alpha", "beta"] };
+
 /// The tests that `real_nixos_tests` runs by default, and that `nixos_tests` therefore leaves out.
 const REAL: [&str; 8] = ["network", "single-host", "data", "moves", "ingress", "gitops", "apps", "dev"];
 
@@ -96,16 +108,17 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 /// The machines have no route to the outside, and only their own closures are valid in their stores. A test that would
 /// download or compile anything therefore fails.
 fn run_on_real_nixos(context: &mut Context) -> anyhow::Result<()> {
-    for test in selected(true)? {
-        let set = format!("tests.{}", test.name);
-        let systems = context.build_nixos(&[&set])?;
-        let machines: Vec<String> = test.machines.iter().map(|machine| format!("{set}.{machine}")).collect();
-        let machines: Vec<&str> = machines.iter().map(String::as_str).collect();
-        let hosts = context.nixos_cluster(&systems, &machines)?.hosts();
-        drive(hosts, test).with_context(|| format!("checks/nixos/{}/test.py", test.name))?;
-        context.end_clusters()?;
-    }
-    Ok(())
+    selected(true)?.into_iter().try_for_each(|test| run_real(context, test))
+}
+
+fn run_real(context: &mut Context, test: &Test) -> anyhow::Result<()> {
+    let set = format!("tests.{}", test.name);
+    let systems = context.build_nixos(&[&set])?;
+    let machines: Vec<String> = test.machines.iter().map(|machine| format!("{set}.{machine}")).collect();
+    let machines: Vec<&str> = machines.iter().map(String::as_str).collect();
+    let hosts = context.nixos_cluster(&systems, &machines)?.hosts();
+    drive(hosts, test).with_context(|| format!("checks/nixos/{}/test.py", test.name))?;
+    context.end_clusters()
 }
 
 fn selected(is_real: bool) -> anyhow::Result<Vec<&'static Test>> {
@@ -123,7 +136,7 @@ fn selected(is_real: bool) -> anyhow::Result<Vec<&'static Test>> {
 fn check_all_listed() -> anyhow::Result<()> {
     for entry in std::fs::read_dir(Workspace::here()?.root().join("checks/nixos"))? {
         let entry = entry?;
-        let known = TESTS.iter().any(|test| entry.file_name() == test.name);
+        let known = TESTS.iter().chain([&SELFTEST_MACHINES]).any(|test| entry.file_name() == test.name);
         ensure!(known || entry.file_type()?.is_file(), "{} is missing from TESTS", entry.path().display());
     }
     Ok(())
