@@ -23,11 +23,11 @@ while (($#)); do
     esac
 done
 
-own_vms() { blixard vm list --quiet --tenant "$tenant" --selector $SELECTOR; }
+count_guests() { blixard vm list --json --tenant "$tenant" --selector $SELECTOR | jq '.vms | length'; }
 delete=(blixard vm delete --tenant "$tenant" --selector "$SELECTOR" --volumes --confirm)
 
-leftover=$(own_vms)
-if [[ -n $leftover ]]; then
+leftover=$(count_guests)
+if ((leftover > 0)); then
     echo "error: another self-test is running, or was killed" >&2
     echo "hint: if none is running, remove its VMs with \`${delete[*]}\`" >&2
     exit 6
@@ -45,6 +45,13 @@ delete_backups() {
     done
 }
 
+delete_guests() {
+    if [[ $(count_guests) == 0 ]]; then return; fi
+    # A guest that is still booting would ignore a request to shut down.
+    blixard vm stop --tenant "$tenant" --selector $SELECTOR --force --no-wait || true
+    "${delete[@]}"
+}
+
 clean_up() {
     local status=$?
     # A second Ctrl-C must not leave guests behind.
@@ -52,7 +59,7 @@ clean_up() {
     if [[ -n $backed_up ]] && ! delete_backups >"$work/log" 2>&1; then
         echo "warning: a backup may remain; see \`blixard backup list $backed_up --repository $repository\`" >&2
     fi
-    if [[ -n $(own_vms) ]] && ! "${delete[@]}" >"$work/log" 2>&1; then
+    if ! delete_guests >"$work/log" 2>&1; then
         cat "$work/log" >&2
         echo "hint: remove the guests with \`${delete[*]}\`" >&2
         status=8
