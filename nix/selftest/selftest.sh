@@ -158,6 +158,8 @@ backup() {
     copy=$(blixard backup cp "$first" $FILE - --repository "$repository" | sha256sum)
     same "$copy" "$(checksum "$first")" 'in the backup'
     blixard backup verify "$first" --repository "$repository"
+    # After the move, the guest's host would have another directory of that name.
+    delete_backups
 }
 
 move() {
@@ -197,6 +199,7 @@ step snapshot snapshot
 if [[ -n $repository ]]; then
     backed_up=$first
     step backup backup
+    backed_up=
 else
     report skipped backup 'name a declared repository with --tenant and --repository'
 fi
