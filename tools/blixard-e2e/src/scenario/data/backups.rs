@@ -104,6 +104,8 @@ fn in_directory(ledger: Ledger<'_>) -> anyhow::Result<()> {
         acked,
     )?;
 
+    future_backup_displaces_nothing(ledger, &third)?;
+
     host.shell("echo wrong | blixard secret set restic")?;
     expect_failure(host, "backup create ledger", 8, "does not open the repository")?;
     host.shell("blixard status | grep 'has a failed backup'; blixard backup list | grep failed")?;
@@ -124,6 +126,22 @@ fn in_directory(ledger: Ledger<'_>) -> anyhow::Result<()> {
     host.shell("blixard status | grep 'repository default/local has failed its check'")?;
     ledger.next_acked()?;
     await_tidy(ledger)
+}
+
+/// The repository keeps the last two backups, of which `newest` is one.
+fn future_backup_displaces_nothing(ledger: Ledger<'_>, newest: &str) -> anyhow::Result<()> {
+    let host = ledger.host;
+    host.shell(&format!(
+        "RESTIC_PASSWORD={PASSWORD} restic -r {DIRECTORY} --retry-lock 1m rewrite --new-time '2100-01-01 00:00:00' {newest}"
+    ))?;
+    let future = host.shell("blixard backup list ledger -q | sed -n 1p")?;
+    let future = future.trim();
+    let (next, ..) = back_up(ledger)?;
+    host.await_success(&format!(
+        "test \"$(blixard backup list ledger -q | xargs)\" = '{future} {newest} {next}'"
+    ))?;
+    host.shell(&format!("blixard backup restore ledger --dry-run | grep {next:.8}"))?;
+    host.shell(&format!("blixard backup delete ledger {future} --confirm")).map(drop)
 }
 
 fn in_s3(ledger: Ledger<'_>, other: &Host, store: &Host) -> anyhow::Result<()> {
