@@ -1,9 +1,11 @@
 //! Scores the eligible hosts for a VM. Only a few hosts get a score: those with VMs that its affinities select or with
-//! replicas of its group, and those that it ran on. All hosts are scanned only for a VM with preferences.
+//! replicas of its group, and those that it ran on. All hosts are scanned only for a VM with preferences or a
+//! declaring host.
 
 use std::collections::BTreeMap;
 
-use blixard_types::NodeId;
+use blixard_model::codec::SpecLabels;
+use blixard_types::{NodeId, VmName};
 
 use super::affinity::AffinityIndex;
 use super::requirements::VmRequirements;
@@ -70,6 +72,9 @@ pub(super) fn points(
             points.entry(node).or_default().preference += PREFERENCE;
         }
     }
+    if let Some(node) = declaring_node(state, vm).filter(|_| vm.last_host.is_none()) {
+        points.entry(node).or_default().preference += PREFERENCE;
+    }
     for peers in &requirements.affinity {
         affinity_index.each(peers, |node, _| points.entry(node).or_default().affinity += AFFINITY);
     }
@@ -95,6 +100,12 @@ pub(super) fn points(
         points.entry(node).or_default().history = of;
     }
     points
+}
+
+/// The node that is named like the configuration whose `microvm.vms` has the guest. It has the guest's bridge and routes.
+fn declaring_node(state: &ClusterState, vm: &Vm) -> Option<NodeId> {
+    let host = VmName::of_configuration(&state.target_spec(vm)?.runner_facts().declared_in?).ok()?;
+    state.nodes.iter().find(|(_, node)| node.name.as_str() == host.as_str()).map(|(id, _)| *id)
 }
 
 /// The VM's last host, and the score bonus or penalty that this host gets for the VM's last run there.

@@ -35,6 +35,17 @@ fn shown(state: &ClusterState, now: u64) -> String {
 }
 
 #[test]
+fn new_guest_starts_on_the_node_that_declares_it() {
+    for (host, expected) in [("N1", 1), ("elsewhere", 2)] {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 9000)]);
+        let mut guest = spec(100);
+        guest.labels.insert("blixard/declared-in".to_owned(), host.to_owned());
+        cluster.deploy("dns", "a", guest);
+        assert_eq!(plan(&cluster.state, UnixMillis(0)).placements[0].node.0, expected);
+    }
+}
+
+#[test]
 fn each_ineligible_host_has_reason() {
     let mut cluster = Cluster::with_hosts(&[(1, 100)]);
     cluster.ok(register(2, &[Role::Server]));
