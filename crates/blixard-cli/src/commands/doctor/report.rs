@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, ClusterHealthRequest, ListNodesRequest};
-use blixard_view::one_line;
+use blixard_view::{count, one_line};
 use serde::Serialize;
 
 use crate::connect::Channel;
@@ -70,8 +70,9 @@ fn describe_node(node: &v1::Node) -> String {
     let v1::NodeFacts { version, system, kernel, nix_version, cpus, memory_mib, .. } = facts;
     let kvm = if facts.kvm { "KVM" } else { "no KVM" };
     one_line(&format!(
-        "{}: Blixard {version}, {system}, Linux {kernel}, Nix {nix_version}, {cpus} CPUs, {memory_mib} MiB, {kvm}, {} VMs",
-        node.name, node.vms
+        "{}: Blixard {version}, {system}, Linux {kernel}, Nix {nix_version}, {cpus} CPUs, {memory_mib} MiB, {kvm}, {}",
+        node.name,
+        count(node.vms, "VM")
     ))
 }
 
