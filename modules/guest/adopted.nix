@@ -8,7 +8,13 @@
 let
   cfg = config.blixard.vm;
   inherit (config) microvm;
-  converted = (import ./from-microvm.nix).convert config.networking.hostName microvm;
+  # This module appends arguments that depend on the whole system.
+  withDefinedArguments =
+    hypervisor:
+    microvm.${hypervisor} // { extraArgs = lib.concatLists options.microvm.${hypervisor}.extraArgs.definitions; };
+  converted = (import ./from-microvm.nix).convert config.networking.hostName (
+    microvm // lib.genAttrs [ "qemu" "cloud-hypervisor" ] withDefinedArguments
+  );
 
   # Which items of each list no option of `blixard.vm` explains, and a host must provide.
   isAdopted = {
