@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(crate) enum Forwarding {
     Works,
     Blocked,
-    /// A packet may be on its way.
+    /// No packet has arrived yet, but the timeout has not expired.
     Pending,
     /// The host cannot set up the test.
     Untested,

@@ -62,7 +62,10 @@ pub(crate) async fn apply(
         may_be_starting: false,
         ipv6: String::new(),
     });
-    let links: Vec<_> = tunnel.into_iter().chain(vms).chain(probes.filter(|_| has_probe)).collect();
+    let mut links: Vec<_> = tunnel.into_iter().chain(vms).collect();
+    if has_probe {
+        links.extend(probes);
+    }
     let (routes, rules) = (list(&format!("route show root {range}")).await?, list("rule show").await?);
     let commands = rule_commands(&rules, range) + &link_commands(&links, &interfaces::read()?, &routes);
     if !commands.is_empty() {

@@ -160,7 +160,9 @@ impl Notes {
     /// The guest module leaves such an interface out of the spec, and warns itself.
     fn interfaces(&mut self, ValidatedVm { vm, spec, .. }: &ValidatedVm) {
         let user_mode = spec.interfaces.iter().find(|interface| interface.kind == InterfaceKind::User);
-        if let Some(interface) = user_mode.filter(|_| has_tap(spec)) {
+        if let Some(interface) = user_mode
+            && has_tap(spec)
+        {
             self.warn(vm, &format!("beside `network`, its user-mode interface {} reaches nothing, and its forwarded ports stay closed; publish them with `ports.NAME = {{ port = GUEST; publish = HOST; }}`", interface.id));
         }
     }

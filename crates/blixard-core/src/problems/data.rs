@@ -70,10 +70,8 @@ fn repositories(view: &ClusterView<'_>, found: &mut Problems) {
                 problem(Kind::BackupCheck, "has failed its check", &error, "check").with(Severity::Critical),
             );
         }
-        if let Some(error) = status
-            .retention
-            .and_then(|last| last.error)
-            .filter(|_| used.unretained(view.now).next().is_some())
+        if let Some(error) = status.retention.and_then(|last| last.error)
+            && used.unretained(view.now).next().is_some()
         {
             found.add(problem(Kind::Retention, "has failing retention", &error, "list"));
         } else if used.is_retention_overdue(view.now) {

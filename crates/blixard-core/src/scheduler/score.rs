@@ -72,7 +72,9 @@ pub(super) fn points(
             points.entry(node).or_default().preference += PREFERENCE;
         }
     }
-    if let Some(node) = declaring_node(state, vm).filter(|_| vm.last_host.is_none()) {
+    if vm.last_host.is_none()
+        && let Some(node) = declaring_node(state, vm)
+    {
         points.entry(node).or_default().preference += PREFERENCE;
     }
     for peers in &requirements.affinity {

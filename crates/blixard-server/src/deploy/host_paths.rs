@@ -22,7 +22,10 @@ struct Questions(BTreeMap<NodeId, BTreeSet<String>>);
 
 impl Questions {
     fn add(&mut self, hosts: &[(NodeId, String)], images: &[String]) {
-        for (node, _) in hosts.iter().filter(|_| !images.is_empty()) {
+        if images.is_empty() {
+            return;
+        }
+        for (node, _) in hosts {
             self.0.entry(*node).or_default().extend(images.iter().cloned());
         }
     }

@@ -191,8 +191,10 @@ impl Places for DiskVolumes {
             let survey = self.survey(&image).await.ok()?;
             let backing = Backing::decode(&image);
             // A share that holds no state need not be listed as writable.
-            let is_checked = !backing.is_directory() || !survey.has_directory;
-            self.listed.check_usable(backing, &survey).err().filter(|_| is_checked)
+            if backing.is_directory() && survey.has_directory {
+                return None;
+            }
+            self.listed.check_usable(backing, &survey).err()
         })
     }
 }

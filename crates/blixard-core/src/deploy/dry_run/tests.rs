@@ -78,7 +78,8 @@ fn unchanged_vm_stays_and_changed_vm_restarts() {
 
 #[test]
 fn pruned_vm_frees_capacity() {
-    let (cluster, vms) = (with_web(), || vec![validated("db", "a", spec(950))]);
+    let cluster = with_web();
+    let vms = || vec![validated("db", "a", spec(950))];
     let waits = &previewed(&cluster, SOURCE, vms()).unwrap()[0].action;
     assert!(matches!(waits, PlannedAction::Waits(Some(_))), "{waits:?}");
     let placed = &without(&cluster, &[vm("web")].into(), SOURCE, vms()).unwrap()[0].action;

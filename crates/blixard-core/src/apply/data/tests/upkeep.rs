@@ -80,7 +80,8 @@ fn times_from_the_future_delay_no_upkeep() {
 
 #[test]
 fn backup_of_unknown_age_is_repeated_at_once() {
-    let (nightly, now) = (blixard_types::spec::Schedule::nightly(), UnixMillis(10 * DAY_MS));
+    let nightly = blixard_types::spec::Schedule::nightly();
+    let now = UnixMillis(10 * DAY_MS);
     let future = now.plus(30 * DAY_MS);
     let mut status = BackupStatus { since: future, last: Some(future), ..BackupStatus::default() };
     assert!(backups::is_due(&nightly, &status, now));
