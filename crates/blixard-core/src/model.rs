@@ -72,6 +72,7 @@ pub use deployment::{
     Released, Renamed, STEPS_KEPT, Step, StepPhase,
 };
 pub use device::{NoDevice, offers};
+pub(crate) use device::{concerns_one_host, host_claims};
 pub use diagnosis::{Diagnosis, PORTS_CHECKED_MAX, RunDiagnosis};
 pub use evaluation::{
     CachedVm, EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache, EvaluationKey,

@@ -6,7 +6,7 @@
 mod access;
 pub mod admission;
 mod blocker;
-mod claims;
+pub(crate) mod claims;
 pub(crate) mod data;
 mod failover;
 pub(crate) mod gitops;

@@ -149,6 +149,8 @@ features! {
         ComparedClosures: "comparing the closures of both hosts before a live move",
         HostProblems: "notifications of a node's network and clock",
         FutureTimes: "ignoring the times that a wrong clock has stored",
+        HostClaims: "equal interface names, vsock CIDs and routed MAC addresses on different hosts",
+        AuthBesideInterfaces: "`auth.allowOtherInterfaces`",
     }
 }
 

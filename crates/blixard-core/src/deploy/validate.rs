@@ -16,6 +16,7 @@ use crate::deploy::microvm_nix;
 use crate::model::second_name;
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
+use crate::rules::claims::may_share;
 
 /// Maximum size of a spec's JSON. A host receives the specs of all its VMs in one message, and at this size 2,000 specs
 /// fit into the largest message that it accepts.
@@ -64,6 +65,7 @@ impl ValidationError {
                 "docs/manual/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
             }
             ValidationProblem::SameVm { .. } => "rename one of them, or give it another tenant",
+            ValidationProblem::Claimed { .. } => "change it in one of the two VMs",
             _ => "docs/reference/spec-v1.schema.json describes every key of `blixard`",
         }
     }
@@ -238,7 +240,7 @@ struct Seen {
     vms: BTreeMap<VmId, String>,
     /// The number of replicas of each group in `vms`.
     groups: BTreeMap<VmId, u32>,
-    claims: BTreeMap<Claim, String>,
+    claims: BTreeMap<Claim, Vec<(String, Spec)>>,
 }
 
 impl Seen {
@@ -269,14 +271,18 @@ impl Seen {
             return Err(vec![conflict]);
         }
         let claims = vm.spec.claims();
-        let taken = claims.iter().filter_map(|claim| Some((claim, self.claims.get(claim)?)));
-        let taken: Vec<_> = taken
-            .map(|(claim, other)| ValidationProblem::Claimed { claim: claim.clone(), other: other.clone() })
-            .collect();
+        let conflict = |claim: &Claim| {
+            let (other, _) =
+                self.claims.get(claim)?.iter().find(|(_, spec)| !may_share(claim, spec, &vm.spec))?;
+            Some(ValidationProblem::Claimed { claim: claim.clone(), other: other.clone() })
+        };
+        let taken: Vec<_> = claims.iter().filter_map(conflict).collect();
         if !taken.is_empty() {
             return Err(taken);
         }
-        self.claims.extend(claims.into_iter().map(|claim| (claim, name.clone())));
+        for claim in claims {
+            self.claims.entry(claim).or_default().push((name.clone(), vm.spec.clone()));
+        }
         self.vms.insert(vm.vm.clone(), name);
         self.groups.extend(vm.definition.replicas.map(|replicas| (vm.vm.clone(), replicas)));
         Ok(vm)

@@ -1,15 +1,41 @@
 //! Claims: resources that are fixed in a runner at evaluation and that only one VM may have.
 //!
-//! They are unique across the cluster, not just on a host, so that any VM can be placed on any host. A VM holds the
-//! claims of its target generation, and those of its running generation until that run ends.
+//! They are unique across the cluster, so that any VM can be placed on any host. The exception is a claim that concerns
+//! only a host, between VMs that are meant for different hosts; placement then keeps those apart. A VM holds the claims of
+//! its target generation, and those of its running generation until that run ends.
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::Claim;
+use blixard_model::codec::SpecLabels as _;
+use blixard_types::spec::{Claim, Constraint};
 use blixard_types::{Spec, VmId};
 
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Deletion, Feature, Vm};
+use crate::model::{ClusterState, Deletion, Feature, Vm, concerns_one_host};
+
+/// Whether two VMs may both have a claim, provided that no host has a default bridge.
+pub(crate) fn may_share(claim: &Claim, first: &Spec, second: &Spec) -> bool {
+    concerns_one_host(first, claim)
+        && concerns_one_host(second, claim)
+        && are_for_different_hosts(first, second)
+}
+
+/// Whether different hosts declare the VMs in their `microvm.vms`, or no host can meet the constraints of both.
+fn are_for_different_hosts(first: &Spec, second: &Spec) -> bool {
+    let hosts = first.runner_facts().declared_in.zip(second.runner_facts().declared_in);
+    let has_contradiction =
+        |constraint| second.placement.constraints.iter().any(|other| contradict(constraint, other));
+    hosts.is_some_and(|(host, other)| host != other)
+        || first.placement.constraints.iter().any(has_contradiction)
+}
+
+fn contradict(first: &Constraint, second: &Constraint) -> bool {
+    // A constraint treats all values that it does not list alike, and no label can have this one.
+    const UNLISTED: &str = "\0";
+    let listed = first.values.iter().chain(&second.values).map(|value| Some(value.as_str()));
+    let mut values = listed.chain([None, Some(UNLISTED)]);
+    first.label == second.label && !values.any(|value| first.holds(value) && second.holds(value))
+}
 
 impl ClusterState {
     /// The exclusive resources (claims) of these specs, such as MAC addresses, that another VM holds.
@@ -18,29 +44,49 @@ impl ClusterState {
         if defined.values().all(|spec| spec.claims().is_empty()) {
             return found;
         }
-        let mut owners: BTreeMap<Claim, &VmId> = BTreeMap::new();
+        let mut owners: BTreeMap<Claim, Vec<(&VmId, &Spec)>> = BTreeMap::new();
         for (id, vm) in &self.vms {
             let target = if defined.contains_key(id) { None } else { self.wanted_spec(vm) };
-            let specs = target.into_iter().chain(self.running_spec(vm));
-            owners.extend(specs.flat_map(Spec::claims).map(|claim| (claim, id)));
+            for spec in target.into_iter().chain(self.running_spec(vm)) {
+                for claim in spec.claims() {
+                    owners.entry(claim).or_default().push((id, spec));
+                }
+            }
         }
-        for (&id, spec) in defined {
+        let has_bridge = self.has_default_bridge();
+        for (&id, &spec) in defined {
             for claim in spec.claims() {
-                let rival = owners.get(&claim).copied().filter(|&owner| owner != id).filter(|&owner| {
+                let is_port = matches!(claim, Claim::Port(..));
+                let is_per_host = self.has(Feature::HostClaims) && !is_port;
+                let is_on_bridge = has_bridge && matches!(claim, Claim::Mac(_));
+                let is_rival = |&&(owner, other): &&(&VmId, &Spec)| {
                     // The replicas of a group share its published ports.
-                    let is_shared = matches!(claim, Claim::Port(..))
-                        && (self.future_workload(self.owner_of(owner)) == self.future_workload(id)
-                            || self.passes_port(owner, id, &claim));
-                    !is_shared && !self.take_turns(owner, id)
-                });
-                if let Some(owner) = rival.cloned() {
+                    let is_shared = if is_port {
+                        self.future_workload(self.owner_of(owner)) == self.future_workload(id)
+                            || self.passes_port(owner, id, &claim)
+                    } else {
+                        is_per_host && !is_on_bridge && may_share(&claim, spec, other)
+                    };
+                    owner != id && !is_shared && !self.take_turns(owner, id)
+                };
+                // The owners of any other claim have agreed with each other, so the last one stands for all.
+                let compared = if is_per_host { usize::MAX } else { 1 };
+                let mut others = owners.get(&claim).into_iter().flatten().rev().take(compared);
+                if let Some(&(owner, _)) = others.find(is_rival) {
+                    let owner = owner.clone();
                     found.push(Rejection::Claimed { vm: id.clone(), claim: claim.stored_text(), owner });
                 } else {
-                    owners.insert(claim, id);
+                    owners.entry(claim).or_default().push((id, spec));
                 }
             }
         }
         found
+    }
+
+    /// Whether any host attaches the taps that name no bridge to one of its own, which may lead to a LAN.
+    fn has_default_bridge(&self) -> bool {
+        let mut sessions = self.nodes.values().filter_map(|node| node.session.as_ref());
+        sessions.any(|session| session.facts.settings().bridge.is_some())
     }
 
     /// Whether the claims of other VMs allow a VM to roll back from the spec `now` to the spec `then`. Many VMs

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use blixard_types::spec::Claim;
 use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
 
 use super::affinity::AffinityIndex;
@@ -49,6 +50,7 @@ pub struct Planner {
     /// The hosts whose position in the scheduler's ranking must be recomputed.
     unsorted: BTreeSet<NodeId>,
     affinity_index: AffinityIndex,
+    claim_index: devices::ClaimIndex,
     /// The VMs that the last plan placed in the planner's cached view, but that the cluster state may not have placed.
     tentative: Vec<VmId>,
 }
@@ -69,6 +71,8 @@ struct Known {
     takes: Usage,
     /// The PCI devices that the VM holds on its host, or that it needs if it has no host.
     devices: BTreeSet<String>,
+    /// Its entries in `claim_index`.
+    claims: BTreeSet<Claim>,
     requirements: Arc<VmRequirements>,
     /// Whether the VM has volumes on a host, which pins it there.
     tied: bool,
@@ -196,7 +200,10 @@ impl Planner {
                 order.set(node, rank_of(&self.hosts, node));
             }
         });
-        let good = |node| gate.lets(node) && devices::are_free(&self.vms, node, &requirements).is_ok();
+        let good = |node| {
+            gate.lets(node)
+                && devices::are_free(state, &self.vms, &self.claim_index, node, &requirements).is_ok()
+        };
         let room = |node| self.hosts.get(&node).filter(|_| good(node)).and_then(Host::room);
         let points = score::points(state, &self.affinity_index, &requirements, vm);
         let strategy = requirements.requirement.strategy;
@@ -340,7 +347,7 @@ impl Planner {
             admitted => admitted?,
         }
         filter::meets(of, &requirements.requirement)?;
-        self.has_devices(node, requirements).map_err(RefusalReason::Device)?;
+        self.has_devices(state, node, requirements).map_err(RefusalReason::Device)?;
         gate.check(state, node)?;
         let facts = &of.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
         let used = self.hosts.get(&node).map(|host| host.used).unwrap_or_default();

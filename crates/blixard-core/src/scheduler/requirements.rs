@@ -1,11 +1,11 @@
 //! The scheduling requirements of a VM generation, computed once for all identical VMs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{Constraint, LABEL_VM, NetworkMode, Strategy};
+use blixard_types::spec::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
 use blixard_types::{Spec, VmId};
 
-use crate::model::{ClusterState, Generation, Usage};
+use crate::model::{ClusterState, Generation, Usage, host_claims};
 use crate::rules::host::HostRequirement;
 
 /// What a VM generation requires of a host. Generations with equal requirements share one cached ranking of hosts.
@@ -39,6 +39,7 @@ fn peers(labels: &BTreeMap<String, String>) -> Vec<Peers> {
 pub(super) struct VmRequirements {
     pub(super) requirement: Requirement,
     pub(super) takes: Usage,
+    pub(super) claims: BTreeSet<Claim>,
     pub(super) priority: i32,
     pub(super) preferences: Vec<Constraint>,
     pub(super) affinity: Vec<Peers>,
@@ -56,6 +57,7 @@ impl VmRequirements {
                 lan: spec.network_mode() == Some(NetworkMode::Lan),
             },
             takes: Usage::of(spec),
+            claims: host_claims(spec),
             priority: placement.priority,
             preferences: placement.preferences.clone(),
             affinity: peers(&placement.affinity),

@@ -1,11 +1,16 @@
-use blixard_types::spec::{Interface, InterfaceKind};
+use std::collections::BTreeSet;
+
+use blixard_model::HostSettings;
+use blixard_types::spec::{ConstraintOperator, Interface, InterfaceKind};
 
 use super::*;
 use crate::fixture::{
-    Cluster, definition, delete, deploy, desired, place, report, running, spec, starting, vm,
+    Cluster, definition, delete, deploy, desired, facts, place, report, running, session, spec, starting, vm,
 };
 use crate::model::rejection::Rejection;
+use crate::model::version::StateMachineVersion;
 use crate::model::{Desired, GENERATIONS_KEPT, HealthStatus, VmReport};
+use crate::time::UnixMillis;
 
 /// A spec with a tap of this name and MAC address.
 fn with_tap(id: &str, mac: &str) -> Spec {
@@ -119,4 +124,78 @@ fn running_generation_is_never_pruned() {
     assert_eq!(cluster.vm("web").generations.len(), GENERATIONS_KEPT);
     let taken = claimed("db", "the interface vm-a", "web");
     refused(&mut cluster, "db", with_tap("vm-a", &mac(3)), &taken);
+}
+
+/// A guest of this host's `microvm.vms`, with the same tap, MAC address and CID as every other.
+fn declared_in(host: &str) -> Spec {
+    let labels = [("blixard/declared-in".to_owned(), host.to_owned())].into();
+    Spec { labels, vsock_cid: Some(3), ..with_tap("vm-a", &mac(1)) }
+}
+
+#[test]
+fn guests_of_different_hosts_share_claims_but_no_host() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    for name in ["a", "b", "c"] {
+        cluster.deploy(name, "r1", declared_in(name));
+    }
+    let plan = crate::scheduler::plan(&cluster.state, UnixMillis(0));
+    let hosts: BTreeSet<_> = plan.placements.iter().map(|placement| placement.node).collect();
+    assert_eq!((plan.placements.len(), hosts.len(), plan.waiting.len()), (2, 2, 1));
+
+    cluster.ok(place("a", 1, 1));
+    let refusal = cluster.apply(place("b", 1, 1)).unwrap_err().to_string();
+    assert!(refusal.ends_with("VM default/a has the interface vm-a on this host"), "{refusal}");
+    cluster.ok(place("b", 2, 1));
+}
+
+#[test]
+fn shared_claim_is_compared_with_every_owner() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    cluster.deploy("a", "r1", declared_in("alpha"));
+    cluster.deploy("b", "r1", declared_in("beta"));
+    refused(&mut cluster, "c", declared_in("alpha"), &claimed("c", "the interface vm-a", "a"));
+}
+
+#[test]
+fn mac_address_on_a_bridge_is_never_shared() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    cluster.deploy("a", "r1", declared_in("alpha"));
+    let taken = claimed("b", "the hardware address 02:00:00:00:00:01", "a");
+    let mut bridged = declared_in("beta");
+    bridged.interfaces[0].bridge = Some("br0".to_owned());
+    refused(&mut cluster, "b", bridged, &taken);
+
+    let mut facts = facts(1000);
+    facts.policy.labels = HostSettings { bridge: Some("br0".to_owned()), ..facts.settings() }.encode();
+    cluster.ok(session(1, 2, facts));
+    refused(&mut cluster, "b", declared_in("beta"), &taken);
+}
+
+#[test]
+fn version_11_shares_no_claim() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    cluster.state.machine_version = StateMachineVersion(11);
+    cluster.deploy("a", "r1", declared_in("alpha"));
+    refused(&mut cluster, "b", declared_in("beta"), &claimed("b", "the interface vm-a", "a"));
+}
+
+#[test]
+fn constraints_contradict_if_no_value_meets_both() {
+    use ConstraintOperator::{Absent, Exists, In, NotIn};
+    let zone = |operator, values: &str| Constraint {
+        label: "zone".to_owned(),
+        operator,
+        values: values.split_whitespace().map(str::to_owned).collect(),
+    };
+    for (first, second, expected) in [
+        (zone(In, "a b"), zone(In, "c"), true),
+        (zone(In, "a b"), zone(In, "b c"), false),
+        (zone(In, "a"), zone(NotIn, "a b"), true),
+        (zone(In, "a c"), zone(NotIn, "a b"), false),
+        (zone(Exists, ""), zone(NotIn, "a"), false),
+        (zone(Exists, ""), zone(Absent, ""), true),
+        (zone(In, "a"), Constraint { label: "rack".to_owned(), ..zone(In, "b") }, false),
+    ] {
+        assert_eq!(contradict(&first, &second), expected, "{first} and {second}");
+    }
 }

@@ -1,24 +1,59 @@
-//! Checks in the scheduler that each PCI device of a host goes to only one VM, including VMs that were just placed.
+//! Checks in the scheduler that each PCI device and claim of a host goes to only one VM, including VMs that were just
+//! placed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_types::spec::Claim;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner};
-use crate::model::NoDevice;
+use crate::model::{ClusterState, Feature, NoDevice};
 use crate::scheduler::requirements::VmRequirements;
 
-/// Checks that no VM on the host holds a required device. Few VMs need devices, so there is no index.
+/// The VMs that have each claim that concerns only a host. Most claims have one.
+#[derive(Debug, Default)]
+pub(super) struct ClaimIndex(BTreeMap<Claim, BTreeSet<VmId>>);
+
+impl ClaimIndex {
+    pub(super) fn add(&mut self, id: &VmId, claims: &BTreeSet<Claim>) {
+        for claim in claims {
+            self.0.entry(claim.clone()).or_default().insert(id.clone());
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: &VmId, claims: &BTreeSet<Claim>) {
+        for claim in claims {
+            let Some(holders) = self.0.get_mut(claim) else { continue };
+            holders.remove(id);
+            if holders.is_empty() {
+                self.0.remove(claim);
+            }
+        }
+    }
+}
+
+/// Checks that no VM on the host holds a required device or claim. Few VMs need devices, so those have no index.
 pub(super) fn are_free(
+    state: &ClusterState,
     vms: &BTreeMap<VmId, Known>,
+    claims: &ClaimIndex,
     node: NodeId,
     requirements: &VmRequirements,
 ) -> Result<(), NoDevice> {
+    let is_there = |known: &Known| known.host == Some(node);
+    if state.has(Feature::HostClaims) {
+        for claim in &requirements.claims {
+            let mut holders = claims.0.get(claim).into_iter().flatten();
+            if let Some(holder) = holders.find(|id| vms.get(*id).is_some_and(is_there)) {
+                return Err(NoDevice::claimed(claim, holder));
+            }
+        }
+    }
     let wanted = &requirements.requirement.host.devices;
     if wanted.is_empty() {
         return Ok(());
     }
-    let taken = vms.iter().filter(|(_, known)| known.host == Some(node)).find_map(|(id, known)| {
+    let taken = vms.iter().filter(|(_, known)| is_there(known)).find_map(|(id, known)| {
         let device = known.devices.intersection(wanted).next()?;
         Some(NoDevice::Taken { device: device.clone(), vm: id.clone() })
     });
@@ -26,12 +61,13 @@ pub(super) fn are_free(
 }
 
 impl Planner {
-    /// Checks that the PCI devices that an unplaced VM needs are free on a host.
+    /// Checks that the PCI devices and claims that an unplaced VM needs are free on a host.
     pub(in crate::scheduler) fn has_devices(
         &self,
+        state: &ClusterState,
         node: NodeId,
         requirements: &VmRequirements,
     ) -> Result<(), NoDevice> {
-        are_free(&self.vms, node, requirements)
+        are_free(state, &self.vms, &self.claim_index, node, requirements)
     }
 }

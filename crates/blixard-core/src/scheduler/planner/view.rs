@@ -98,7 +98,8 @@ impl Planner {
     /// Removes a VM from the planner's cached view.
     pub(in crate::scheduler) fn forget(&mut self, id: &VmId) {
         self.leave(id);
-        if let Some(Known { requirements, tied, .. }) = self.vms.remove(id) {
+        if let Some(Known { requirements, tied, claims, .. }) = self.vms.remove(id) {
+            self.claim_index.remove(id, &claims);
             self.pending.remove(&(Reverse(requirements.priority), Reverse(tied), id.clone()));
         }
     }
@@ -119,7 +120,10 @@ impl Planner {
             self.load_changed(node);
         }
         let group = vm.rollout.group.clone();
-        self.vms.insert(id.clone(), Known { host, takes, devices, requirements, tied, group });
+        let mut claims = state.host_claims_of(vm);
+        claims.extend(requirements.claims.iter().cloned());
+        self.claim_index.add(id, &claims);
+        self.vms.insert(id.clone(), Known { host, takes, devices, claims, requirements, tied, group });
     }
 
     pub(in crate::scheduler) fn requirements(
