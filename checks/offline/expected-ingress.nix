@@ -63,6 +63,12 @@ lib.runTests {
   testGuardedPathsReachTheSpec =
     is [ "/wiki/admin" ]
       (runner { ports.http = lib.recursiveUpdate route { auth.only = [ "/wiki/admin" ]; }; }).blixard.ports.http.auth.only;
+  testSignInBesideOtherInterfacesOpensItsPortOnlyOnTheClusterNetwork =
+    let
+      guest = runner { ports.http = lib.recursiveUpdate route { auth.allowOtherInterfaces = true; }; };
+      inherit ((guest.extendModules { }).config.networking) firewall;
+    in
+    is [ [ ] [ 80 ] ] [ firewall.allowedTCPPorts firewall.interfaces.guest0.allowedTCPPorts ];
   testAllowPreflightReachesTheSpec =
     is true
       (runner { ports.http = lib.recursiveUpdate route { auth.allowPreflight = true; }; })

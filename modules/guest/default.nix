@@ -107,6 +107,7 @@ let
   unusedAuth = {
     only = [ ];
     allowPreflight = false;
+    allowOtherInterfaces = false;
   };
   withoutUnusedAuth =
     port:

@@ -70,6 +70,8 @@ let
   portsOf =
     protocol:
     lib.catAttrs "port" (lib.filter (port: port.protocol == protocol) (lib.attrValues cfg.ports));
+  # On the guest's other interfaces, these would answer without their sign-in.
+  signInPorts = lib.catAttrs "port" (lib.filter (port: port.auth.allowOtherInterfaces or false) (lib.attrValues cfg.ports));
   hasOneTarget =
     one: one ? port -> (one.port == null) != (one.address == null);
 
@@ -214,7 +216,8 @@ in
       warnings = map forwardWarning (lib.filter (forward: forward.from == "host") config.microvm.forwardPorts);
 
       networking.firewall = {
-        allowedTCPPorts = portsOf "tcp" ++ checkedPorts;
+        allowedTCPPorts = lib.subtractLists signInPorts (portsOf "tcp" ++ checkedPorts);
+        interfaces = lib.mkIf (signInPorts != [ ]) { ${name}.allowedTCPPorts = signInPorts; };
         allowedUDPPorts = portsOf "udp";
       };
 

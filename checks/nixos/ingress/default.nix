@@ -33,7 +33,10 @@ in
         pkgs.openssl
         pkgs.pebble
       ];
-      virtualisation.additionalPaths = infra.sources ++ infra.runners { web = import ./guest.nix blixard; };
+      virtualisation.additionalPaths =
+        infra.sources
+        ++ infra.runners { web = import ./guest.nix blixard; }
+        ++ infra.runners { web = import ./bridged.nix blixard; };
       environment.etc."infra/flake.nix".source =
         "${infra.flakeWith policy ''{ web = import (blixard + "/checks/nixos/ingress/guest.nix") blixard; }''}/flake.nix";
     };

@@ -63,6 +63,15 @@ with subtest("a lean guest has its address and its resolver without systemd-netw
     machine.succeed("blixard vm exec web -- grep '^nameserver 10.213.0.1$' /etc/resolv.conf")
     assert "systemd-networkd" not in machine.succeed("blixard vm exec web -- systemctl list-units --state running")
 
+with subtest("on an interface of the guest's own, the port with a sign-in is closed"):
+    machine.succeed("sed -i s/guest.nix/bridged.nix/ /root/infra/flake.nix")
+    assert "only on the cluster network" in machine.succeed("blixard deploy /root/infra 2>&1", timeout=1200)
+    LINK = machine.succeed("blixard vm exec web -- ls /sys/class/net | grep ^e").strip()
+    machine.succeed(f"blixard vm exec web -- sh -c 'ip address add 10.79.0.2/24 dev {LINK}; ip link set {LINK} up'")
+    machine.wait_until_succeeds("curl --fail -m 5 10.79.0.2", timeout=60)
+    machine.fail("curl -m 5 10.79.0.2:81")
+    machine.wait_until_succeeds(f"{CURL}/private | grep 'has not admitted'", timeout=60)
+
 with subtest("the proxy and its address outlive the daemon"):
     machine.succeed("systemctl stop blixardd")
     machine.succeed(PAGE)

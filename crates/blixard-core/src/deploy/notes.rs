@@ -158,7 +158,12 @@ impl Notes {
     }
 
     /// The guest module leaves such an interface out of the spec, and warns itself.
-    fn interfaces(&mut self, ValidatedVm { vm, spec, .. }: &ValidatedVm) {
+    fn interfaces(&mut self, ValidatedVm { vm, spec, definition, .. }: &ValidatedVm) {
+        for (name, port) in &definition.ports {
+            if port.auth.as_ref().is_some_and(|auth| auth.allow_other_interfaces) {
+                self.warn(vm, &format!("the sign-in guards port {name} only on the cluster network; unless the guest's firewall closes port {} on its other interfaces, their clients need no sign-in and can forge its headers", port.port));
+            }
+        }
         let user_mode = spec.interfaces.iter().find(|interface| interface.kind == InterfaceKind::User);
         if let Some(interface) = user_mode
             && has_tap(spec)

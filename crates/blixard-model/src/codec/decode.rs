@@ -20,7 +20,7 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         placement.on_partition = OnPartition::Auto;
     }
     let ports = spec.ports.iter().map(|(name, stored)| {
-        (name.clone(), port(*stored, rollout.routes.get(name), settings.http.get(name)))
+        (name.clone(), port(spec, *stored, rollout.routes.get(name), settings.http.get(name)))
     });
     let backup = rollout.protection.backup.clone().map(|released::Backup { to, schedule, keep }| Backup {
         to,
@@ -97,7 +97,7 @@ fn network(spec: &Spec) -> Option<Network> {
     Some(Network { mode, allow_from, multi_queue, egress, allow_to, lans, ipv6: spec.has_ipv6() })
 }
 
-fn port(stored: released::Port, route: Option<&Route>, http: Option<&HttpRoute>) -> Port {
+fn port(spec: &Spec, stored: released::Port, route: Option<&Route>, http: Option<&HttpRoute>) -> Port {
     let released::Port { port, publish, protocol } = stored;
     let Route { domains, allow_clients, prefer_local } = route.cloned().unwrap_or_default();
     let HttpRoute { paths, redirect_from, response_headers, speaks, auth, .. } =
@@ -122,6 +122,7 @@ fn port(stored: released::Port, route: Option<&Route>, http: Option<&HttpRoute>)
             except,
             only: [].into(),
             allow_preflight: false,
+            allow_other_interfaces: !spec.interfaces.is_empty() || spec.is_on_lan(),
         }),
     }
 }

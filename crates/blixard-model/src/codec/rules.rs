@@ -1,7 +1,7 @@
 //! Checks a definition by the rules of the released types. Every node applies them to the specs that it decodes.
 
-use blixard_types::SpecError;
 use blixard_types::spec::{DataSettings, SpecProblem, internal};
+use blixard_types::{Spec, SpecError};
 use serde_json::Value;
 
 use super::{encode_rollout, encode_spec};
@@ -18,7 +18,17 @@ fn check(definition: &Definition, json: &Value) -> Result<(), SpecError> {
     internal::check_written(&spec)?;
     internal::parse_after(&definition.tenant, &definition.update.after)?;
     encode_rollout(definition).validate(&spec)?;
-    DataSettings::parse(&without_newer_keys(json.clone()), &spec).map(drop)
+    DataSettings::parse(&without_newer_keys(json.clone()), &without_other_interfaces(definition)).map(drop)
+}
+
+/// The released parser always refuses `auth` beside them.
+fn without_other_interfaces(definition: &Definition) -> Spec {
+    let mut definition = definition.clone();
+    definition.interfaces.clear();
+    if let Some(network) = &mut definition.network {
+        network.lans.clear();
+    }
+    encode_spec(&definition)
 }
 
 /// The released parser refuses an unknown key in `auth`.
@@ -27,6 +37,7 @@ fn without_newer_keys(mut json: Value) -> Value {
     for auth in ports.filter_map(|(_, port)| port.get_mut("auth")?.as_object_mut()) {
         auth.remove("only");
         auth.remove("allowPreflight");
+        auth.remove("allowOtherInterfaces");
     }
     json
 }

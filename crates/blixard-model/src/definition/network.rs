@@ -10,7 +10,7 @@ use blixard_types::{Domain, SpecError, Subnet, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::{Definition, is_default};
 
 /// The most paths to which a guard can be limited.
 const GUARDED_PATHS_MAX: usize = 32;
@@ -130,10 +130,33 @@ pub struct Auth {
     #[serde(default, rename = "allowPreflight", skip_serializing_if = "is_default")]
     #[schemars(extend("default" = false))]
     pub allow_preflight: bool,
+    /// Whether the VM may have `interfaces` or `network.lans`, where only the guest's firewall keeps clients from bypassing the sign-in.
+    #[serde(default, rename = "allowOtherInterfaces", skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = false))]
+    pub allow_other_interfaces: bool,
 }
 
 fn default_sign_in_port() -> String {
     "http".to_owned()
+}
+
+/// Refuses a sign-in that another interface of the VM would bypass, unless the port allows that.
+///
+/// `allowOtherInterfaces` is not stored, because the interfaces imply it. So it is cleared where there are none.
+pub(super) fn check_other_interfaces(definition: &mut Definition) -> Result<(), SpecError> {
+    let has_lans = definition.network.as_ref().is_some_and(|network| !network.lans.is_empty());
+    let has_others = has_lans || !definition.interfaces.is_empty();
+    for (name, port) in &mut definition.ports {
+        let Some(auth) = &mut port.auth else { continue };
+        if has_others && !auth.allow_other_interfaces {
+            let rule = "the VM's own `interfaces` or `network.lans` would bypass the sign-in; remove them, or set \
+                 `auth.allowOtherInterfaces = true` and keep the port closed on them";
+            let problem = SpecProblem::Rule { value: auth.vm.clone(), rule };
+            return Err(SpecError { key: format!("ports.{name}.auth.vm"), problem });
+        }
+        auth.allow_other_interfaces = has_others;
+    }
+    Ok(())
 }
 
 /// Refuses an entry of `allowClientsOn` or `auth.only` that would guard nothing.

@@ -46,6 +46,11 @@ impl Definition {
                 Feature::GuardedPaths,
                 any_port(|port| port.auth.as_ref().is_some_and(|auth| auth.allow_preflight)),
             ),
+            (
+                Feature::AuthBesideInterfaces.label(),
+                Feature::AuthBesideInterfaces,
+                any_port(|port| port.auth.as_ref().is_some_and(|auth| auth.allow_other_interfaces)),
+            ),
             ("`allowClientsOn`", Feature::GuardedPaths, any_port(|port| !port.allow_clients_on.is_empty())),
             (
                 "`backup.schedule` for cloud-hypervisor or Firecracker",
