@@ -92,6 +92,11 @@ lib.runTests {
       inherit (guest [ { inherit microvm; blixard.vm.network.mode = "cluster"; } ]) config;
     in
     is true (lib.any (lib.hasInfix "blixard.vm.ports.p22 = { port = 22; publish = 2222; };") config.warnings);
+  testAdoptedShareKeepsItsIndex =
+    let
+      inherit (guest [ { microvm = share { }; } ]) config;
+    in
+    is [ "data" ] (map (index: (lib.elemAt config.microvm.shares index).tag) config.blixard.vm.adoptedIndexes.shares);
   testHostCredentialIsReported = is true (
     isNamedIn "credentialFiles" (withModule { credentialFiles.key = "/etc/key"; })
   );

@@ -24,9 +24,10 @@ let
       share: !lib.elem share.tag (lib.catAttrs "tag" cfg.shares) && (share.proto != "9p" || share.source != builtins.storeDir);
     devices = { path, ... }: !lib.elem path cfg.devices;
   };
-  adopted = lib.mapAttrs (
-    key: test: lib.concatLists (lib.zipListsWith (own: lib.optional (test own)) microvm.${key} converted.derived.${key})
+  adoptedIndexes = lib.mapAttrs (
+    key: test: lib.concatLists (lib.imap0 (index: item: lib.optional (test item) index) microvm.${key})
   ) isAdopted;
+  adopted = lib.mapAttrs (key: map (lib.elemAt converted.derived.${key})) adoptedIndexes;
 
   # The files of such a guest belong to the account under which microvm.nix has run it.
   opensHostFiles =
@@ -58,6 +59,11 @@ in
       internal = true;
       description = "The items of the spec's lists that come from the options of microvm.nix.";
     };
+    adoptedIndexes = lib.mkOption {
+      type = lib.types.raw;
+      internal = true;
+      description = "The index of each adopted item in its option, for error messages.";
+    };
   };
 
   config = {
@@ -81,6 +87,7 @@ in
       ];
     blixard.vm = {
       inherit adopted;
+      adoptedIndexes = lib.filterAttrs (_: indexes: indexes != [ ]) adoptedIndexes;
       account = lib.mkIf (opensHostFiles || microvm.user or null != null) (lib.mkOverride 1400 converted.derived.account);
     };
     microvm = {

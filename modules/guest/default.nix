@@ -278,7 +278,7 @@ let
         spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } (spec // unseen));
         passthru = plain.passthru or { } // {
           blixard = cfg.spec;
-          inherit (cfg) liveMigration mountPoints;
+          inherit (cfg) liveMigration mountPoints adoptedIndexes;
           inherit extendModules;
         };
         meta.mainProgram = "microvm-run";

@@ -138,12 +138,15 @@ let
       shareRefusals =
         {
           proto,
+          source,
           extraArgs ? [ ],
           ...
         }:
-        messageIf (
-          proto == "virtiofs" && extraArgs != [ ]
-        ) "extraArgs: not supported, because the host's virtiofsd runs as root; remove it";
+        messageIf (proto == "virtiofs" && extraArgs != [ ])
+          "extraArgs: not supported, because the host's virtiofsd runs as root; remove it"
+        ++
+          messageIf (isAbsolute (normalize source) && builtins.match ".*/[.][.](/.*)?" (normalize source) != null)
+            "source: \"${normalize source}\" contains `..`; write \"${toString (/. + normalize source)}\", or what `realpath` prints if the path has a link";
 
       deviceRefusals =
         { bus, path, ... }:

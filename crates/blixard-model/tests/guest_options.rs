@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 48] = [
+    const OF_THE_MODULE: [&str; 49] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -70,6 +70,7 @@ mod guest_options {
         "stateShares",
         "stateShares[]",
         "adopted",
+        "adoptedIndexes",
         "unstartedServices",
         "unstartedServices[]",
         "identity.comesLast",

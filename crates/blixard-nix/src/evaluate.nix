@@ -113,6 +113,8 @@ let
       describeGuest name vm.guest
     else if isHost machine then
       { guests = guestsOf vm; }
+    else if !(isGuest machine) && machine.config.microvm.autostart or [ ] != [ ] then
+      throw "this host starts guests that it does not declare in `microvm.vms`; deploy their own configurations: ${toString (map (guest: ".#nixosConfigurations.${guest}") machine.config.microvm.autostart)}"
     else if !(isGuest machine) then
       throw "not a microvm.nix guest (no `microvm.declaredRunner`) and not a host with guests (no `microvm.vms`); a guest imports microvm.nixosModules.microvm"
     else if vmName name != name && twins != [ ] then
@@ -162,13 +164,30 @@ let
           vm.config or null;
       # blixard-model/src/codec/labels.rs reads this label.
       label."blixard/declared-in" = host;
+      finish =
+        spec:
+        withUnitWarning host name spec
+        // { labels = spec.labels or { } // label; }
+        // (if vm.autostart or true then { } else { autostart = false; });
     in
     if isGuest machine then
-      describeMachine (of "nixosConfigurations" name) machine (
-        spec: spec // { labels = spec.labels or { } // label; } // (if vm.autostart or true then { } else { autostart = false; })
-      )
+      describeMachine (of "nixosConfigurations" name) machine finish
     else
       throw "no guest configuration; set its `config`, `evaluatedConfig` or `flake`";
+
+  # The host module of microvm.nix defines the guest's unit too. It is the one that declares the template.
+  withUnitWarning =
+    host: name:
+    let
+      unit = "microvm@${name}";
+      definitions = configurations.${host}.options.systemd.services.definitionsWithLocations or [ ];
+      filesWith = wanted: map (definition: definition.file) (builtins.filter (definition: definition.value ? ${wanted}) definitions);
+      isChanged = builtins.any (file: !builtins.elem file (filesWith "microvm-tap-interfaces@")) (filesWith unit);
+    in
+    if (builtins.tryEval isChanged).value then
+      builtins.trace "warning: ${name}: systemd.services.\"${unit}\" of ${host} has no effect on the VM; let the host's units depend on blixard-vm@${vmName name}.target"
+    else
+      spec: spec;
 
   # With Blixard's guest module, the spec is the one of that module.
   specOf =
@@ -183,6 +202,8 @@ let
     if builtins.isAttrs spec then
       spec
       // (if owner.liveMigration or false == true then { liveMigration = true; } else { })
+      # blixard-core/src/deploy/microvm_nix.rs removes this key.
+      // (if owner.adoptedIndexes or { } != { } then { inherit (owner) adoptedIndexes; } else { })
       // (if owner ? mountPoints && spec ? volumes then { volumes = map mounted spec.volumes; } else { })
     else
       spec;

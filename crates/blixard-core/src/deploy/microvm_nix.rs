@@ -3,6 +3,8 @@
 //! The author of such a guest never wrote a spec, so an error has to name the `microvm.*` option that the value came
 //! from. The conversion keeps the order of lists, so an index in the spec is also the index in the option.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 /// The JSON key that marks a spec as converted from microvm.nix options. It is not part of the schema.
@@ -16,11 +18,42 @@ pub(crate) fn take_refusals(spec: &mut Value) -> Option<Vec<String>> {
     Some(refusals.filter_map(Value::as_str).map(str::to_owned).collect())
 }
 
+/// The items of a spec's lists that the guest module has taken from the options of microvm.nix: each one's index in its
+/// option, by its key in the spec.
+#[derive(Debug)]
+pub(crate) struct AdoptedItems(BTreeMap<String, String>);
+
+impl AdoptedItems {
+    /// Removes the key in which `evaluate.nix` passes the indexes. The adopted items are last in each list.
+    pub(crate) fn take(spec: &mut Value) -> Self {
+        let marker = spec.as_object_mut().and_then(|keys| keys.remove("adoptedIndexes")).unwrap_or_default();
+        let lists: BTreeMap<String, Vec<usize>> = serde_json::from_value(marker).unwrap_or_default();
+        let mut items = BTreeMap::new();
+        for (list, indexes) in lists {
+            let length = spec.get(&list).and_then(Value::as_array).map_or(0, Vec::len);
+            for (position, index) in (0..length).rev().zip(indexes.into_iter().rev()) {
+                items.insert(format!("{list}[{position}]"), format!("{list}[{index}]"));
+            }
+        }
+        Self(items)
+    }
+
+    pub(crate) fn key_in_option(&self, key: &str) -> Option<String> {
+        let item = key.split('.').next()?;
+        Some(format!("{}{}", self.0.get(item)?, key.strip_prefix(item)?))
+    }
+}
+
 /// Describes a problem with a key of a spec that was converted from microvm.nix options: the option, the problem, and
 /// the fix where the problem does not imply it.
 pub(crate) fn describe(key: &str, problem: &str) -> String {
     let (head, field) = key.split_once('.').unwrap_or((key, ""));
     let list = head.split_once('[').map_or(head, |(list, _)| list);
+    // The parser lists crosvm too, which is refused later.
+    let problem = match problem.split_once(", expected one of") {
+        Some((unknown, _)) if list == "hypervisor" => unknown,
+        _ => problem,
+    };
     let of_item = |field: &str| format!("{head}.{field}");
     let (option, fix) = match (list, field) {
         ("resources", "vcpus") => ("vcpu".to_owned(), ""),

@@ -12,7 +12,7 @@ use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, ShareProt
 use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
-use crate::deploy::microvm_nix;
+use crate::deploy::microvm_nix::{self, AdoptedItems};
 use crate::model::second_name;
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
@@ -171,6 +171,15 @@ impl ValidationProblem {
         if let Self::Claimed { claim, .. } = self { Some(claim.clone()) } else { None }
     }
 
+    /// Names the option of microvm.nix if the guest module has taken the faulty item from there.
+    fn with_adopted_option(self, adopted: &AdoptedItems) -> Self {
+        let Self::Spec(error) = &self else { return self };
+        match adopted.key_in_option(&error.key) {
+            Some(key) => Self::MicrovmOption(microvm_nix::describe(&key, &error.problem.to_string())),
+            None => self,
+        }
+    }
+
     /// Rewords this validation problem in the terms of microvm.nix, for a spec that was converted from its options.
     fn into_microvm_option(self) -> Self {
         let (key, problem) = match &self {
@@ -204,6 +213,7 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
     let mut seen = Seen::default();
     for mut vm in evaluated {
         let (output, attribute) = (vm.output, vm.attribute.clone());
+        let adopted = AdoptedItems::take(&mut vm.spec);
         let (host, refusals) = match output {
             FlakeOutput::Microvms => (None, None),
             FlakeOutput::Configurations => (
@@ -226,7 +236,11 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
                 attribute: attribute.clone(),
                 host: host.clone(),
                 claim: problem.claim(),
-                problem: if converted { problem.into_microvm_option() } else { problem },
+                problem: if converted {
+                    problem.into_microvm_option()
+                } else {
+                    problem.with_adopted_option(&adopted)
+                },
             })),
         }
     }
@@ -314,6 +328,7 @@ fn obstacles(mut spec: Value, refusals: Vec<String>) -> Vec<ValidationProblem> {
 #[must_use]
 pub fn salvage(mut vm: EvaluatedVm) -> Option<ValidatedVm> {
     microvm_nix::take_refusals(&mut vm.spec);
+    AdoptedItems::take(&mut vm.spec);
     let mut removed = Vec::new();
     let definition = loop {
         match Definition::parse(&vm.spec) {

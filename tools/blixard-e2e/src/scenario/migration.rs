@@ -75,8 +75,13 @@ fn await_label(host: &Host, name: &'static str, label: &str) -> anyhow::Result<(
 
 fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
     let all = ["microvm.volumes[0].image", "microvm.shares[0].source", "microvm.socket"];
-    let cases: [(&str, &[&str]); 3] =
-        [("refused", &all), ("tiny", &["microvm.mem: 1 is"]), ("laptop", &["not a microvm.nix guest"])];
+    let cases: [(&str, &[&str]); 5] = [
+        ("refused", &all),
+        ("tiny", &["microvm.mem: 1 is"]),
+        ("laptop", &["not a microvm.nix guest"]),
+        ("starter", &[".#nixosConfigurations.tiny"]),
+        ("dotted", &["microvm.shares[0].source", "write \"/srv/data\""]),
+    ];
     for (name, mentions) in cases {
         let output = host.run(&["blixard", "deploy", &configuration(name)])?;
         check(&output, &Expected { code: 7, mentions, hint: "" })?;

@@ -378,3 +378,29 @@ fn lan_must_not_bypass_a_sign_in_or_reach_a_command_line() {
         assert!(found.contains(words), "{found}");
     }
 }
+
+#[test]
+fn adopted_item_is_refused_by_its_microvm_option() {
+    let share = |source: &str| json!({ "tag": source.len().to_string(), "source": source, "protocol": "9p" });
+    let with =
+        |own, adopted| json!({ "shares": [share(own), share(adopted)], "adoptedIndexes": { "shares": [3] } });
+    let found = refused("web", &with("/srv", "../state"));
+    assert!(found.starts_with("microvms.web: microvm.shares[3].source: "), "{found}");
+    let found = refused("web", &with("../state", "/srv"));
+    assert!(found.starts_with("microvms.web: blixard.shares[0].source: "), "{found}");
+}
+
+#[test]
+fn unknown_hypervisor_is_not_offered_a_refused_one() {
+    let found = problems(vec![converted("web", &json!({ "hypervisor": "vfkit" }))]);
+    assert!(found.contains("vfkit") && found.contains("qemu") && !found.contains("crosvm"), "{found}");
+}
+
+#[test]
+fn guests_of_different_hosts_may_have_one_cid() {
+    let of =
+        |name, host| converted(name, &json!({ "vsockCid": 3, "labels": { "blixard/declared-in": host } }));
+    assert_eq!(admit(vec![of("a", "alpha"), of("b", "beta")]).unwrap().len(), 2);
+    let found = problems(vec![of("a", "alpha"), of("b", "beta"), of("c", "alpha")]);
+    assert!(found.ends_with("already used by nixosConfigurations.alpha: microvm.vms.a"), "{found}");
+}
