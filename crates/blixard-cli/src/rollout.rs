@@ -6,6 +6,7 @@ mod outcome;
 pub(crate) mod progress;
 pub(crate) mod promotion;
 pub(crate) mod record;
+mod repeats;
 pub(crate) mod rollback;
 pub(crate) mod stopwatch;
 pub(crate) mod unlisted;
@@ -71,6 +72,7 @@ pub(crate) async fn read_events(
     mut events: Streaming<DeployEvent>,
     progress: &mut RolloutProgress,
 ) -> Result<Option<bool>, Status> {
+    progress.repeats.shows_all = session.out.wide;
     let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !progress.may_disconnect() && progress.awaited_promotion().is_none() {
@@ -122,7 +124,7 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
         } else {
             session.reporter.line(outcome.success());
         }
-        address_lines(&deployment.vms).for_each(|line| session.reporter.line(line));
+        address_lines(&deployment.vms, outcome.shows_all).for_each(|line| session.reporter.line(line));
         outcome.times.iter().for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::unfinished(RolloutError::NotRemoved(left)));

@@ -21,6 +21,7 @@ mod group;
 mod guest;
 mod help;
 mod join;
+mod large;
 mod lock;
 mod logs;
 mod network;

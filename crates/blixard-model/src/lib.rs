@@ -2,6 +2,7 @@
 //!
 //! This crate uses no I/O, async, time or randomness.
 
+pub mod alike;
 pub mod certificate;
 pub mod codec;
 pub mod definition;

@@ -5,6 +5,7 @@
 mod data;
 mod ingress;
 mod label;
+mod problems;
 pub mod sanitize;
 mod settings;
 mod summary;
@@ -19,6 +20,7 @@ pub use data::{
 };
 pub use ingress::domain_clients;
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
+pub use problems::{group_problems, problem_subject};
 pub use settings::{host_settings, vm_settings};
 pub use summary::{caller_roles, flake_of, score_reasons, short_commit, user_roles};
 pub use text::{cell, excerpt, indent_below, lines, one_line, truncate};

@@ -1,9 +1,11 @@
 //! `blixard network check`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, CheckNetworkRequest};
 use blixard_model::Feature;
+use blixard_model::alike::{self, Alike};
 use blixard_view::{count, one_line};
 use clap::Subcommand;
 use serde::Serialize;
@@ -14,12 +16,16 @@ use crate::output::json::some;
 use crate::output::{Out, or_nothing};
 use crate::session::{Session, call};
 
+const STATUS_WIDTH: usize = 8;
+/// With more hosts, the output is a summary.
+const HOSTS_LISTED_MAX: usize = 5;
+
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum NetworkCommand {
     /// Test the tunnel between every pair of hosts, and name the cause of each failure.
     ///
     /// Each host also checks its own setup. Tunnels exist only while some VM has an address. The exit code is 8 if there
-    /// is a problem.
+    /// is a problem. With more than five hosts, equal results are one line, unless you pass `-o wide`.
     #[command(after_help = "Example:\n  blixard network check")]
     Check,
 }
@@ -96,13 +102,24 @@ impl NetworkCheck {
         self.hosts.iter().map(HostCheck::problem_count).sum()
     }
 
-    /// Writes one line for each result. A table would truncate the fixes at the ends of the lines.
     fn write(&self, out: &mut Out<'_>) -> io::Result<()> {
+        if out.wide || self.hosts.len() <= HOSTS_LISTED_MAX {
+            self.write_each(out)?;
+        } else {
+            self.summarize_hosts(out)?;
+            self.summarize_tunnels(out)?;
+        }
+        if self.ok {
+            writeln!(out, "no problems on {}", count(self.hosts.len(), "host"))?;
+        }
+        Ok(())
+    }
+
+    /// Writes one line for each result. A table would truncate the fixes at the ends of the lines.
+    fn write_each(&self, out: &mut Out<'_>) -> io::Result<()> {
         for host in &self.hosts {
             if host.problems.is_empty() {
-                let detail =
-                    if host.active { "ready" } else { "ready; no VM has an address, so there is no tunnel" };
-                write_result(out, "ok", &host.node, detail)?;
+                write_result(out, "ok", &host.node, readiness(host.active))?;
             }
             for problem in &host.problems {
                 write_result(out, "failed", &host.node, problem)?;
@@ -115,21 +132,90 @@ impl NetworkCheck {
                 }
             }
         }
-        if self.ok {
-            writeln!(out, "no problems on {}", count(self.hosts.len(), "host"))?;
+        Ok(())
+    }
+
+    fn summarize_hosts(&self, out: &mut Out<'_>) -> io::Result<()> {
+        for is_active in [true, false] {
+            let ready =
+                self.hosts.iter().filter(|host| host.problems.is_empty() && host.active == is_active).count();
+            if ready > 0 {
+                write_result(out, "ok", &count(ready, "host"), readiness(is_active))?;
+            }
+        }
+        let failures =
+            self.hosts.iter().flat_map(|host| host.problems.iter().map(|problem| (&host.node, problem)));
+        for group in
+            alike::group(failures.collect(), false, |(node, problem)| alike::pattern(problem, &[node]))
+        {
+            let (node, problem) = group.first;
+            write_result(out, "failed", node, problem)?;
+            if let Some(others) = group.others_text(|(node, _)| node) {
+                writeln!(out, "{:STATUS_WIDTH$}{}", "", one_line(&others))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn summarize_tunnels(&self, out: &mut Out<'_>) -> io::Result<()> {
+        let mut working = BTreeMap::<_, Vec<_>>::new();
+        let mut failures = Vec::new();
+        for host in &self.hosts {
+            for peer in &host.peers {
+                match &peer.problem {
+                    Some(problem) => {
+                        failures.push(FailedTunnel { from: &host.node, to: &peer.node, problem });
+                    }
+                    None => working.entry(peer.mtu).or_default().push(peer.round_trip_us),
+                }
+            }
+        }
+        for (mtu, times) in working {
+            let [shortest, longest] = [times.iter().flatten().min(), times.iter().flatten().max()]
+                .map(|time| milliseconds(time.copied()));
+            let detail = format!("round trip {shortest} to {longest}, MTU {}", or_nothing(mtu));
+            write_result(out, "ok", &count(times.len(), "probe"), &detail)?;
+        }
+        let key = |tunnel: &FailedTunnel<'_>| alike::pattern(tunnel.problem, &[tunnel.from, tunnel.to]);
+        for Alike { first, others } in alike::group(failures, false, key) {
+            write_result(out, "failed", &format!("{} -> {}", first.from, first.to), first.problem)?;
+            if !others.is_empty() {
+                let all = || others.iter().chain([&first]);
+                let from = host_list(all().map(|tunnel| tunnel.from).collect());
+                let to = host_list(all().map(|tunnel| tunnel.to).collect());
+                writeln!(out, "{:STATUS_WIDTH$}and {} more like it, from {from} to {to}", "", others.len())?;
+            }
         }
         Ok(())
     }
 }
 
+struct FailedTunnel<'a> {
+    from: &'a str,
+    to: &'a str,
+    problem: &'a str,
+}
+
 impl PeerProbe {
     fn measurements(&self) -> String {
-        let time = self.round_trip_us.map(|us| format!("{}.{:02} ms", us / 1000, us % 1000 / 10));
-        format!("round trip {}, MTU {}", or_nothing(time), or_nothing(self.mtu))
+        format!("round trip {}, MTU {}", milliseconds(self.round_trip_us), or_nothing(self.mtu))
     }
 }
 
+const fn readiness(is_active: bool) -> &'static str {
+    if is_active { "ready" } else { "ready; no VM has an address, so there is no tunnel" }
+}
+
+fn milliseconds(microseconds: Option<u64>) -> String {
+    or_nothing(microseconds.map(|us| format!("{}.{:02} ms", us / 1000, us % 1000 / 10)))
+}
+
+fn host_list(hosts: BTreeSet<&str>) -> String {
+    let names = Vec::from_iter(hosts);
+    one_line(&format!("{} ({})", count(names.len(), "host"), alike::abridge(&names)))
+}
+
 fn write_result(out: &mut Out<'_>, status: &str, subject: &str, detail: &str) -> io::Result<()> {
-    let status = out.status(&format!("{status:<8}"));
+    let status = out.status(&format!("{status:<STATUS_WIDTH$}"));
     writeln!(out, "{status}{}: {}", one_line(subject), one_line(detail))
 }

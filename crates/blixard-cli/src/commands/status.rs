@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, StatusRequest};
-use blixard_view::{node_status, one_line};
+use blixard_model::alike::Alike;
+use blixard_view::{group_problems, node_status, one_line, problem_subject};
 use serde::Serialize;
 
 use crate::compatibility::lacks_method;
@@ -29,8 +30,10 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
     for vm in vm::read_all(session, None, true).await.iter().flat_map(|list| &list.vms) {
         *status.vms_by_status.entry(vm.status).or_default() += 1;
     }
+    let mut groups = Vec::new();
     match health(session, true).await {
         Ok(health) => {
+            groups = group_problems(health.problems.clone(), session.out.wide);
             status.problems = Some(health.problems.into_iter().map(Problem::from).collect());
             status.problems_total = Some(health.problems_total);
         }
@@ -39,7 +42,10 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
             session.reporter.warning(format_args!("cannot list the problems: {}", one_line(error.message())));
         }
     }
-    session.print(&status, |out| write_text(out, &status))
+    session.print(&status, |out| {
+        write_text(out, &status)?;
+        write_problems(out, &status, groups)
+    })
 }
 
 /// The JSON output of `blixard status`.
@@ -130,17 +136,26 @@ fn write_text(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
         let snapshot = status.snapshot_index.map(|index| format!(", snapshot {index}")).unwrap_or_default();
         out.field("Log", format!("{} applied of {}{snapshot}", status.applied_index, status.last_log_index))?;
     }
-    write_problems(out, status)
+    Ok(())
 }
 
-fn write_problems(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
+fn write_problems(out: &mut Out<'_>, status: &Status, groups: Vec<Alike<v1::Problem>>) -> io::Result<()> {
     let Some((problems, total)) = status.problems.as_ref().zip(status.problems_total) else { return Ok(()) };
     out.field("Problems", if total == 0 { "none".to_owned() } else { total.to_string() })?;
-    for problem in problems {
+    let is_grouped = groups.len() < problems.len();
+    for group in groups {
+        let others = group.others_text(problem_subject);
+        let problem = Problem::from(group.first);
         writeln!(out, "  {}: {}", out.status(problem.severity), problem.text())?;
+        if let Some(others) = others {
+            writeln!(out, "    {}", one_line(&others))?;
+        }
         if !problem.command.is_empty() {
             writeln!(out, "    $ {}", one_line(&problem.command))?;
         }
+    }
+    if is_grouped {
+        writeln!(out, "  `blixard status -o wide` lists each problem")?;
     }
     match total.saturating_sub(problems.len() as u64) {
         0 => Ok(()),

@@ -8,7 +8,7 @@ use serde::Serialize;
 #[derive(Debug, Serialize, Default)]
 pub(crate) struct Problem {
     pub(crate) severity: &'static str,
-    pub(crate) node: Option<String>,
+    node: Option<String>,
     vm: Option<String>,
     deployment: Option<u64>,
     summary: String,

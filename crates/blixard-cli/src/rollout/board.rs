@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anstyle::AnsiColor;
+use blixard_model::alike;
 use blixard_view::{cell, count};
 
 use crate::output::NOTHING;
@@ -106,10 +107,18 @@ impl Board {
         std::iter::once(fit(self.header(area.columns))).chain(rows).chain(footer.map(fit)).collect()
     }
 
-    /// All rows, to stay on the screen when the command ends.
-    pub(crate) fn table(&self, area: Area, elapsed: Duration) -> Vec<String> {
+    /// The rows that stay on the screen when the command ends.
+    pub(crate) fn table(&self, area: Area, elapsed: Duration, shows_all: bool) -> Vec<String> {
         let layout = self.layout(area.columns);
-        self.rows.values().map(|row| row.line(layout, area, elapsed)).collect()
+        let key =
+            |row: &&Row| format!("{} {}", row.stage, alike::pattern(&row.detail, &[&row.name, &row.node]));
+        let mut lines = Vec::new();
+        for group in alike::group(self.rows.values().collect(), shows_all, key) {
+            lines.push(group.first.line(layout, area, elapsed));
+            let others = group.others_text(|row| &row.name);
+            lines.extend(others.map(|others| clip(&format!("  {others}"), area.columns).to_owned()));
+        }
+        lines
     }
 
     fn header(&self, columns: usize) -> String {
@@ -227,7 +236,7 @@ mod tests {
 
     #[test]
     fn only_the_stage_is_coloured() {
-        let lines = board().table(Area { columns: 79, rows: 1, colour: true }, Duration::ZERO);
+        let lines = board().table(Area { columns: 79, rows: 1, colour: true }, Duration::ZERO, false);
         assert_eq!(lines[0], "shop/api             \u{1b}[32mhealthy\u{1b}[0m   alpha      4s");
     }
 

@@ -11,6 +11,7 @@ use blixard_view::{Label as _, count, indent_below, one_line};
 use serde::Serialize;
 
 use super::progress::{Operation, is_good};
+use super::repeats::{VmLine, condense};
 use super::unlisted::Unlisted;
 use crate::resources::vm::Port;
 
@@ -64,6 +65,8 @@ pub(crate) struct Outcome {
     pub(crate) stages: Vec<StageReached>,
     /// The VMs that have no host, and have not failed.
     pub(crate) pending: BTreeSet<String>,
+    /// Whether VMs with equal results each get a line.
+    pub(crate) shows_all: bool,
     /// The line with the time of each stage.
     pub(crate) times: Option<String>,
 }
@@ -120,12 +123,14 @@ impl Outcome {
         let groups = groups.iter().filter(|(group, _)| affected.contains(*group));
         let vms = self.stages.iter().filter(|vm| !is_good(vm.stage())).filter_map(|vm| {
             let consequence = vm.detail.strip_suffix(first_failure).and_then(|rest| rest.strip_suffix(": "));
-            match consequence.filter(|_| vm.healthy_generation.is_some()) {
-                Some(_) if !vm.group.is_empty() => None,
-                Some(consequence) => Some(stage_line(vm, false, consequence)),
-                None => Some(stage_line(vm, self.pending.contains(&vm.vm), &without_repeats(&vm.detail))),
-            }
+            let text = match consequence.filter(|_| vm.healthy_generation.is_some()) {
+                Some(_) if !vm.group.is_empty() => return None,
+                Some(consequence) => stage_line(vm, false, consequence),
+                None => stage_line(vm, self.pending.contains(&vm.vm), &without_repeats(&vm.detail)),
+            };
+            Some(VmLine { vm: &vm.vm, node: &vm.node, text })
         });
+        let vms = condense(vms.collect(), self.shows_all);
         groups.map(|(group, replicas)| group_line(group, replicas)).chain(vms).collect()
     }
 }
@@ -178,18 +183,18 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
 }
 
 /// The addresses and URLs of deployed VMs, and then a warning for each conflict on their ports.
-pub(super) fn address_lines(vms: &[DeployedVm]) -> impl Iterator<Item = String> {
+pub(super) fn address_lines(vms: &[DeployedVm], shows_all: bool) -> impl Iterator<Item = String> {
     let conflicts: BTreeSet<_> =
         vms.iter().flat_map(|vm| &vm.ports).flat_map(|port| &port.conflicts).collect();
     let warnings = conflicts.into_iter().map(|conflict| format!("warning: {}", one_line(conflict)));
     // Replicas share their URLs.
     let urls: BTreeSet<_> = vms.iter().flat_map(|vm| &vm.ports).flat_map(|port| &port.urls).collect();
     let urls = urls.into_iter().map(|url| format!("URL: {}", one_line(url)));
-    vms.iter().filter_map(address_line).chain(urls).chain(warnings)
+    condense(vms.iter().filter_map(address_line).collect(), shows_all).into_iter().chain(urls).chain(warnings)
 }
 
 /// The line with a deployed VM's DNS name, address and published ports, if the VM has an address.
-fn address_line(vm: &DeployedVm) -> Option<String> {
+fn address_line(vm: &DeployedVm) -> Option<VmLine<'_>> {
     let name = vm.dns_name.as_ref()?;
     let address = vm.address.as_ref()?;
     let mut line = format!("{}: {name} ({address})", vm.vm);
@@ -199,5 +204,5 @@ fn address_line(vm: &DeployedVm) -> Option<String> {
         let scope = if vm.ports.iter().all(|port| port.conflicts.is_empty()) { " on every host" } else { "" };
         line.push_str(&format!(", published{scope}: {}", published.join(", ")));
     }
-    Some(one_line(&line))
+    Some(VmLine { vm: &vm.vm, node: "", text: one_line(&line) })
 }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::board::{Board, Report, State};
 use super::outcome::{self, Deployment, Outcome, stage_line};
 use super::promotion::{self, Unfinished};
+use super::repeats::{Repeats, VmLine, condense};
 use super::stopwatch::Stopwatch;
 use super::unlisted::Unlisted;
 use crate::output::json;
@@ -69,6 +70,9 @@ pub(crate) struct RolloutProgress {
     rehearsal: OperationProgress,
     addresses: BTreeMap<String, VmAddress>,
     last_line: String,
+    pub(super) repeats: Repeats,
+    /// The VMs whose last stage is final.
+    done: BTreeSet<String>,
     builds: Building,
     /// The derivation whose build started last.
     current: String,
@@ -136,9 +140,12 @@ impl RolloutProgress {
     pub(crate) fn close(&mut self, reporter: &mut Reporter<'_>) {
         reporter.status_line("");
         if let (Some((board, since)), Some(area)) = (self.board.take(), reporter.area()) {
-            for line in board.table(area, since.elapsed()) {
+            for line in board.table(area, since.elapsed(), self.repeats.shows_all) {
                 reporter.line(line);
             }
+        }
+        if let Some(note) = self.repeats.take_note() {
+            reporter.line(note);
         }
     }
 
@@ -166,16 +173,22 @@ impl RolloutProgress {
             }
             Event::BuildStarted(started) => {
                 self.current = one_line(derivation_name(&started.drv));
-                if !reporter.is_terminal() {
-                    reporter.line(format_args!("building {}", self.current));
+                let line = format!("building {}", self.current);
+                if !reporter.is_terminal() && self.repeats.admits_message(&line) {
+                    reporter.line(line);
                 }
                 self.building(reporter);
             }
             Event::BuildLog(log) if self.build_logs => build_log(reporter, &log),
-            Event::Message(message) => lines(&message.text).for_each(|line| reporter.line(line)),
+            Event::Message(message) => {
+                if self.repeats.admits_message(&message.text) {
+                    lines(&message.text).for_each(|line| reporter.line(line));
+                }
+            }
             Event::Accepted(accepted) => {
-                for vm in &accepted.vms {
-                    self.line(reporter, accepted_line(vm));
+                for line in condense(accepted.vms.iter().map(accepted_line).collect(), self.repeats.shows_all)
+                {
+                    self.line(reporter, line);
                 }
                 if accepted.number > 0 {
                     self.line(reporter, format!("recorded as deployment {}", accepted.number));
@@ -196,8 +209,13 @@ impl RolloutProgress {
                 let reported: Vec<Unlisted> = unlisted.vms.into_iter().map(Unlisted::from).collect();
                 // A dry run prints the VMs that were removed from the flake together with its plan.
                 if self.is_accepted() {
-                    for vm in &reported {
-                        reporter.line(format_args!("VM {}", vm.line()));
+                    let lines = reported.iter().map(|vm| VmLine {
+                        vm: &vm.vm,
+                        node: "",
+                        text: format!("VM {}", vm.line()),
+                    });
+                    for line in condense(lines.collect(), self.repeats.shows_all) {
+                        reporter.line(line);
                     }
                 }
                 self.unlisted.retain(|earlier| reported.iter().all(|vm| vm.vm != earlier.vm));
@@ -284,10 +302,25 @@ impl RolloutProgress {
         let is_repeated = self.reached.get(&reached.vm).is_some_and(|last| {
             (last.stage, &last.node, &last.detail) == (reached.stage, &reached.node, &reached.detail)
         });
+        let vms = self.accepted.as_ref().map_or(0, |accepted| accepted.vms.len());
         if !is_repeated && (self.board.is_none() || state == State::Failed) {
             // The console lines are printed once, with the result.
             let cause = split_console(&reached.detail).0;
-            self.line(reporter, stage_line(&reached, self.pending.contains(&reached.vm), cause));
+            let text = stage_line(&reached, self.pending.contains(&reached.vm), cause);
+            let line = VmLine { vm: &reached.vm, node: &reached.node, text };
+            if self.repeats.admits_stage(&line, vms) {
+                self.line(reporter, line.text);
+            }
+        }
+        if state == State::Active {
+            self.done.remove(&reached.vm);
+        } else {
+            self.done.insert(reached.vm.clone());
+        }
+        if self.board.is_none()
+            && let Some(line) = self.repeats.progress(self.done.len(), vms)
+        {
+            self.line(reporter, line);
         }
         self.reached.insert(reached.vm.clone(), reached);
     }
@@ -317,6 +350,7 @@ impl RolloutProgress {
             },
             stages,
             pending: self.pending,
+            shows_all: self.repeats.shows_all,
             times: self.stopwatch.map(Stopwatch::line),
         }
     }
@@ -362,10 +396,11 @@ fn build_log(reporter: &mut Reporter<'_>, log: &BuildLog) {
     lines(&log.line).for_each(|line| reporter.line(format_args!("{name}> {line}")));
 }
 
-fn accepted_line(deployed: &DeployedVm) -> String {
+fn accepted_line(deployed: &DeployedVm) -> VmLine<'_> {
     let DeployedVm { vm, generation, .. } = deployed;
-    match deployed.change() {
+    let text = match deployed.change() {
         VmChange::Unchanged => format!("VM {vm}: unchanged (generation {generation})"),
         change => format!("VM {vm}: generation {generation} ({})", change.label()),
-    }
+    };
+    VmLine { vm, node: "", text }
 }

@@ -18,6 +18,8 @@ pub(super) enum Network {
     Off,
     Working,
     PortClosed,
+    /// It has 40 hosts, of which the last eight do not answer.
+    Large,
 }
 
 fn domain() -> v1::IngressDomain {
@@ -99,6 +101,7 @@ impl NetworkService for Network {
     ) -> Result<Response<v1::CheckNetworkResponse>, Status> {
         let problem = match self {
             Self::Off => return Ok(Response::new(v1::CheckNetworkResponse::default())),
+            Self::Large => return Ok(Response::new(large_check())),
             Self::Working => "",
             Self::PortClosed => "UDP port 7441 is closed.",
         };
@@ -111,6 +114,35 @@ impl NetworkService for Network {
         let hosts = vec![host("n1", "n2", problem), host("n2", "n1", "")];
         Ok(Response::new(v1::CheckNetworkResponse { range: RANGE.to_owned(), hosts }))
     }
+}
+
+fn large_check() -> v1::CheckNetworkResponse {
+    let probe = |number: u64| v1::PeerProbe {
+        node: format!("n{number}"),
+        problem: if number > 32 { format!("10.0.0.{number}:7441 does not answer") } else { String::new() },
+        round_trip_us: 100 * number,
+        mtu: 1420,
+    };
+    let host = |number: u64| {
+        let peers = (1..=40).filter(|peer| *peer != number).map(probe).collect();
+        let result = v1::InspectNetworkResponse { peers, active: true, ..Default::default() };
+        v1::HostNetworkCheck { node: format!("n{number}"), result: Some(result) }
+    };
+    v1::CheckNetworkResponse { range: RANGE.to_owned(), hosts: (1..=32).map(host).collect() }
+}
+
+#[tokio::test]
+async fn check_of_many_hosts_is_a_summary() {
+    insta::assert_snapshot!(daemon(Network::Large).blixard("network check").await, @"
+    ok      32 hosts: ready
+    ok      992 probes: round trip 0.10 ms to 3.20 ms, MTU 1420
+    failed  n1 -> n33: 10.0.0.33:7441 does not answer
+            and 255 more like it, from 32 hosts (n1, n10, n11, …) to 8 hosts (n33, n34, n35, …)
+    --- stderr
+    error: found 256 problems
+    --- exit 8
+    ");
+    assert_eq!(daemon(Network::Large).blixard("network check -o wide").await.out.lines().count(), 32 * 40);
 }
 
 fn daemon(network: Network) -> Daemon {

@@ -123,7 +123,7 @@ async fn hundreds_of_vms_leave_no_stale_rows() {
     let heights: [fn() -> usize; 3] = [|| 1, || 5, || 50];
     for rows in heights {
         let terminal = Terminal { columns: || 32, rows, ..TERMINAL };
-        let screen = replay(&on_terminal(events.clone(), terminal, "deploy").await, terminal);
+        let screen = replay(&on_terminal(events.clone(), terminal, "deploy -o wide").await, terminal);
         let counts =
             ["healthy", "a warning", "waiting", "rolling out"].map(|text| screen.matches(text).count());
         assert_eq!(counts, [300, 300, 0, 0], "{screen}");

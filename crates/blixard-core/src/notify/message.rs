@@ -3,6 +3,7 @@
 //! Summaries quote guests, commits and users. Chat services differ in what they take for a mention or markup, so each
 //! character that could begin a mention or end a code block is replaced with a similar one.
 
+use blixard_model::alike;
 use blixard_types::text::{count, one_line};
 use serde_json::json;
 
@@ -82,19 +83,37 @@ fn title(batch: &Batch) -> String {
     format!("Blixard: {}", problems.into_iter().chain(recoveries).collect::<Vec<_>>().join(", "))
 }
 
+/// An entry of a text message.
+struct Entry<'a> {
+    subject: &'a str,
+    line: String,
+    command: Option<&'a str>,
+}
+
 fn entries(batch: &Batch) -> String {
-    let problems = batch.problems.iter().map(|Notice { problem, has_ended, .. }| {
+    let problems = batch.problems.iter().map(|Notice { topic, problem, has_ended }| {
         let label = if *has_ended { "PROBLEM, since resolved" } else { "PROBLEM" };
-        format!("{label}: {}\n  run: {}\n", inert(&problem.summary), problem.command)
+        let line = format!("{label}: {}", inert(&problem.summary));
+        Entry { subject: &topic.subject, line, command: Some(&problem.command) }
     });
-    let recoveries = batch.recoveries.iter().map(|topic| format!("RESOLVED: {}\n", inert(&recovery(topic))));
-    let (mut text, mut left) = (String::new(), batch.problems.len() + batch.recoveries.len());
-    for entry in problems.chain(recoveries) {
+    let recoveries = batch.recoveries.iter().map(|topic| Entry {
+        subject: &topic.subject,
+        line: format!("RESOLVED: {}", inert(&recovery(topic))),
+        command: None,
+    });
+    let all: Vec<_> = problems.chain(recoveries).collect();
+    let mut left = all.len();
+    let mut text = String::new();
+    for group in alike::group(all, false, |entry| alike::pattern(&entry.line, &[entry.subject])) {
+        let others = group.others_text(|entry| entry.subject).map(|others| format!("  {}\n", inert(&others)));
+        let command = group.first.command.map(|command| format!("  run: {command}\n"));
+        let entry =
+            format!("{}\n{}{}", group.first.line, others.unwrap_or_default(), command.unwrap_or_default());
         if text.len() + entry.len() > TEXT_MAX_BYTES {
             return format!("{text}and {left} more\n  run: blixard status\n");
         }
         text += &entry;
-        left -= 1;
+        left -= 1 + group.others.len();
     }
     text
 }

@@ -136,7 +136,7 @@ fn quoted_text_mentions_no_one_and_stays_in_its_line() {
 
 #[test]
 fn long_message_counts_what_it_leaves_out() {
-    let batch = batch((0..500).map(|_| "𝕏".repeat(5000)));
+    let batch = batch((0..500).map(|number| format!("{number} {}", "𝕏".repeat(5000))));
     let text = render(MessageFormat::Text, "c1", &batch).body;
     assert!(text.len() < 2000 && text.ends_with("and 500 more\n  run: blixard status\n"), "{text}");
     let json: serde_json::Value =
@@ -145,4 +145,16 @@ fn long_message_counts_what_it_leaves_out() {
         (json["problems"].as_array().unwrap().len(), &json["omitted"]),
         (200, &serde_json::json!(300))
     );
+}
+
+#[test]
+fn equal_problems_are_one_entry_of_a_text() {
+    let batch = batch((0..120).map(|index| format!("VM default/web-{index} has failed")));
+    insta::assert_snapshot!(render(MessageFormat::Text, "c1", &batch).body, @r"
+    Blixard: 120 problems, 1 resolved
+    PROBLEM: VM default/web-0 has failed
+      and 119 more like it: web, web, web, …
+      run: blixard status
+    RESOLVED: node n2 is no longer down
+    ");
 }

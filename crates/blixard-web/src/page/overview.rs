@@ -1,8 +1,9 @@
 //! The overview: problems first, then totals, and the hosts with their VMs.
 
 use blixard_api::v1::problem::Subject;
-use blixard_api::v1::{Allocation, ClusterHealth, NodeOverview, Problem};
-use blixard_view::{mebibytes, size_of_mib};
+use blixard_api::v1::{Allocation, ClusterHealth, ClusterHealthRequest, NodeOverview, Problem};
+use blixard_model::alike::Alike;
+use blixard_view::{group_problems, mebibytes, problem_subject, size_of_mib};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult, node};
@@ -15,6 +16,13 @@ const PROBLEMS_SHOWN: usize = 5;
 
 pub(super) async fn show(visit: Context) -> PageResult {
     let (health, listing) = (&visit.health, &visit.listing);
+    // Equal problems could fill the short list that every page has.
+    let listed = if health.problems_total > health.problems.len() as u64 {
+        let request = ClusterHealthRequest { all_problems: true };
+        visit.api().monitoring().health(request).await?.into_inner().problems
+    } else {
+        health.problems.clone()
+    };
     let found = node::search(&visit).await?;
     let hosts = html! { .hosts { @for node in &found.nodes { (host(node)) } } };
     let content = html! {
@@ -23,7 +31,7 @@ pub(super) async fn show(visit: Context) -> PageResult {
             @if health.problems_total == 0 { (badge(GOOD, "no problems")) }
             (widget::command("blixard status"))
         }
-        (problems(health))
+        (problems(listed, health.problems_total))
         (totals(health))
         @if health.vms == 0 {
             (widget::empty("No VMs yet", super::vm::FIRST_DEPLOYMENT))
@@ -34,9 +42,11 @@ pub(super) async fn show(visit: Context) -> PageResult {
     Ok(Page::new("Overview", content))
 }
 
-fn problems(health: &ClusterHealth) -> Markup {
-    let (first, others) = health.problems.split_at(PROBLEMS_SHOWN.min(health.problems.len()));
-    let unlisted = health.problems_total.saturating_sub(health.problems.len() as u64);
+fn problems(listed: Vec<Problem>, total: u64) -> Markup {
+    let unlisted = total.saturating_sub(listed.len() as u64);
+    let groups = group_problems(listed, false);
+    let (first, others) = groups.split_at(PROBLEMS_SHOWN.min(groups.len()));
+    let folded: usize = others.iter().map(|group| 1 + group.others.len()).sum();
     html! {
         @if !first.is_empty() {
             section.card #problems {
@@ -44,7 +54,7 @@ fn problems(health: &ClusterHealth) -> Markup {
                 ul { @for problem in first { (problem_item(problem)) } }
                 @if !others.is_empty() {
                     details {
-                        summary { (others.len() as u64 + unlisted) " more" }
+                        summary { (folded as u64 + unlisted) " more" }
                         ul {
                             @for problem in others { (problem_item(problem)) }
                             @if unlisted > 0 { li.muted { "The lists of nodes and VMs start with the other " (unlisted) "." } }
@@ -56,7 +66,8 @@ fn problems(health: &ClusterHealth) -> Markup {
     }
 }
 
-fn problem_item(problem: &Problem) -> Markup {
+fn problem_item(group: &Alike<Problem>) -> Markup {
+    let problem = &group.first;
     html! {
         li {
             (status::severity(problem.severity()))
@@ -69,6 +80,7 @@ fn problem_item(problem: &Problem) -> Markup {
                     None => {},
                 }
                 " " (message(&problem.summary))
+                @if let Some(others) = group.others_text(problem_subject) { " " span.muted { "(" (others) ")" } }
             }
             @if !problem.command.is_empty() { (widget::command(&problem.command)) }
         }

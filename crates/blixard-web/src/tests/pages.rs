@@ -309,6 +309,14 @@ async fn problem_of_a_domain_has_no_prefix() {
     client.shows("/", "<p> wiki.test: no user can sign in").await;
 }
 
+#[tokio::test]
+async fn equal_problems_are_one_entry() {
+    let mut client = Client::signed_in().await;
+    let problems = vec![message!(Problem { summary: "cannot be placed" }); 20];
+    client.api.returns("MonitoringService/Health", &message!(ClusterHealth { problems }));
+    client.shows("/", "(and 19 more like it)").await;
+}
+
 /// The user has `role` in the tenant `a`, which has a VM, a task, a group and a deployment.
 async fn with_role(role: &str) -> Client {
     let client = Client::signed_in().await;

@@ -2,8 +2,9 @@
 
 use std::io::{self, Write as _};
 
+use blixard_api::v1::problem::Subject;
 use blixard_model::{HostSettings, codec};
-use blixard_view::{node_status, one_line};
+use blixard_view::{group_problems, node_status, one_line, problem_subject};
 use serde::Serialize;
 
 use crate::args::selector::{Selector, label_list};
@@ -46,11 +47,14 @@ pub(super) async fn show(session: &mut Session<'_>, name: &str, stale: bool) -> 
 
 /// Warns of the problems that a node's state does not show, such as a host that is down but not yet lost.
 async fn warn_of_nodes(session: &mut Session<'_>, nodes: &[Node]) {
-    let problems = health(session, false).await.map(|health| health.problems).unwrap_or_default();
-    for problem in problems.into_iter().map(Problem::from) {
-        if nodes.iter().any(|node| Some(&node.node) == problem.node.as_ref() && node.state != "lost") {
-            session.reporter.warning(problem.text());
-        }
+    let mut problems = health(session, true).await.map(|health| health.problems).unwrap_or_default();
+    problems.retain(|problem| {
+        let Some(Subject::Node(name)) = &problem.subject else { return false };
+        nodes.iter().any(|node| node.node == *name && node.state != "lost")
+    });
+    for group in group_problems(problems, session.out.wide) {
+        let others = group.others_text(problem_subject).map(|others| format!(" ({})", one_line(&others)));
+        session.reporter.warning(Problem::from(group.first).text() + &others.unwrap_or_default());
     }
 }
 
