@@ -11,6 +11,7 @@ mod deploy;
 mod deploy_wait;
 mod deployment;
 mod doctor;
+mod documented;
 mod drain;
 mod errors;
 mod explain;

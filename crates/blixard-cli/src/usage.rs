@@ -1,5 +1,6 @@
 //! Parses the command line, and adjusts clap's help and error output.
 
+mod overview;
 mod tenant;
 mod tips;
 
@@ -35,7 +36,7 @@ pub(crate) fn parse_in(
     tenant: Option<&TenantName>,
 ) -> Result<Cli, clap::Error> {
     let width = terminal.map_or(HELP_WIDTH, |terminal| (terminal.columns)().min(HELP_WIDTH));
-    let mut command = Cli::command().term_width(width);
+    let mut command = overview::with_headings(Cli::command().term_width(width), width);
     if let Some(tenant) = tenant {
         command = tenant::qualify(command, tenant);
     }

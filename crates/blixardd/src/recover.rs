@@ -29,7 +29,7 @@ const EXIT_UNCONFIRMED: u8 = 6;
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {
     /// Perform the recovery instead of only showing its effects
-    #[arg(long)]
+    #[arg(short = 'y', long, visible_alias = "yes")]
     confirm: bool,
     /// Restore this file, which `blixard cluster backup` wrote, instead of using this server's log
     #[arg(long, value_name = "FILE", value_parser = crate::file::argument())]

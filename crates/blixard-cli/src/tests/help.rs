@@ -16,53 +16,57 @@ async fn help_lists_commands_and_exit_codes() {
 
     Usage: blixard [OPTIONS] <COMMAND>
 
-    Commands:
-      deploy        Evaluate a flake, then build and run its VMs
-      plan          Build a flake and show what deploying it would change
-      deployment    List, show, wait for, promote, pause, resume and abort deployments
-      rollback      Undo the latest deployment, or return to an earlier one
-      gitops        List, sync, pause and resume the Git repositories that the cluster deploys from
-      build         List the evaluations and builds that have failed, and read their logs
-      vm            Inspect, access, start, stop, restart and delete VMs
-      ps            List VMs. Same as `vm list` [alias: ls]
-      logs          Print a guest's console or journal. Same as `vm logs`
-      task          Run, list, wait for and cancel tasks
-      volume        List, import, export, delete and abandon volumes
-      snapshot      Create, list, delete and restore snapshots of a VM's volumes
-      backup        Create, list, verify, restore and delete backups of a VM's volumes
-      operation     List, follow and cancel long operations, such as snapshots and backups
-      secret        Set, list and delete the secrets of VMs
-      node          Inspect, cordon, drain, update and remove nodes
-      cluster       Set up the cluster and inspect its servers
-      network       Test the network between hosts
-      ingress       List the domains that the ingress serves, and renew their certificates
-      rebalance     Rebalance VMs across nodes with as few moves as possible
+    Everyday:
+      deploy    Evaluate a flake, then build and run its VMs
+      status    Show a summary of the cluster, and its problems
+      ps        List VMs. Same as `vm list` [alias: ls]
+      logs      Print a guest's console or journal. Same as `vm logs`
+      vm        Inspect, access, start, stop, restart and delete VMs
+      rollback  Undo the latest deployment, or return to an earlier one
+      ui        Open the web dashboard
+
+    Deployments:
+      plan        Build a flake and show what deploying it would change
+      deployment  List, show, wait for, promote, pause, resume and abort deployments
+      build       List the evaluations and builds that have failed, and read their logs
+      gitops      List, sync, pause and resume the Git repositories that the cluster deploys from
+      task        Run, list, wait for and cancel tasks
+      secret      Set, list and delete the secrets of VMs
+
+    Data:
+      volume     List, import, export, delete and abandon volumes
+      snapshot   Create, list, delete and restore snapshots of a VM's volumes
+      backup     Create, list, verify, restore and delete backups of a VM's volumes
+      operation  List, follow and cancel long operations, such as snapshots and backups
+
+    Monitoring:
+      top           Show the CPU, memory, disk and network use of VMs or hosts
       events        Show cluster events, oldest first
       watch         Stream new cluster events until interrupted
       notification  List and test the receivers of notifications
-      gc            Collect garbage in each node's whole Nix store
-      status        Show a summary of the cluster, and its problems
-      top           Show the CPU, memory, disk and network use of VMs or hosts
-      ui            Open the web dashboard
-      tenant        Show the use and the quotas of tenants
-      user          List users, their roles and their API tokens
-      token         Create, list, renew and revoke API tokens
-      whoami        Show your user name and roles
-      audit         Show who did what to which object, oldest first
-      context       Select the cluster that commands use, and reach it over SSH or with a token
       doctor        Check that this machine can run Blixard, and suggest a fix for each problem
-      version       Print the versions of this program and of the daemon
-      completions   Print a shell completion script
-      help          Print this message or the help of the given subcommand(s)
+
+    Cluster:
+      node       Inspect, cordon, drain, update and remove nodes
+      cluster    Set up the cluster and inspect its servers
+      network    Test the network between hosts
+      ingress    List the domains that the ingress serves, and renew their certificates
+      rebalance  Rebalance VMs across nodes with as few moves as possible
+      gc         Collect garbage in each node's whole Nix store
+
+    Access:
+      context  Select the cluster that commands use, and reach it over SSH or with a token
+      whoami   Show your user name and roles
+      user     List users, their roles and their API tokens
+      token    Create, list, renew and revoke API tokens
+      tenant   Show the use and the quotas of tenants
+      audit    Show who did what to which object, oldest first
+
+    Other:
+      version      Print the versions of this program and of the daemon
+      completions  Print a shell completion script
 
     Options:
-      -h, --help
-              Print help (see a summary with '-h')
-
-      -V, --version
-              Print version
-
-    Global options:
           --socket <PATH>
               Path of the daemon's Unix socket
 
@@ -89,6 +93,12 @@ async fn help_lists_commands_and_exit_codes() {
 
       -q, --quiet
               Print no progress. Lists print only names
+
+      -h, --help
+              Print help (see a summary with '-h')
+
+      -V, --version
+              Print version
 
     Exit codes:
       0    success

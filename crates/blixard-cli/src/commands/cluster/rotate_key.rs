@@ -46,7 +46,7 @@ pub(crate) struct RotateKeyArgs {
 )]
 pub(crate) struct RotateApiKeyArgs {
     /// Rotate the key and revoke the tokens.
-    #[arg(long)]
+    #[arg(short = 'y', long, visible_alias = "yes")]
     pub(crate) confirm: bool,
 }
 
