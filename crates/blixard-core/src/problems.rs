@@ -182,7 +182,7 @@ impl Problems {
             all.insert(topic, Some(notify::Problem { episode, summary, command, hold_ms }));
         }
         all.retain(|topic, _| match topic.kind {
-            Kind::Network | Kind::Clock => state.has(Feature::HostProblems),
+            Kind::Network | Kind::Clock | Kind::Duty => state.has(Feature::HostProblems),
             kind => kind <= Kind::Vm || state.has(Feature::Problems),
         });
         all

@@ -147,7 +147,7 @@ features! {
         CheckOptions: "`headers` and `status` in a health check",
         BootHistory: "recording which generations have booted",
         ComparedClosures: "comparing the closures of both hosts before a live move",
-        HostProblems: "notifications of a node's network and clock",
+        HostProblems: "notifications of a node's network and clock, and of the leader's duties",
         FutureTimes: "ignoring the times that a wrong clock has stored",
         HostClaims: "equal interface names, vsock CIDs and routed MAC addresses on different hosts",
         AuthBesideInterfaces: "`auth.allowOtherInterfaces`",

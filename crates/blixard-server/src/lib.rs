@@ -13,6 +13,7 @@ mod backups;
 pub mod bootstrap;
 mod builders;
 mod deploy;
+mod duty_failures;
 mod election;
 mod forward;
 mod gate;
@@ -46,6 +47,7 @@ use blixard_types::{NodeAddress, NodeId};
 pub use crate::state_store::{StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};
 pub use deploy::stale::check_evaluations;
+pub use duty_failures::DutyFailures;
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use gate::{
@@ -83,6 +85,7 @@ pub struct Server {
     pub peers: Arc<dyn PeerChannels>,
     pub leases: LeaseManagerHandle,
     pub audit: AuditLog,
+    pub duty_failures: DutyFailures,
     pub keyring: Arc<Keyring>,
     /// The address that other nodes connect to. `None` if this node does not listen for other nodes.
     pub address: Option<NodeAddress>,

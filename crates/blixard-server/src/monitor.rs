@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use self::probe::Prober;
-pub(crate) use self::probe::unreplicated;
+pub(crate) use self::probe::leader_report;
 use crate::Server;
 use crate::hosts::ConsoleAccess;
 
@@ -29,7 +29,7 @@ const CONCURRENT_HOSTS: usize = 64;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Keep it between calls: each probes only some of the silent hosts.
+/// Computes views of the cluster. It must outlive a call, because each call probes only some of the silent hosts.
 pub struct Monitor {
     server: Server,
     hosts: Arc<dyn ConsoleAccess>,
@@ -101,11 +101,11 @@ impl Monitor {
             size_bytes: disk.size_bytes,
             inodes: Inodes::of(disk.available_inodes, disk.total_inodes),
         });
-        let volumes = usage.volumes.into_iter().map(|own| Space {
-            name: own.volume,
-            available_bytes: own.available_bytes,
-            size_bytes: own.available_bytes.saturating_add(own.used_bytes),
-            inodes: Inodes::of(own.available_inodes, own.total_inodes),
+        let volumes = usage.volumes.into_iter().map(|volume| Space {
+            name: volume.volume,
+            available_bytes: volume.available_bytes,
+            size_bytes: volume.available_bytes.saturating_add(volume.used_bytes),
+            inodes: Inodes::of(volume.available_inodes, volume.total_inodes),
         });
         let places = usage.places.into_iter().filter_map(|place| {
             let space = place.disk.map(|disk| meter::Space {

@@ -93,6 +93,7 @@ pub(crate) fn compose(
         membership: Arc::new(node.clone()),
         peers,
         leases,
+        duty_failures: blixard_server::DutyFailures::default(),
         keyring: Arc::new(Keyring::open(keys(machine.as_ref())).ok()?),
         address: if machine.is_some() { Some(address(id)?) } else { None },
         disk: outside.clone(),

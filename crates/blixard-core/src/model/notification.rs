@@ -95,6 +95,7 @@ pub enum TopicKind {
     /// This and the following kinds are stored only from state machine version 12.
     Network,
     Clock,
+    Duty,
 }
 
 impl TopicKind {

@@ -23,6 +23,9 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         );
     }
     found.open.extend(failover(view));
+    if view.grants.admin {
+        duties(view, found);
+    }
     for (id, node) in &view.state.nodes {
         if view.is_down(*id) {
             found.add(down(view, *id, node));
@@ -171,5 +174,13 @@ fn receivers(view: &ClusterView<'_>, found: &mut Problems) {
         let problem =
             Problem::new(Kind::Receiver, Subject::Cluster, summary, &format!("notification test {name}"));
         found.add(problem.about(name).held(MAINTENANCE_MS));
+    }
+}
+
+fn duties(view: &ClusterView<'_>, found: &mut Problems) {
+    for (duty, error) in &view.observed.failing_duties {
+        let summary = format!("the leader's duty {duty} keeps failing: {error}");
+        let problem = Problem::new(Kind::Duty, Subject::Cluster, summary, "cluster status");
+        found.add(problem.about(duty).held(LASTING_MS));
     }
 }

@@ -73,6 +73,7 @@ fn observed_problems_last_as_long_as_their_observation() {
         stale: Some("no quorum".to_owned()),
         silent: [NodeId(2)].into(),
         unreplicated: [NodeId(1), NodeId(2)].into(),
+        failing_duties: [("gitops".to_owned(), "no builder".to_owned())].into(),
         free_bytes: [].into(),
     };
     let full = |name: &str| vec![Space { name: name.to_owned(), size_bytes: 100, ..Space::default() }];
@@ -89,6 +90,7 @@ fn observed_problems_last_as_long_as_their_observation() {
     .into();
     for (kind, expected) in [
         (Kind::Quorum, "no quorum"),
+        (Kind::Duty, "the leader's duty gitops keeps failing: no builder"),
         (Kind::Node, "node n2 does not respond"),
         (Kind::Replication, "node n1 runs, but receives no log: the leader cannot reach it"),
         (Kind::Disk, "node n1 has only 0 MiB free in /nix"),

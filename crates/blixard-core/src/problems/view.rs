@@ -23,6 +23,8 @@ pub struct Observation {
     pub silent: BTreeSet<NodeId>,
     /// The servers that do not acknowledge the leader's messages.
     pub unreplicated: BTreeSet<NodeId>,
+    /// The last error of each duty of the leader that keeps failing, by its name.
+    pub failing_duties: BTreeMap<String, String>,
     /// The free space on the disk of the Raft log, for each server that reported it.
     pub free_bytes: BTreeMap<NodeId, u64>,
 }
@@ -106,9 +108,10 @@ impl ClusterView<'_> {
                 VmStatus::Failed if !self.state.is_task(vm) => Some(Severity::Critical),
                 VmStatus::Failed | VmStatus::Unhealthy | VmStatus::Paused => Some(Severity::Warning),
                 VmStatus::Pending if self.waiting.contains_key(id) => Some(Severity::Warning),
-                VmStatus::Healthy => {
-                    vm.diagnosis().and_then(|own| own.problems().next()).map(|_| Severity::Warning)
-                }
+                VmStatus::Healthy => vm
+                    .diagnosis()
+                    .and_then(|diagnosis| diagnosis.problems().next())
+                    .map(|_| Severity::Warning),
                 _ => None,
             };
             VmRow { id, vm, status, host_down: vm.run.host().is_some_and(|host| self.is_down(host)), problem }

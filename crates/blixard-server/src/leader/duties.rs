@@ -52,7 +52,9 @@ impl Duty {
         loop {
             let started = Instant::now();
             let Err(error) = (self.work)(server.clone()).await else { return };
-            tracing::info!(duty = self.name, reason = status::first_line(&error), "a duty failed; retrying");
+            let reason = status::first_line(&error);
+            tracing::info!(duty = self.name, reason, "a duty failed; retrying");
+            server.duty_failures.record(self.name, reason, started.elapsed());
             if started.elapsed() > RETRY_MAX {
                 backoff = BACKOFF;
             }
@@ -94,13 +96,14 @@ pub async fn run(server: Server, duties: Vec<Duty>) {
     loop {
         changes.mark_unchanged();
         let raft = server.log.raft_status();
-        for (duty, own) in duties.iter().zip(&mut running) {
+        for (duty, slot) in duties.iter().zip(&mut running) {
             let is_due = raft.leads() && server.state.read(duty.is_needed);
-            if let Some((_, task)) = own.take_if(|(term, _)| !is_due || *term != raft.term) {
+            if let Some((_, task)) = slot.take_if(|(term, _)| !is_due || *term != raft.term) {
                 task.abort();
+                server.duty_failures.forget(duty.name);
             }
-            if is_due && own.is_none() {
-                *own = Some((raft.term, tasks.spawn(duty.clone().repeat(server.clone()))));
+            if is_due && slot.is_none() {
+                *slot = Some((raft.term, tasks.spawn(duty.clone().repeat(server.clone()))));
             }
         }
         tokio::select! {
@@ -132,6 +135,24 @@ mod tests {
             bench.log.led_by(Some(leader), term).await;
             tokio::time::timeout(Duration::from_secs(10), &mut driver).await.unwrap_err();
             assert_eq!(TRIES.swap(0, Ordering::Relaxed), tries, "term {term}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn duty_is_reported_while_it_keeps_failing() {
+        static TRIES: AtomicU32 = AtomicU32::new(0);
+        let bench = Bench::elected(None);
+        let duty = Duty::new("flaky", |_| async {
+            match TRIES.fetch_add(1, Ordering::Relaxed) {
+                attempt @ ..7 => Err(Status::unavailable(format!("attempt {attempt}"))),
+                _ => std::future::pending().await,
+            }
+        });
+        let mut driver = Box::pin(run(bench.server.clone(), vec![duty]));
+        bench.log.led_by(Some(HERE.0), 2).await;
+        for (seconds, error) in [(10, None), (10, Some("attempt 4")), (40, Some("attempt 6")), (40, None)] {
+            tokio::time::timeout(Duration::from_secs(seconds), &mut driver).await.unwrap_err();
+            assert_eq!(bench.server.duty_failures.lasting().get("flaky").map(String::as_str), error);
         }
     }
 }

@@ -2,13 +2,12 @@
 //!
 //! Rounds run on demand, so a cluster that no client watches sends no probes. Concurrent callers share one round.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
-use blixard_api::v1::{ListNodesRequest, ReplicationRequest, StatusRequest};
+use blixard_api::v1::{ListNodesRequest, ReplicationRequest, ReplicationResponse, StatusRequest};
 use blixard_core::model::Role;
 use blixard_core::problems::Observation;
 use blixard_core::time::BootMillis;
@@ -74,9 +73,9 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         let suspects = server.state.read(|state| liveness.suspects(state, started));
         (heartbeats.is_some(), join_all(suspects.into_iter().map(probe_in_time)).await)
     };
-    let (stale, unreplicated, servers, (has_heartbeats, others)) = tokio::join!(
+    let (stale, report, servers, (has_heartbeats, others)) = tokio::join!(
         staleness(server),
-        timeout_at(deadline, ask_unreplicated(server)),
+        timeout_at(deadline, ask_leader(server)),
         join_all(servers.into_iter().map(probe_in_time)),
         others
     );
@@ -84,41 +83,34 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
     let round = Round { started, probes, has_heartbeats: has_heartbeats && stale.is_none() };
     server.state.read(|state| liveness.record_round(state, &round));
     let free_bytes = servers.into_iter().filter_map(|(node, reply)| Some((node, reply?.free_bytes?)));
+    let report = report.ok().flatten().unwrap_or_default();
     // A server reports 0 if it cannot read its free space.
     Observation {
-        unreplicated: unreplicated.ok().flatten().unwrap_or_default(),
+        unreplicated: report.silent.into_iter().map(NodeId).collect(),
+        failing_duties: report.failing_duties.into_iter().collect(),
         stale,
         silent: liveness.silent(),
         free_bytes: free_bytes.filter(|(_, free)| *free > 0).collect(),
     }
 }
 
-/// The servers that do not acknowledge this one's log. Empty unless it leads.
-pub(crate) fn unreplicated(server: &Server) -> BTreeSet<NodeId> {
+/// What only the leader knows. Empty unless this server leads.
+pub(crate) fn leader_report(server: &Server) -> ReplicationResponse {
     let members = server.membership.progress().into_iter().flatten();
-    members
-        .filter(|own| own.silent_ms.is_none_or(|ms| ms > UNREPLICATED_MS))
-        .map(|own| own.member.node)
-        .collect()
+    let silent = members.filter(|progress| progress.silent_ms.is_none_or(|ms| ms > UNREPLICATED_MS));
+    ReplicationResponse {
+        silent: silent.map(|progress| progress.member.node.0).collect(),
+        failing_duties: server.duty_failures.lasting().into_iter().collect(),
+    }
 }
 
-async fn ask_unreplicated(server: &Server) -> Option<BTreeSet<NodeId>> {
+async fn ask_leader(server: &Server) -> Option<ReplicationResponse> {
     let leader = server.log.raft_status().leader?;
     if leader == server.node {
-        return Some(unreplicated(server));
+        return Some(leader_report(server));
     }
     let mut client = PeerServiceClient::new(server.peers.channel(leader).await.ok()?);
-    Some(
-        client
-            .replication(ReplicationRequest {})
-            .await
-            .ok()?
-            .into_inner()
-            .silent
-            .into_iter()
-            .map(NodeId)
-            .collect(),
-    )
+    Some(client.replication(ReplicationRequest {}).await.ok()?.into_inner())
 }
 
 async fn staleness(server: &Server) -> Option<String> {

@@ -133,9 +133,7 @@ impl PeerService for PeerApi {
         request: Request<ReplicationRequest>,
     ) -> Result<Response<ReplicationResponse>, Status> {
         self.server_calls(&request)?;
-        Ok(Response::new(ReplicationResponse {
-            silent: crate::monitor::unreplicated(&self.server).iter().map(|node| node.0).collect(),
-        }))
+        Ok(Response::new(crate::monitor::leader_report(&self.server)))
     }
 
     async fn directory(

@@ -223,6 +223,7 @@ fn make_server(
         membership: log,
         peers,
         leases,
+        duty_failures: blixard_server::DutyFailures::default(),
         keyring: Arc::new(Keyring::open(KeyFiles::below(data_dir))?),
         address: config.cluster.address().cloned(),
         disk: Arc::new(DataDisk(data_dir.clone())),

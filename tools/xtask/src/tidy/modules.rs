@@ -48,7 +48,7 @@ const CLI: &[&[&str]] = &[
 const SERVER: &[&[&str]] = &[
     // The crate's root defines these two.
     &["Server", "Builder"],
-    &["state_store", "election", "hosts", "auto_gc"],
+    &["state_store", "election", "hosts", "auto_gc", "duty_failures"],
     &["proposer", "forward", "roots"],
     &["status"],
     &["quorum", "principal"],

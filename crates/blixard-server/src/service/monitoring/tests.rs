@@ -169,6 +169,7 @@ async fn problems_are_ordered_by_severity_then_cause() {
     inputs.observed = Observation {
         stale: None,
         unreplicated: [].into(),
+        failing_duties: [].into(),
         silent: [NodeId(2)].into(),
         free_bytes: [(NodeId(1), 2 << 30)].into(),
     };

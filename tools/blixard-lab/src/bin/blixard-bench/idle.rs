@@ -162,6 +162,7 @@ fn server(
         membership: log,
         peers: outside.clone(),
         leases,
+        duty_failures: blixard_server::DutyFailures::default(),
         keyring: Arc::new(Keyring::open(KeyFiles::below(dir)).context("cannot open the keyring")?),
         address: None,
         disk: outside.clone(),

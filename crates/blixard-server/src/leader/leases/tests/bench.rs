@@ -90,6 +90,7 @@ impl Bench {
             membership: members.clone(),
             peers: Arc::new(Absent),
             leases,
+            duty_failures: crate::DutyFailures::default(),
             keyring: Arc::new(Keyring::open(KeyFiles::below(keys.path())).unwrap()),
             address: None,
             disk: Arc::new(Absent),
