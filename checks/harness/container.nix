@@ -14,6 +14,8 @@ let
   closure = pkgs.closureInfo { rootPaths = [ toplevel ] ++ config.harness.storePaths; };
 in
 {
+  imports = [ ./nix.nix ];
+
   options.harness.storePaths = lib.mkOption {
     type = lib.types.listOf lib.types.path;
     default = [ ];
@@ -29,20 +31,6 @@ in
       services.openssh.startWhenNeeded = false;
       # The bridge has no DHCP server.
       networking.useDHCP = lib.mkForce false;
-      documentation.enable = false;
-
-      nix.settings = {
-        substituters = lib.mkForce [ ];
-        flake-registry = "";
-        # runtime.py has the same list.
-        sandbox-paths = [
-          "/usr/lib=/usr/debian/lib"
-          "/usr/libexec=/usr/debian/libexec"
-          "/usr/share=/usr/debian/share"
-          "/lib64=/usr/debian/lib64"
-          "/bin/sh=/usr/debian/sh"
-        ];
-      };
 
       system.build.containerInit = pkgs.writeShellScript "container-init" ''
         set -o errexit

@@ -18,7 +18,7 @@ NSS_MODULES = ("libnss_systemd*", "libnss_resolve*", "libnss_myhostname*", "libn
 # The first would listen on the vsock device of the machine that runs the tests. NixOS does not have the others.
 UNWANTED_GENERATORS = ("systemd-ssh-generator", "systemd-sysv-generator", "*postgresql*", "sshd-*")
 
-# Where Debian's programs find the runtime in the sandbox of a Nix build. container.nix has the same list.
+# Where Debian's programs find the runtime in the sandbox of a Nix build. nix.nix has the same list.
 SANDBOX = {"/usr/lib": "lib", "/usr/libexec": "libexec", "/usr/share": "share", "/lib64": "lib64", "/bin/sh": "sh"}
 
 
@@ -37,6 +37,7 @@ def contents() -> Files:
     files = systemd_helpers() | tree(LIBRARIES, "lib/x86_64-linux-gnu", (*NSS_MODULES, "gconv", "*.a"))
     for directory in (
         *("lib/locale", "lib/openssh", "lib/postgresql", "lib/git-core", "lib/python3", f"lib/{python}"),
+        "lib/dhcpcd",
         *("libexec/coreutils", "libexec/sudo", "share/git-core", "share/nginx", "share/perl", "share/perl5"),
         *("share/postgresql", "share/qemu", "share/seabios", "share/terminfo", "share/zoneinfo"),
     ):

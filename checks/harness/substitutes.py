@@ -32,6 +32,7 @@ PROGRAMS = {
     "cpio-*": ["cpio"],
     "curl-*": ["curl"],
     "dash-*": ["dash"],
+    "dhcpcd-*": ["dhcpcd-base"],
     "diffutils-*": ["diffutils"],
     "dosfstools-*": ["dosfstools"],
     "e2fsprogs-*": ["e2fsprogs"],
@@ -57,7 +58,6 @@ PROGRAMS = {
     "patch-*": ["patch"],
     "pebble-*": ["pebble"],
     "procps-*": ["procps"],
-
     "restic-*": ["restic"],
     "rsync-*": ["rsync"],
     "socat-*": ["socat"],
@@ -264,6 +264,14 @@ def podman(output: Output) -> Files:
     return files | programs("podman") | units_of(output, "podman")
 
 
+def docker(output: Output) -> Files:
+    # nixpkgs' wrapper also adds the daemon's helpers to PATH.
+    helpers = programs("docker.io", "containerd", "runc") | iptables()
+    files: Files = {f"libexec/{name}": entry for name, entry in helpers.items()}
+    wrapper = script(f'PATH={output.path}/libexec/bin:$PATH exec dockerd "$@"')
+    return files | units_of(output, "docker.io") | {"bin/dockerd": wrapper}
+
+
 def replace_secret(output: Output) -> Files:
     """nixpkgs' own script. It needs a substitute only because its derivation has a compiler."""
     [source] = re.findall(r"/nix/store/\S+\.py", output.derivation.text("installPhase"))
@@ -312,6 +320,7 @@ RECIPES: dict[str, Recipe] = {
     "blixard-[0-9]*": mounted("blixard", "blixardd", "blixard-dev", "blixard-lease"),
     "gitea-[0-9]*": lambda output: mounted("gitea")(output) if output.name == "out" else {},
     "ntfy-sh-[0-9]*": mounted("ntfy"),
+    "docker-[0-9]*": docker,
     "podman-[0-9]*": podman,
     "replace-secret": replace_secret,
     "*-supervisor-*": fixed(supervisor),

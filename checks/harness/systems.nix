@@ -14,6 +14,7 @@ in
   boot = import ./boot inputs;
   edit = import ./edit inputs "scenario";
   editBench = import ./edit inputs "bench";
+  machine = import ./machine inputs;
   podman = import ./podman inputs;
   switch = import ./switch inputs;
   dev = import ./app/dev.nix inputs;

@@ -16,16 +16,21 @@ parameters="$parameters norandmaps nokaslr udev.children_max=1 systemd.show_stat
 # On a busy machine, the default of 90 seconds is too short.
 parameters="$parameters systemd.default_device_timeout_sec=600 systemd.default_timeout_start_sec=600"
 
+# A guest of the emulated machine has KVM, and says so in its kernel parameters.
+mode=emulate
+case $* in *harness.kvm*) mode=kvm ;; esac
+
 previous=
 for argument; do
     shift
-    case $previous:$argument in
+    case $mode:$previous:$argument in
+    *:-append:*) argument="$argument $parameters" ;;
+    kvm:*) ;;
     *:-enable-kvm) argument=-accel\ tcg ;;
     # A guest boots much more slowly with the processor and the small code cache of checks/emulated.nix.
-    -cpu:host* | -cpu:max) argument=qemu64,+rdrand ;;
-    -accel:tcg,*) argument=tcg,tb-size=256 ;;
-    -append:*) argument="$argument $parameters" ;;
-    -M:*,accel=kvm:tcg*) argument=${argument%%,accel=kvm:tcg*}${argument#*,accel=kvm:tcg} ;;
+    *:-cpu:host* | *:-cpu:max) argument=qemu64,+rdrand ;;
+    *:-accel:tcg,*) argument=tcg,tb-size=256 ;;
+    *:-M:*,accel=kvm:tcg*) argument=${argument%%,accel=kvm:tcg*}${argument#*,accel=kvm:tcg} ;;
     esac
     previous=$argument
     if [ "$argument" = "-accel tcg" ]; then set -- "$@" -accel tcg,tb-size=256; else set -- "$@" "$argument"; fi

@@ -9,7 +9,7 @@
       prefixLength = 24;
     }
   ];
-  # container.nix sets `flake-registry`.
+  # nix.nix sets `flake-registry`.
   nix.settings.extra-experimental-features = [ "flakes" ];
   system.build.installBootLoader = lib.mkForce "/run/current-system/sw/bin/true";
   system.stateVersion = lib.trivial.release;

@@ -17,7 +17,7 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 use crate::step;
 
 /// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
-const ALONE: [&str; 18] = [
+const ALONE: [&str; 19] = [
     "systemd_adapter",
     "all_killed_under_load",
     "fence_under_load",
@@ -32,6 +32,7 @@ const ALONE: [&str; 18] = [
     "real_nixos",
     "real_nixos_tests",
     "real_podman",
+    "nixos_machine",
     "selftest",
     "tutorial",
     "dev",

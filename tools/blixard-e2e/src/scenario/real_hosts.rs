@@ -6,6 +6,7 @@ mod guest_switch;
 mod hypervisors;
 mod kvm;
 mod lans;
+mod nixos_machine;
 mod nixos_switch;
 mod podman;
 mod power_cut;
@@ -31,6 +32,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     kvm::MOVE,
     hypervisors::SCENARIO,
     power_cut::SCENARIO,
+    nixos_machine::SCENARIO,
     nixos_switch::SCENARIO,
     adopt::SCENARIO,
     guest_switch::SCENARIO,

@@ -1,0 +1,26 @@
+# The guest that the emulated machine runs under KVM.
+{ lib, ... }:
+{
+  imports = [ ../boot/nginx.nix ];
+  # For programs/qemu-system-x86_64.sh.
+  boot.kernelParams = [ "harness.kvm" ];
+  # Each character on the console costs a millisecond.
+  boot.consoleLogLevel = lib.mkForce 1;
+  blixard.vm = {
+    kvm = "required";
+    health.deadlineMs = 1200000;
+    stopTimeoutMs = 300000;
+    network.vhost = true;
+    ports.http = {
+      port = 80;
+      publish = 8080;
+    };
+    volumes = [
+      {
+        name = "data";
+        sizeMib = 16;
+        mountPoint = "/data";
+      }
+    ];
+  };
+}
