@@ -12,6 +12,7 @@ mod edit_loop;
 mod edit_to_live;
 mod evaluation;
 mod failover;
+mod fleet;
 mod gitops;
 mod grants;
 mod guest_access;
@@ -67,6 +68,7 @@ const ALL: &[Bench] = &[
     failover::BENCH,
     failover::FENCE,
     idle_cost::BENCH,
+    fleet::BENCH,
     guest_access::BENCH,
     network::BENCH,
     api::BENCH,
