@@ -8,6 +8,7 @@ mod app_health;
 mod automation;
 mod bad_input;
 mod canary_revert;
+mod churn;
 mod closures;
 mod cluster;
 mod cluster_health;
@@ -183,6 +184,7 @@ const UNGROUPED: &[Scenario] = &[
     local_flake_upload::SCENARIO,
     services_gone::SCENARIO,
     shares::SCENARIO,
+    churn::SCENARIO,
     gc::SCENARIO,
     gc_all_nodes::SCENARIO,
     stock_nix_client::SCENARIO,
