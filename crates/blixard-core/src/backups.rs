@@ -57,7 +57,7 @@ impl ListedBackup {
 
     /// Whether one of the two has other data in the place of the other's.
     fn conflicts_with(&self, other: &Self) -> bool {
-        let differs = |(name, own)| other.identities.get(name).is_some_and(|theirs| theirs != own);
+        let differs = |(name, identity)| other.identities.get(name).is_some_and(|theirs| theirs != identity);
         self.data() != other.data()
             && (self.data().is_disjoint(&other.data()) || self.identities.iter().any(differs))
     }
@@ -84,8 +84,8 @@ pub fn removable<'a>(
     for backup in past.rev().filter(|backup| series.is_empty() || backup.belongs_to(series)) {
         let known = volumes.len() + data.len();
         // A recovery may forget a restore or an import, so the same identity may mean other data afterwards.
-        volumes.extend(backup.identities.iter().map(|own| (backup.recovery, own)));
-        data.extend(backup.data().into_iter().map(|own| (backup.recovery, own)));
+        volumes.extend(backup.identities.iter().map(|identity| (backup.recovery, identity)));
+        data.extend(backup.data().into_iter().map(|data_id| (backup.recovery, data_id)));
         let is_last_copy = volumes.len() + data.len() > known;
         if is_expired(backup) && !backup.is_pinned && !is_last_copy {
             removable.push(backup);
@@ -97,10 +97,10 @@ pub fn removable<'a>(
 /// The backups that a restore without an ID may mean: the newest of each cluster's and each volume's data. The cluster's own
 /// come first, and stand for other clusters' backups of the same data.
 pub fn candidates(all: &[ListedBackup], cluster: ClusterId) -> Vec<&ListedBackup> {
-    let (own, foreign): (Vec<_>, Vec<_>) =
+    let (local, foreign): (Vec<_>, Vec<_>) =
         all.iter().rev().partition(|backup| backup.cluster == Some(cluster));
     let mut found: Vec<&ListedBackup> = Vec::new();
-    for backup in own.into_iter().chain(foreign) {
+    for backup in local.into_iter().chain(foreign) {
         let stands_for = |known: &&ListedBackup| {
             !known.conflicts_with(backup) && [Some(cluster), backup.cluster].contains(&known.cluster)
         };

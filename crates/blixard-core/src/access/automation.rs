@@ -33,19 +33,17 @@ pub(super) fn repository_facts(policy: &GitopsPolicy) -> Vec<String> {
 pub(super) fn receiver_facts(policy: &ReceiverPolicy) -> Vec<String> {
     let heartbeat =
         policy.heartbeat_url_secret.as_ref().map(|secret| format!("heartbeat in secret {secret}"));
-    let own = [format!("format {}", policy.format.name()), format!("URL in secret {}", policy.url_secret)];
-    own.into_iter().chain(heartbeat).collect()
+    let facts = [format!("format {}", policy.format.name()), format!("URL in secret {}", policy.url_secret)];
+    facts.into_iter().chain(heartbeat).collect()
 }
 
 pub(super) fn warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
-    let credentials = new
-        .gitops
-        .iter()
-        .filter_map(|(name, own)| Some((format!("gitops.{name}"), own.credential_secret.as_ref()?)));
-    let urls = new
-        .notifications
-        .iter()
-        .flat_map(|(name, own)| own.secrets().map(move |secret| (format!("notifications.{name}"), secret)));
+    let credentials = new.gitops.iter().filter_map(|(name, repository)| {
+        Some((format!("gitops.{name}"), repository.credential_secret.as_ref()?))
+    });
+    let urls = new.notifications.iter().flat_map(|(name, receiver)| {
+        receiver.secrets().map(move |secret| (format!("notifications.{name}"), secret))
+    });
     let mut warnings = BTreeSet::new();
     for (key, secret) in credentials.chain(urls) {
         if !state.secrets.values.contains_key(secret) {

@@ -47,19 +47,22 @@ pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
     let facts = |policy: &BackupPolicy| -> BTreeMap<String, Vec<String>> {
         let mut all: BTreeMap<_, _> =
             policy.all().map(|(key, _, repository)| (key, repository_facts(repository))).collect();
-        if let Some((own, facts)) = policy.cluster.as_ref().zip(all.get_mut("backup.repository")) {
-            facts.push(format!("schedule {} in {}", own.schedule.cron, own.schedule.time_zone));
-            facts.extend(own.keep.rules().map(|(rule, count)| format!("keeps {count} {rule}")));
+        if let Some((backup, facts)) = policy.cluster.as_ref().zip(all.get_mut("backup.repository")) {
+            facts.push(format!("schedule {} in {}", backup.schedule.cron, backup.schedule.time_zone));
+            facts.extend(backup.keep.rules().map(|(rule, count)| format!("keeps {count} {rule}")));
         }
         all
     };
     lines.extend(diff("repository", &facts(&state.data.policy), &facts(&new.backups()), |_, facts| {
         facts.clone()
     }));
-    let old = state.gitops.iter().map(|(name, own)| (name.clone(), own.policy.clone())).collect();
-    lines.extend(diff("gitops", &old, &new.gitops, |_, own| automation::repository_facts(own)));
-    let old = state.receivers.iter().map(|(name, own)| (name.clone(), own.policy.clone())).collect();
-    lines.extend(diff("notifications", &old, &new.notifications, |_, own| automation::receiver_facts(own)));
+    let old = state.gitops.iter().map(|(name, tracker)| (name.clone(), tracker.policy.clone())).collect();
+    lines.extend(diff("gitops", &old, &new.gitops, |_, policy| automation::repository_facts(policy)));
+    let old =
+        state.receivers.iter().map(|(name, receiver)| (name.clone(), receiver.policy.clone())).collect();
+    lines.extend(diff("notifications", &old, &new.notifications, |_, policy| {
+        automation::receiver_facts(policy)
+    }));
     let (old, new) = (ingress_facts(&state.ingress.policy), ingress_facts(&new.ingress));
     lines.extend(diff("ingress", &old, &new, |_, facts| facts.clone()));
     lines
@@ -76,13 +79,13 @@ fn ingress_facts(policy: &IngressPolicy) -> BTreeMap<String, Vec<String>> {
             [acme.email.clone(), acme.server.clone()].into_iter().chain(trusted).collect(),
         )
     });
-    let certificates = policy.certificates.iter().map(|(name, own)| {
+    let certificates = policy.certificates.iter().map(|(name, certificate)| {
         let facts = [
-            own.secret.as_ref().map(|secret| format!("in secret {secret}")),
-            own.dns_provider.as_ref().map(|provider| format!("DNS provider {provider}")),
-            own.environment_secret.as_ref().map(|secret| format!("variables in secret {secret}")),
-            own.dns_resolver.as_ref().map(|resolver| format!("resolver {resolver}")),
-            own.skip_propagation_check.then(|| "no propagation check".to_owned()),
+            certificate.secret.as_ref().map(|secret| format!("in secret {secret}")),
+            certificate.dns_provider.as_ref().map(|provider| format!("DNS provider {provider}")),
+            certificate.environment_secret.as_ref().map(|secret| format!("variables in secret {secret}")),
+            certificate.dns_resolver.as_ref().map(|resolver| format!("resolver {resolver}")),
+            certificate.skip_propagation_check.then(|| "no propagation check".to_owned()),
         ];
         (format!("certificate {name}"), facts.into_iter().flatten().collect())
     });
@@ -129,10 +132,9 @@ fn repository_facts(repository: &Repository) -> Vec<String> {
     let Repository { url, secret, login_secret, host_key, region, upload_kib_per_second, check } = repository;
     let rate = upload_kib_per_second.map(|rate| format!("{rate} KiB/s"));
     let checks = (!check.is_default()).then(|| {
-        let when = check
-            .schedule
-            .as_ref()
-            .map_or("on request".to_owned(), |own| format!("at {} {}", own.cron, own.time_zone));
+        let when = check.schedule.as_ref().map_or("on request".to_owned(), |schedule| {
+            format!("at {} {}", schedule.cron, schedule.time_zone)
+        });
         format!("1/{} of the data {when}", check.parts)
     });
     let optional = [
@@ -156,8 +158,8 @@ fn backup_warnings(state: &ClusterState, new: &BackupPolicy) -> Vec<String> {
     let missing = missing
         .iter()
         .map(|secret| format!("backups need the secret {secret}; run `blixard secret set {secret}`"));
-    let orphaned = state.data.protected.iter().filter_map(|(id, own)| {
-        let name = &own.settings.backup.as_ref()?.to;
+    let orphaned = state.data.protected.iter().filter_map(|(id, protected)| {
+        let name = &protected.settings.backup.as_ref()?.to;
         new.repository(id.tenant(), name)
             .is_none()
             .then(|| format!("the backups of VM {id} fail without the repository {name}"))

@@ -92,8 +92,9 @@ impl ClusterState {
             }
             DataCommand::MissBackup { vm, reason } => self.record_backup(Some(vm), Err(cut(reason)), context),
             DataCommand::MissVerification { vm, reason } => {
-                if let Some(own) = self.data.protected.get_mut(vm) {
-                    own.backups.verification = Some(Attempt { at: context.at, error: Some(cut(reason)) });
+                if let Some(protected) = self.data.protected.get_mut(vm) {
+                    protected.backups.verification =
+                        Some(Attempt { at: context.at, error: Some(cut(reason)) });
                 }
             }
             DataCommand::EndClusterRetention(error) => {

@@ -65,8 +65,8 @@ impl ClusterState {
         self.set_data_settings(deploy, context);
         let vms = self.define_all(deploy, &declared, context);
         self.inherit_desired(&deploy.rollout.data, context);
-        for DeployedVm { vm, .. } in vms.iter().filter(|own| own.change == VmChange::Added) {
-            if self.data.settings.get(vm).is_some_and(|own| own.starts_stopped)
+        for DeployedVm { vm, .. } in vms.iter().filter(|deployed| deployed.change == VmChange::Added) {
+            if self.data.settings.get(vm).is_some_and(|settings| settings.starts_stopped)
                 && !deploy
                     .rollout
                     .data
@@ -131,11 +131,11 @@ impl ClusterState {
         let flake = self.flake_of(deploy);
         let Some(named) = flake.named else { return };
         let scope = self.flake_scope(deploy.vms.iter().map(|definition| &definition.vm));
-        let own = self.vms.iter().filter(|(id, vm)| {
+        let in_scope = self.vms.iter().filter(|(id, vm)| {
             vm.named.is_none() && scope.contains(id) && self.belongs_to(vm, flake, context.by)
         });
-        let own: Vec<VmId> = own.map(|(id, _)| id.clone()).collect();
-        for id in own {
+        let ids: Vec<VmId> = in_scope.map(|(id, _)| id.clone()).collect();
+        for id in ids {
             if let Some(vm) = self.vms.get_mut(&id) {
                 vm.named = Some(NamedFlake { name: named.name.clone(), commit: None });
             }

@@ -98,7 +98,7 @@ impl ClusterState {
         }
         let placement = |vm| self.target_spec(vm).map(|spec| &spec.placement);
         let higher = placement(other).zip(placement(vm));
-        if higher.is_none_or(|(other, own)| !other.preempts || other.priority <= own.priority) {
+        if higher.is_none_or(|(other, victim)| !other.preempts || other.priority <= victim.priority) {
             return Err(Rejection::NoHigherPriority { vm: id.clone(), by: by.clone() });
         }
         if !vm.should_keep_placement() {

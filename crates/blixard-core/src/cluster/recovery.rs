@@ -224,8 +224,8 @@ impl Recovery {
     #[must_use]
     pub fn with_backup(self, state: &ClusterState, source: BackupSource) -> Self {
         let own_volumes = state.volumes.iter().flat_map(|(vm, volumes)| {
-            let own = volumes.iter().filter(|(_, volume)| volume.stored_on() == Some(self.survivor));
-            own.map(|(name, _)| VolumeId { vm: vm.clone(), name: name.clone() })
+            let on_survivor = volumes.iter().filter(|(_, volume)| volume.stored_on() == Some(self.survivor));
+            on_survivor.map(|(name, _)| VolumeId { vm: vm.clone(), name: name.clone() })
         });
         Self {
             backup: Some(source),

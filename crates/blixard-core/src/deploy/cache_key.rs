@@ -95,27 +95,27 @@ mod tests {
 
     #[test]
     fn key_covers_everything_a_flake_can_observe() {
-        let own = source();
+        let base = source();
         let git = |dirty_rev: Option<&str>, submodules| {
             Some(crate::ports::nix::GitTree { dirty_rev: dirty_rev.map(str::to_owned), submodules })
         };
         let others = [
-            LockedSource { git: git(None, false), ..own.clone() },
-            LockedSource { git: git(None, true), ..own.clone() },
-            LockedSource { git: git(Some("1-dirty"), false), ..own.clone() },
-            LockedSource { git: git(Some("2-dirty"), false), ..own.clone() },
-            LockedSource { path: store_path("other"), ..own.clone() },
-            LockedSource { nar_hash: Sha256Hash::of(b"other"), ..own.clone() },
-            LockedSource { rev: Some("12".to_owned()), ..own.clone() },
-            LockedSource { rev: Some(String::new()), ..own.clone() },
-            LockedSource { rev_count: Some(12), ..own.clone() },
-            LockedSource { last_modified: None, ..own.clone() },
-            LockedSource { last_modified: Some(13), ..own.clone() },
-            LockedSource { subdir: "a".to_owned(), ..own.clone() },
-            LockedSource { lock: Some(own.path.clone()), ..own.clone() },
+            LockedSource { git: git(None, false), ..base.clone() },
+            LockedSource { git: git(None, true), ..base.clone() },
+            LockedSource { git: git(Some("1-dirty"), false), ..base.clone() },
+            LockedSource { git: git(Some("2-dirty"), false), ..base.clone() },
+            LockedSource { path: store_path("other"), ..base.clone() },
+            LockedSource { nar_hash: Sha256Hash::of(b"other"), ..base.clone() },
+            LockedSource { rev: Some("12".to_owned()), ..base.clone() },
+            LockedSource { rev: Some(String::new()), ..base.clone() },
+            LockedSource { rev_count: Some(12), ..base.clone() },
+            LockedSource { last_modified: None, ..base.clone() },
+            LockedSource { last_modified: Some(13), ..base.clone() },
+            LockedSource { subdir: "a".to_owned(), ..base.clone() },
+            LockedSource { lock: Some(base.path.clone()), ..base.clone() },
         ];
-        let mut keys: Vec<_> = others.iter().chain([&own]).map(key).collect();
-        keys.push(cache_key(&own, &Selection::All, Sha256Hash::of(b"another evaluator")));
+        let mut keys: Vec<_> = others.iter().chain([&base]).map(key).collect();
+        keys.push(cache_key(&base, &Selection::All, Sha256Hash::of(b"another evaluator")));
         keys.extend([named(&[]), named(&["a"]), named(&["b"]), named(&["a", "b"]), named(&["ab"])]);
         let distinct: BTreeSet<_> = keys.iter().copied().collect();
         assert_eq!(distinct.len(), keys.len());

@@ -34,8 +34,8 @@ fn is_written(share: &Value) -> bool {
 fn accounts(hosts: &[HostSettings], specs: &[Value]) -> Option<String> {
     let listed = hosts.iter().flat_map(|host| &host.accounts);
     let known: BTreeSet<_> = listed.map(|account| (account.user.as_str(), account.group.as_str())).collect();
-    let named = specs.iter().filter_map(|spec| spec.get("account").filter(|own| own.is_object()));
-    let wanted: BTreeSet<_> = named.map(|own| (text(own, "user"), text(own, "group"))).collect();
+    let named = specs.iter().filter_map(|spec| spec.get("account").filter(|account| account.is_object()));
+    let wanted: BTreeSet<_> = named.map(|account| (text(account, "user"), text(account, "group"))).collect();
     let all = wanted
         .union(&known)
         .map(|(user, group)| format!("{{ user = {}; group = {}; }}", quoted(user), quoted(group)));
@@ -48,7 +48,8 @@ fn links(hosts: &[HostSettings], specs: &[Value]) -> BTreeSet<String> {
         specs.iter().filter_map(|spec| spec.pointer("/network/lans")?.as_object()).flat_map(Map::keys);
     let lans = wanted.filter(|name| !hosts.iter().any(|host| host.lans.contains_key(*name)));
     let mut interfaces = specs.iter().flat_map(|spec| items(spec, "interfaces"));
-    let has_loose_tap = interfaces.any(|own| text(own, "kind") == "tap" && text(own, "bridge").is_empty());
+    let has_loose_tap =
+        interfaces.any(|interface| text(interface, "kind") == "tap" && text(interface, "bridge").is_empty());
     let bridge = (has_loose_tap && hosts.iter().all(|host| host.bridge.is_none())).then(|| {
         "  # Unless the host attaches or routes the taps itself:\n  # services.blixard.settings.host.bridge = \"BRIDGE\";".to_owned()
     });
@@ -92,7 +93,7 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     for volume in specs.iter().flat_map(|spec| items(spec, "volumes")) {
         let (name, image) = (text(volume, "name"), text(volume, "image"));
         if text(volume, "kind") == "shared" {
-            if !hosts().flat_map(|host| host.shared.keys()).any(|own| own.as_str() == name) {
+            if !hosts().flat_map(|host| host.shared.keys()).any(|shared| shared.as_str() == name) {
                 let path =
                     if is_plain_directory(image) { image.to_owned() } else { format!("/PATH/TO/{image}") };
                 if let Some(conflict) = nesting.conflict(&path) {

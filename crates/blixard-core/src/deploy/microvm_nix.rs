@@ -94,7 +94,7 @@ pub(crate) fn remove_part(
     let (index, rest) = rest.split_once(']')?;
     let index: usize = index.parse().ok()?;
     keys.get_mut(list)?.as_array_mut().filter(|items| index < items.len())?.remove(index);
-    let earlier = removed.iter().rev().filter(|(own, _)| own == list);
+    let earlier = removed.iter().rev().filter(|(key, _)| key == list);
     let item =
         format!("{list}[{}]", earlier.fold(index, |index, (_, gone)| index + usize::from(*gone <= index)));
     removed.push((list.to_owned(), index));

@@ -29,14 +29,15 @@ pub struct Notes {
 /// `state` is the result of [`ClusterState::before_checks`]. `absent` has the deployed VMs that the flake no longer defines.
 pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: &BTreeSet<VmId>) -> Notes {
     let mut found = Notes::default();
-    for own in vms {
-        found.names(state, own, data);
-        found.volumes(state, own);
-        found.shares(state, own);
-        found.interfaces(own);
+    for vm in vms {
+        found.names(state, vm, data);
+        found.volumes(state, vm);
+        found.shares(state, vm);
+        found.interfaces(vm);
     }
-    let replaced =
-        absent.iter().filter(|id| state.rollouts.handovers.get(*id).is_none_or(|own| own.heir.is_none()));
+    let replaced = absent
+        .iter()
+        .filter(|id| state.rollouts.handovers.get(*id).is_none_or(|handover| handover.heir.is_none()));
     for id in replaced.filter(|id| state.data_owner(id) == *id) {
         found.absent(state, id, vms, data.pruned.contains(id));
     }
@@ -129,7 +130,7 @@ impl Notes {
                 self.say(id, &format!("volume {old} is renamed to {name}"));
             }
             let earlier =
-                before.and_then(|before| before.volumes.iter().find(|own| own.name == old.as_str()));
+                before.and_then(|before| before.volumes.iter().find(|volume| volume.name == old.as_str()));
             if before.is_some() && earlier.is_none() {
                 self.warn(
                     id,
@@ -137,12 +138,12 @@ impl Notes {
                 );
             }
             if let Some(label) = earlier
-                .and_then(|own| own.label.as_ref())
-                .filter(|own| wanted.label.as_ref().is_some_and(|new| new != *own))
+                .and_then(|volume| volume.label.as_ref())
+                .filter(|label| wanted.label.as_ref().is_some_and(|new| new != *label))
             {
                 self.warn(id, &format!("the file system of volume {name} keeps its label, so the guest may not find it; set `label = {label:?}`"));
             }
-            let mounted = state.data.settings.get(owner).and_then(|own| own.mount_points.get(old));
+            let mounted = state.data.settings.get(owner).and_then(|settings| settings.mount_points.get(old));
             let mount_point = storage
                 .iter()
                 .find(|volume| volume.name == wanted.name)
@@ -204,7 +205,7 @@ impl Notes {
                 host.session
                     .as_ref()
                     .is_some_and(|open| open.facts.policy.sharing.directories.contains_key(source))
-                    && state.data.portable.get(node).is_none_or(|own| !own.contains(source))
+                    && state.data.portable.get(node).is_none_or(|portable| !portable.contains(source))
             });
             if is_local && definition.update.strategy == UpdateStrategy::Surge {
                 self.warn(id, &format!("it restarts instead of surging, because two instances would write to the share {source}"));
@@ -224,7 +225,7 @@ impl Notes {
         }
         let Some(host) = state.share_pin(id, spec) else { return };
         let local = state.local_shares(id, spec, host);
-        for new in vms.iter().filter(|own| !state.vms.contains_key(&own.vm)) {
+        for new in vms.iter().filter(|vm| !state.vms.contains_key(&vm.vm)) {
             if let Some(share) =
                 new.spec.writable_shares().find(|share| local.contains(&share.source.as_str()))
             {

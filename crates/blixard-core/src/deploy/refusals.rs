@@ -16,12 +16,15 @@ use crate::rules::groups::workloads_of;
 pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
     let generated = generated_secrets::missing(state, vms);
     let mut found = Vec::new();
-    for own in vms {
-        let ids =
-            own.spec.secrets.iter().filter_map(|name| SecretId::new(own.vm.tenant().clone(), name).ok());
+    for validated in vms {
+        let ids = validated
+            .spec
+            .secrets
+            .iter()
+            .filter_map(|name| SecretId::new(validated.vm.tenant().clone(), name).ok());
         let missing = ids.filter(|id| !state.secrets.values.contains_key(id) && !generated.contains_key(id));
-        found.extend(missing.map(|id| SecretRejection::Missing { vm: own.vm.clone(), id }.into()));
-        let protection = replicas::protection(std::slice::from_ref(own));
+        found.extend(missing.map(|id| SecretRejection::Missing { vm: validated.vm.clone(), id }.into()));
+        let protection = replicas::protection(std::slice::from_ref(validated));
         let rollout = DeployRollout { protection, ..DeployRollout::default() };
         found.extend(state.check_repositories(&rollout).err().map(Rejection::from));
     }
@@ -48,7 +51,7 @@ pub fn unavailable(
     found.extend(super::references::dangling(&then, &specs, rollout).refusals);
     found.extend(then.order_refusals(&specs, &rollout.settings));
     then.regroup(&workloads_of(specs.keys().copied(), &rollout.settings), &rollout.settings);
-    let definitions: Vec<_> = vms.iter().map(|own| dry_run::definition(state, own.clone())).collect();
+    let definitions: Vec<_> = vms.iter().map(|vm| dry_run::definition(state, vm.clone())).collect();
     found.extend(then.exceeded_limits(&specs).into_iter().map(Rejection::from));
     found.extend(then.conflicts(&definitions));
     found.extend(then.route_refusals(specs.keys().copied(), rollout));
@@ -56,9 +59,9 @@ pub fn unavailable(
     found.extend(then.growth_refusals(&specs));
     found.extend(then.surge_refusals(&definitions));
     found.extend(then.volume_refusals(&definitions));
-    for own in &definitions {
-        found.extend(state.check_owner(&own.vm, flake, take_over).err());
-        found.extend(then.check_one_host(&own.vm, &own.system, &own.spec).err());
+    for definition in &definitions {
+        found.extend(state.check_owner(&definition.vm, flake, take_over).err());
+        found.extend(then.check_one_host(&definition.vm, &definition.system, &definition.spec).err());
     }
     found
 }
@@ -66,7 +69,7 @@ pub fn unavailable(
 /// The spec of each VM, as the checks take them.
 #[must_use]
 pub fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
-    vms.iter().map(|own| (&own.vm, &own.spec)).collect()
+    vms.iter().map(|vm| (&vm.vm, &vm.spec)).collect()
 }
 
 /// While a rename is refused, it is unknown what the deployment frees. This frees all that it might.

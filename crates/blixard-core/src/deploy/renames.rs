@@ -19,7 +19,7 @@ pub fn plan(
     rollout: &DeployRollout,
     absent: Option<&BTreeSet<VmId>>,
 ) -> (BTreeMap<VmId, VmId>, Vec<Rejection>) {
-    let workloads = workloads_of(vms.iter().map(|own| &own.vm), &rollout.settings);
+    let workloads = workloads_of(vms.iter().map(|vm| &vm.vm), &rollout.settings);
     let (mut renames, mut taken, mut refused) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for ValidatedVm { vm: new, definition, .. } in vms {
         let workload = workloads.get(new).copied().unwrap_or(new);
@@ -81,8 +81,10 @@ fn former_member(state: &ClusterState, new: &VmId, workload: &VmId, from: &VmId)
 }
 
 fn is_due(state: &ClusterState, old: &VmId, new: &VmId, absent: Option<&BTreeSet<VmId>>) -> bool {
-    if let Some(own) = state.rollouts.handovers.get(old).filter(|own| own.heir.as_ref() == Some(new)) {
-        return own.is_reverted();
+    if let Some(handover) =
+        state.rollouts.handovers.get(old).filter(|handover| handover.heir.as_ref() == Some(new))
+    {
+        return handover.is_reverted();
     }
     // The opposite rename has not succeeded, so its revert returns the data. A second handover would stop both VMs.
     let opposite = state.rollouts.handovers.get(new).filter(|handover| handover.heir.as_ref() == Some(old));

@@ -155,9 +155,9 @@ impl RunIntent {
     /// Returns these run instructions with the Unix account that the VM will use: the one in the spec, or else `own`,
     /// the VM's dedicated account on its host. Units, taps and images belong to `spec.account` of the result.
     #[must_use]
-    pub fn under(&self, own: Account) -> Self {
+    pub fn under(&self, account: Account) -> Self {
         let mut run = self.clone();
-        run.spec.account.get_or_insert(own);
+        run.spec.account.get_or_insert(account);
         run
     }
 }
@@ -329,9 +329,9 @@ fn name_contested_hosts(state: &ClusterState, id: &VmId, host: NodeId, spec: &mu
         .get(workload)
         .filter(|_| is_contested || !ingress.http.is_empty() && state.has_plain_proxy(host));
     let Some(routes) = routes.filter(|_| state.check_host_version(host).is_ok()) else { return };
-    let own = spec.clone();
+    let original = spec.clone();
     for check in &mut spec.health.checks {
-        check.default_host(|port| ClusterState::host_name_of(routes, &own, port));
+        check.default_host(|port| ClusterState::host_name_of(routes, &original, port));
     }
 }
 

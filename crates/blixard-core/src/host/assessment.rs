@@ -164,8 +164,8 @@ impl Assessor {
                 Round::Failed(format!("{units}; waiting for a timer to retry"))
             }
             // A service that never becomes active can keep the guest from finishing its boot.
-            Round::Failed(own) if !crashes.is_empty() && failed_units::named_in(own).is_empty() => {
-                Round::Failed(format!("{own}; {reason}"))
+            Round::Failed(failure) if !crashes.is_empty() && failed_units::named_in(failure).is_empty() => {
+                Round::Failed(format!("{failure}; {reason}"))
             }
             other => other.clone(),
         };
@@ -236,7 +236,7 @@ impl Assessor {
         let Some(guest) = &evidence.guest else { return };
         let crashing = || guest.crashes.iter().map(|crash| &crash.unit);
         let inherited = self.inherited.get_or_insert_with(|| crashing().cloned().collect());
-        inherited.retain(|unit| crashing().any(|own| own == unit));
+        inherited.retain(|unit| crashing().any(|crashed| crashed == unit));
         // A VM with its own checks tolerates failed units.
         let failed = if self.listed.is_none() { &guest.failed_units[..] } else { &[] };
         let loops = guest.crashes.iter().filter(|crash| crash.is_loop() && !failed.contains(&crash.unit));

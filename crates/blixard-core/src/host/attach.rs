@@ -168,8 +168,8 @@ fn further_links(namespace: &str, spec: &Spec, layout: &HostLayout) -> Result<Ve
     }
     for Interface { id, mac, bridge, macvtap, .. } in spec.host_interfaces().filter(|_| has_tap(spec)) {
         let (mut setup, outer) = (add_tap(namespace, id, spec), format!("outer{}", links.len()));
-        if let Some(own) = macvtap {
-            setup.extend(on_lan(namespace, [id, &outer], mac, &own.link, own.mode));
+        if let Some(macvtap) = macvtap {
+            setup.extend(on_lan(namespace, [id, &outer], mac, &macvtap.link, macvtap.mode));
         } else {
             // The host's end has the tap's name, so that the host's own network configuration finds it.
             let master = bridge

@@ -22,8 +22,8 @@ pub enum NoImage {
 
 /// The disk images that a VM opens on this host.
 pub fn images(epoch: Epoch, run: &RunIntent, layout: &HostLayout) -> Result<Vec<VolumeImage>, NoImage> {
-    let own = run.spec.volumes.iter().filter(|volume| volume.kind != VolumeKind::Rbd);
-    let named = own.filter_map(|volume| Some((volume.volume_name()?, volume)));
+    let files = run.spec.volumes.iter().filter(|volume| volume.kind != VolumeKind::Rbd);
+    let named = files.filter_map(|volume| Some((volume.volume_name()?, volume)));
     named.map(|(name, volume)| image(name, volume, epoch, run, layout)).collect()
 }
 
@@ -66,7 +66,7 @@ fn image(
         .spec
         .shares
         .iter()
-        .any(|own| own.protocol == ShareProtocol::NineP && run.spec.volume_of(own) == Some(volume));
+        .any(|share| share.protocol == ShareProtocol::NineP && run.spec.volume_of(share) == Some(volume));
     Ok(VolumeImage { name, image, size_mib, origin, fs_type, label, is_9p })
 }
 

@@ -44,12 +44,13 @@ pub fn with_shares(
     let home = shares_dir(&layout.state_dir, vm);
     let mut shares = run.spec.shares.clone();
     for share in shares.iter_mut().filter(|share| !share.backing().is_in_place()) {
-        let volume = run.spec.volume_of(share).and_then(|own| run.volumes.get_key_value(&own.volume_name()?));
-        let (name, own) = volume.ok_or_else(|| NoShare::NotNamed { directory: share.source.clone() })?;
-        share.source = format!("{home}/{}", share_name(name, own.epoch));
+        let volume =
+            run.spec.volume_of(share).and_then(|volume| run.volumes.get_key_value(&volume.volume_name()?));
+        let (name, instance) = volume.ok_or_else(|| NoShare::NotNamed { directory: share.source.clone() })?;
+        share.source = format!("{home}/{}", share_name(name, instance.epoch));
     }
     if shares
-        .extract_if(.., |own| own.protocol == ShareProtocol::NineP && own.source.starts_with(&home))
+        .extract_if(.., |share| share.protocol == ShareProtocol::NineP && share.source.starts_with(&home))
         .count()
         > 0
     {

@@ -54,8 +54,8 @@ impl Access {
     #[must_use]
     pub fn renewable_until(&self, token: &ApiToken) -> Option<UnixMillis> {
         let policy = self.policy.as_ref()?;
-        let own = policy.users.get(&token.user).and_then(|user| user.token_renewal_limit_ms);
-        let limit_ms = own.or(policy.token_renewal_limit_ms).filter(|limit_ms| *limit_ms > 0)?;
+        let user_limit_ms = policy.users.get(&token.user).and_then(|user| user.token_renewal_limit_ms);
+        let limit_ms = user_limit_ms.or(policy.token_renewal_limit_ms).filter(|limit_ms| *limit_ms > 0)?;
         Some(UnixMillis(token.created.0.saturating_add(limit_ms)))
     }
 

@@ -85,7 +85,7 @@ impl Command {
             Self::Secret(_) => Feature::KeyRotation,
             Self::Rollout(RolloutCommand::Scale { .. }) => Feature::Scaling,
             Self::Deploy(deploy)
-                if deploy.rollout.settings.values().any(|own| !own.strategy.is_default()) =>
+                if deploy.rollout.settings.values().any(|settings| !settings.strategy.is_default()) =>
             {
                 Feature::Surge
             }
@@ -125,10 +125,13 @@ impl Command {
 
 fn policy_feature(policy: &super::access::Policy) -> Feature {
     let newest_first = [
-        (policy.tenants.values().any(|own| !own.allow.image_directories.is_empty()), Feature::Places),
-        (policy.tenants.values().any(|own| !own.allow.lans.is_empty()), Feature::Lans),
+        (policy.tenants.values().any(|tenant| !tenant.allow.image_directories.is_empty()), Feature::Places),
+        (policy.tenants.values().any(|tenant| !tenant.allow.lans.is_empty()), Feature::Lans),
         (policy.gitops.values().any(super::gitops::GitopsPolicy::has_newer_keys), Feature::GitopsInputs),
-        (policy.backups().all().any(|(.., own)| own.location() != *own), Feature::Upkeep),
+        (
+            policy.backups().all().any(|(.., repository)| repository.location() != *repository),
+            Feature::Upkeep,
+        ),
         (!policy.gitops.is_empty(), Feature::Gitops),
         (!policy.notifications.is_empty(), Feature::Notifications),
         (policy.has_ingress_keys(), Feature::Ingress),

@@ -54,12 +54,12 @@ impl ClusterState {
     /// Whether a deployment in progress deletes the VM if it succeeds, because it prunes or renames it.
     pub fn is_outgoing(&self, id: &VmId) -> bool {
         self.rollouts.pruned.contains_key(id)
-            || self.rollouts.handovers.get(id).is_some_and(|own| !own.is_reverted())
+            || self.rollouts.handovers.get(id).is_some_and(|handover| !handover.is_reverted())
     }
 
     /// The VMs that give way to this one.
     pub(crate) fn predecessors<'a>(&'a self, id: &'a VmId) -> impl Iterator<Item = (&'a VmId, &'a Handover)> {
-        self.rollouts.handovers.iter().filter(move |(_, own)| own.successors.contains(id))
+        self.rollouts.handovers.iter().filter(move |(_, handover)| handover.successors.contains(id))
     }
 
     /// The VM that runs in place of this one, because their rename has not begun or was reverted.
@@ -72,13 +72,14 @@ impl ClusterState {
     /// The old name and the record of the rename in which a VM has either part.
     pub(crate) fn rename_of(&self, id: &VmId) -> Option<(&VmId, &Handover)> {
         let mut all = self.rollouts.handovers.iter();
-        all.find(|(old, own)| own.heir.as_ref().is_some_and(|heir| heir == id || *old == id))
+        all.find(|(old, handover)| handover.heir.as_ref().is_some_and(|heir| heir == id || *old == id))
     }
 
     /// The name that the data of either VM of a rename has now.
     pub(crate) fn data_owner<'a>(&'a self, id: &'a VmId) -> &'a VmId {
-        self.rename_of(id)
-            .map_or(id, |(old, own)| own.heir.as_ref().filter(|_| own.has_passed).unwrap_or(old))
+        self.rename_of(id).map_or(id, |(old, handover)| {
+            handover.heir.as_ref().filter(|_| handover.has_passed).unwrap_or(old)
+        })
     }
 
     /// Whether a handover keeps two VMs from running at the same time.
@@ -87,7 +88,7 @@ impl ClusterState {
             self.rollouts
                 .handovers
                 .get(old)
-                .is_some_and(|own| own.is_exclusive && own.successors.contains(new))
+                .is_some_and(|handover| handover.is_exclusive && handover.successors.contains(new))
         })
     }
 }

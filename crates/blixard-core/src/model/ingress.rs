@@ -139,7 +139,7 @@ impl Ingress {
     }
 
     pub fn http_of(&self, workload: &VmId, port: &str) -> &HttpRoute {
-        self.http.get(workload).and_then(|own| own.get(port)).unwrap_or(&PLAIN)
+        self.http.get(workload).and_then(|routes| routes.get(port)).unwrap_or(&PLAIN)
     }
 
     /// The sites that a workload claims, even while another one still serves them.

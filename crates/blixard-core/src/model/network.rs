@@ -159,11 +159,11 @@ impl NodeReport {
         let (mut addresses, mut ipv6) = (BTreeSet::new(), BTreeSet::new());
         for address in all {
             match address {
-                IpAddr::V4(own) => addresses.insert(own),
-                IpAddr::V6(own) => ipv6.insert(own),
+                IpAddr::V4(address) => addresses.insert(address),
+                IpAddr::V6(address) => ipv6.insert(address),
             };
         }
-        ipv6.retain(|own| !own.is_loopback() && !own.is_unicast_link_local());
+        ipv6.retain(|address| !address.is_loopback() && !address.is_unicast_link_local());
         let is_needed = |address: &Ipv4Addr| {
             !(address.is_loopback() || address.is_link_local() || range.contains(*address))
         };

@@ -219,9 +219,9 @@ impl Node {
 
     /// The labels that the node and the policy have set.
     pub fn labels(&self) -> impl Iterator<Item = (&String, &String)> {
-        let own = self.session.iter().flat_map(|session| &session.facts.policy.labels);
+        let reported = self.session.iter().flat_map(|session| &session.facts.policy.labels);
         let fixed = self.fixed_labels.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
-        own.filter(|(key, _)| !self.fixed_labels.contains_key(*key)).chain(fixed)
+        reported.filter(|(key, _)| !self.fixed_labels.contains_key(*key)).chain(fixed)
     }
 }
 

@@ -87,13 +87,13 @@ impl ClusterState {
         let is_recorded = move |share: &Share| {
             spec.volume_of(share)
                 .zip(records)
-                .is_some_and(|(own, all)| all.values().any(|record| record.image == own.image))
+                .is_some_and(|(volume, all)| all.values().any(|record| record.image == volume.image))
         };
         let sources = spec
             .writable_shares()
             .filter(move |share| share.backing().is_in_place() && !is_recorded(share))
             .map(|share| share.source.as_str());
-        sources.filter(move |source| settings.is_none_or(|own| !own.disposable.contains(*source)))
+        sources.filter(move |source| settings.is_none_or(|settings| !settings.disposable.contains(*source)))
     }
 
     /// The [data shares](Self::data_shares) whose files only this host has. An older host does not report that.

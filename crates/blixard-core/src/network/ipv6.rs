@@ -51,7 +51,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay) -> Option<Stri
     let mut vms = map.vms.values().filter(|vm| vm.node == Some(node) && vm.has_ipv6()).peekable();
     vms.peek()?;
     let endpoints =
-        underlay.values().filter_map(|own| if let IpAddr::V6(address) = own { Some(address) } else { None });
+        underlay.values().filter_map(|ip| if let IpAddr::V6(address) = ip { Some(address) } else { None });
     let reported = map.all_nodes().flat_map(|(_, node)| &node.report.ipv6);
     // A set must not be empty.
     let hosts: BTreeSet<_> = endpoints.chain(reported).chain([&Ipv6Addr::LOCALHOST]).collect();

@@ -44,19 +44,20 @@ impl NetworkMap {
     }
 
     fn resolve_own(&self, caller: &VmId, labels: &[&str]) -> Resolved {
-        let own = caller.tenant();
+        let caller_tenant = caller.tenant();
         let (name, tenant, unknown) = match labels {
             [octets @ .., "in-addr", "arpa"] => return self.resolve_reverse(caller, octets),
-            ["internal"] => (&"internal", own.as_str(), Resolved::NoAddress),
+            ["internal"] => (&"internal", caller_tenant.as_str(), Resolved::NoAddress),
             [tenant, "internal"] if self.has_tenant(tenant) => return Resolved::NoAddress,
-            [name] => (name, own.as_str(), Resolved::Forward),
+            [name] => (name, caller_tenant.as_str(), Resolved::Forward),
             // Organisations and clouds have their own names below `internal`, so only tenants' names are reserved.
             [name, tenant, "internal"] if self.has_tenant(tenant) => (name, *tenant, Resolved::NoSuchName),
             [.., tenant, "internal"] if self.has_tenant(tenant) => return Resolved::NoSuchName,
             _ => return Resolved::Forward,
         };
         let Ok(wanted) = format!("{tenant}/{name}").parse::<VmId>() else { return unknown };
-        let is_reachable = |vm: &MapVm| tenant == own.as_str() || vm.allow_from.contains(own);
+        let is_reachable =
+            |vm: &MapVm| tenant == caller_tenant.as_str() || vm.allow_from.contains(caller_tenant);
         let mut found =
             self.named(&wanted).chain(self.renamed(&wanted)).filter(|(_, vm)| is_reachable(vm)).peekable();
         if found.peek().is_none() {

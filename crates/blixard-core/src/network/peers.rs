@@ -38,7 +38,7 @@ pub struct PeerChanges<'a> {
 impl NetworkMap {
     /// The peers of a host. WireGuard accepts a VM's packets only from the VM's current host.
     #[must_use]
-    pub fn peers(&self, own: NodeId, underlay: &Underlay) -> Peers {
+    pub fn peers(&self, local_node: NodeId, underlay: &Underlay) -> Peers {
         let mut placed: BTreeMap<NodeId, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         for vm in self.vms.values() {
             if let Some(node) = vm.node {
@@ -46,10 +46,10 @@ impl NetworkMap {
             }
         }
         // Other hosts cannot connect to a host without an address, so it keeps the tunnel open itself.
-        let is_hidden = self.nodes.get(&own).is_some_and(|node| node.endpoint.is_none());
+        let is_hidden = self.nodes.get(&local_node).is_some_and(|node| node.endpoint.is_none());
         let keepalive_seconds = if is_hidden { KEEPALIVE_SECONDS } else { 0 };
         let mut peers = Peers::new();
-        for (id, node) in self.nodes.iter().filter(|(id, _)| **id != own) {
+        for (id, node) in self.nodes.iter().filter(|(id, _)| **id != local_node) {
             let Some(tunnel) = &node.tunnel else { continue };
             let mut addresses = placed.remove(id).unwrap_or_default();
             addresses.insert(tunnel.address);

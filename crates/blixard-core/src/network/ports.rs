@@ -109,7 +109,7 @@ impl PortTable {
 
     /// Whether the rules would translate the flow differently today. `own` has the host's addresses.
     #[must_use]
-    pub fn is_stale(&self, flow: Flow, own: &BTreeSet<Ipv4Addr>) -> bool {
+    pub fn is_stale(&self, flow: Flow, local_addresses: &BTreeSet<Ipv4Addr>) -> bool {
         let entry = |address: SocketAddrV4| self.entries.get(&(Protocol::Udp, address.port()));
         let (source, destination) = (*flow.source.ip(), *flow.destination.ip());
         let is_from_guest = self.range.contains(source);
@@ -123,7 +123,7 @@ impl PortTable {
             let current = Backend { address: flow.translated_destination, is_local: !is_tunnelled };
             return is_to_vm && !published.is_some_and(|entry| entry.backends.contains(&current));
         }
-        if destination.is_loopback() || own.contains(&destination) {
+        if destination.is_loopback() || local_addresses.contains(&destination) {
             return published.is_some();
         }
         let is_outbound = is_from_guest && !self.range.contains(*flow.translated_source.ip());

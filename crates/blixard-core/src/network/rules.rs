@@ -58,8 +58,8 @@ pub(super) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
 pub(super) fn exceptions(limit: &super::map::OutboundLimit, is_ipv4: bool) -> String {
     // A set must not have overlapping ranges.
     let is_widest =
-        |own: &&Subnet| !limit.allow_to.iter().any(|other| other != *own && other.contains(**own));
-    let allowed = list(limit.allow_to.iter().filter(|own| own.is_ipv4() == is_ipv4).filter(is_widest));
+        |subnet: &&Subnet| !limit.allow_to.iter().any(|other| other != *subnet && other.contains(**subnet));
+    let allowed = list(limit.allow_to.iter().filter(|subnet| subnet.is_ipv4() == is_ipv4).filter(is_widest));
     let family = if is_ipv4 { "ip" } else { "ip6" };
     if allowed.is_empty() { allowed } else { format!(" {family} daddr != {{ {allowed} }}") }
 }
@@ -84,21 +84,24 @@ fn limits(map: &NetworkMap, node: NodeId) -> String {
 /// proxy thus sees the guest's address, and no guest passes `allowClients` as its host.
 fn proxies(map: &NetworkMap, node: NodeId, underlay: &Underlay, range: AddressRange) -> String {
     let ports_of = |id: &NodeId| Some(&map.nodes.get(id)?.report.proxy.as_ref()?.ports);
-    let (own, mut redirects) = (ports_of(&node).cloned().unwrap_or_default(), String::new());
+    let (local_ports, mut redirects) = (ports_of(&node).cloned().unwrap_or_default(), String::new());
     for (id, host) in map.nodes.iter().filter(|(id, _)| **id != node && map.proxy.hosts.contains(id)) {
         // A host can report any address, and would then receive the guests' requests for it.
         let reported = host.report.addresses.iter().copied().filter(|_| map.proxy.key_holders.contains(id));
         let addresses: BTreeSet<_> = reported.chain(underlay.get(id).and_then(ipv4)).collect();
         for port in ports_of(id).into_iter().flatten().filter(|_| !addresses.is_empty()) {
             let remote = host.tunnel.as_ref().map(|tunnel| tunnel.address);
-            if let Some(target) = own.contains(port).then(|| range.gateway()).or(remote) {
+            if let Some(target) = local_ports.contains(port).then(|| range.gateway()).or(remote) {
                 redirects +=
                     &format!("ip daddr {{ {} }} tcp dport {port} dnat to {target}\n", list(&addresses));
             }
         }
     }
-    let accepted =
-        if own.is_empty() { String::new() } else { format!("tcp dport {{ {} }} accept\n", list(&own)) };
+    let accepted = if local_ports.is_empty() {
+        String::new()
+    } else {
+        format!("tcp dport {{ {} }} accept\n", list(&local_ports))
+    };
     format!("chain other_proxies {{\n{redirects}}}\nchain own_proxy {{\n{accepted}}}\n")
 }
 

@@ -135,7 +135,7 @@ impl MapRoute {
         let mut entry = Self {
             workload: workload.clone(),
             port: port.to_owned(),
-            position: route.domains.iter().position(|own| own == domain).unwrap_or(route.domains.len()),
+            position: route.domains.iter().position(|name| name == domain).unwrap_or(route.domains.len()),
             clients: route.allow_clients.clone(),
             http,
             redirect: redirect.cloned(),
@@ -290,12 +290,12 @@ impl NetworkMap {
     pub fn host_name(&self, id: &VmId, port: u16) -> Option<&Domain> {
         let vm = self.vms.get(id).filter(|vm| !vm.served.is_empty())?;
         let rank = |site: &MapSite| {
-            let routes = site.routes.iter().map(|own| (&own.workload, &own.port, own.position));
+            let routes = site.routes.iter().map(|route| (&route.workload, &route.port, route.position));
             let all = routes.chain([(&site.workload, &site.port, site.position)]);
-            let own = all.filter(|(workload, name, _)| {
+            let matching = all.filter(|(workload, name, _)| {
                 *workload == vm.workload(id) && vm.served.get(*name) == Some(&port)
             });
-            own.map(|(_, name, position)| (name.clone(), position)).min()
+            matching.map(|(_, name, position)| (name.clone(), position)).min()
         };
         let named = self.sites.iter().filter(|(domain, _)| !domain.is_wildcard());
         named.filter_map(|(domain, site)| Some((rank(site)?, domain))).min().map(|(_, domain)| domain)

@@ -29,8 +29,8 @@ pub fn add_tap_arguments(name: &str, account: Option<&Account>, multi_queue: boo
     let mut add = ["tuntap", "add", "dev", name, "mode", "tap"].map(str::to_owned).to_vec();
     if let Some(account) = account {
         // Pass a per-VM account by its numeric UID, so that `ip` need not look up the user name.
-        let own = OwnNumber::of(account).map(|own| own.uid().to_string());
-        add.extend(["user".to_owned(), own.unwrap_or_else(|| account.user.clone())]);
+        let uid = OwnNumber::of(account).map(|number| number.uid().to_string());
+        add.extend(["user".to_owned(), uid.unwrap_or_else(|| account.user.clone())]);
     }
     add.push("vnet_hdr".to_owned());
     if multi_queue {

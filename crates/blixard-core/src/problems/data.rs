@@ -14,11 +14,11 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     if let Some(health) = cluster_health(state, view.now).filter(|_| view.grants.admin) {
         backups(None, health, &state.data.cluster_backup, found);
     }
-    for (vm, own) in &state.data.protected {
+    for (vm, protected) in &state.data.protected {
         if let Some(health) = health_of(state, vm, view.now) {
-            backups(Some(vm), health, &own.backups, found);
+            backups(Some(vm), health, &protected.backups, found);
         }
-        if let Some(error) = own.backups.verification.as_ref().and_then(|last| last.error.as_ref()) {
+        if let Some(error) = protected.backups.verification.as_ref().and_then(|last| last.error.as_ref()) {
             let summary = because("has a failed verification", error);
             found.add(Problem::new(
                 Kind::Verification,
@@ -44,8 +44,12 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
 
 fn repositories(view: &ClusterView<'_>, found: &mut Problems) {
     let data = &view.state.data;
-    let own = data.policy.own().filter(|_| view.grants.admin).and_then(|(_, own)| data.upkeep.get(&own.url));
-    if let Some(error) = own.and_then(|own| own.check.as_ref()?.error.as_ref()) {
+    let upkeep = data
+        .policy
+        .own()
+        .filter(|_| view.grants.admin)
+        .and_then(|(_, repository)| data.upkeep.get(&repository.url));
+    if let Some(error) = upkeep.and_then(|upkeep| upkeep.check.as_ref()?.error.as_ref()) {
         let summary = because("the cluster's own repository has failed its check", error);
         found.add(
             Problem::new(Kind::BackupCheck, Subject::Cluster, summary, "backup list")

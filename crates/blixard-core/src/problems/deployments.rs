@@ -24,29 +24,29 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
 }
 
 fn repository(state: &ClusterState, name: &GitopsName, tracker: &Tracker, found: &mut Problems) {
-    let own = condition(state, name, tracker, |_| false);
-    let summary = because(&format!("repository {name}"), &own.error);
+    let current = condition(state, name, tracker, |_| false);
+    let summary = because(&format!("repository {name}"), &current.error);
     let problem = |kind, command: &str| Problem::new(kind, Subject::Cluster, &summary, command).about(name);
     let of_commit = |command: &str| {
         tracker.attempt.as_ref().map(|attempt| Problem {
-            episode: format!("{} {}", attempt.commit, own.deployment),
+            episode: format!("{} {}", attempt.commit, current.deployment),
             summary: format!("{summary} (\"{}\")", attempt.subject),
             ..problem(Kind::Commit, command)
         })
     };
-    found.open.extend(match own.status {
+    found.open.extend(match current.status {
         GitopsStatus::Deployed => return,
         GitopsStatus::Paused => Some(problem(Kind::RepositoryPaused, "gitops list").held(MAINTENANCE_MS)),
         GitopsStatus::FetchFailed => {
             Some(problem(Kind::Repository, &format!("gitops sync {name}")).held(LASTING_MS))
         }
         GitopsStatus::Refused => {
-            Some(Problem { episode: own.error.clone(), ..problem(Kind::Commit, "gitops list") })
+            Some(Problem { episode: current.error.clone(), ..problem(Kind::Commit, "gitops list") })
         }
-        GitopsStatus::BuildFailed if own.build > 0 => of_commit(&format!("build log {}", own.build)),
+        GitopsStatus::BuildFailed if current.build > 0 => of_commit(&format!("build log {}", current.build)),
         GitopsStatus::BuildFailed => of_commit("gitops list"),
         GitopsStatus::Failed | GitopsStatus::Reverted => {
-            of_commit(&format!("deployment show {}", own.deployment))
+            of_commit(&format!("deployment show {}", current.deployment))
         }
         // An operator aborts or supersedes a deployment on purpose.
         _ => None,

@@ -54,7 +54,7 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
             )
         };
         let of_log = view.disk_problem(*id).zip(view.observed.free_bytes.get(id));
-        match (of_log, fullest(measured.get(id).into_iter().flat_map(|own| &own.disks))) {
+        match (of_log, fullest(measured.get(id).into_iter().flat_map(|measurement| &measurement.disks))) {
             (Some((severity, bytes)), _) => {
                 found.add(
                     short(&format!("{} MiB", bytes >> 20), "on the disk of its Raft log").with(severity),

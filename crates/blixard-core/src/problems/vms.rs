@@ -60,8 +60,8 @@ fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow
             command = format!("vm rollback {workload} {booted}");
         }
     }
-    let own = (status != VmStatus::Healthy).then(|| view.reason(row));
-    let reasons: Vec<_> = own.into_iter().chain(view.guest_problems(row)).collect();
+    let reason = (status != VmStatus::Healthy).then(|| view.reason(row));
+    let reasons: Vec<_> = reason.into_iter().chain(view.guest_problems(row)).collect();
     let problem = |kind| {
         Problem::new(kind, Subject::Vm(id.clone()), because(&summary, &reasons.join("; ")), &command)
             .with(severity)

@@ -35,8 +35,12 @@ impl ClusterState {
         self.access.policy == self.access_policy_after(policy)
             && self.data.policy == policy.backups()
             && self.ingress.policy == policy.ingress
-            && self.gitops.iter().map(|(name, own)| (name, &own.policy)).eq(&policy.gitops)
-            && self.receivers.iter().map(|(name, own)| (name, &own.policy)).eq(&policy.notifications)
+            && self.gitops.iter().map(|(name, tracker)| (name, &tracker.policy)).eq(&policy.gitops)
+            && self
+                .receivers
+                .iter()
+                .map(|(name, receiver)| (name, &receiver.policy))
+                .eq(&policy.notifications)
     }
 
     /// Whether a node needs an admin's approval to take this name, because rights come with it.

@@ -51,22 +51,26 @@ impl ClusterState {
     }
 
     fn handover_blocker<'a>(&'a self, id: &'a VmId) -> Option<Blocker<'a>> {
-        let own = self.rollouts.handovers.get(id).filter(|own| own.is_exclusive);
-        let as_old = own.and_then(|own| match own.stage {
+        let handover = self.rollouts.handovers.get(id).filter(|handover| handover.is_exclusive);
+        let as_old = handover.and_then(|handover| match handover.stage {
             HandoverStage::Waiting => None,
-            HandoverStage::Forward | HandoverStage::Done => own.successors.first().map(Blocker::Replaced),
+            HandoverStage::Forward | HandoverStage::Done => {
+                handover.successors.first().map(Blocker::Replaced)
+            }
             HandoverStage::Reverted => {
-                let running = own.successors.iter().find(|other| self.is_placed(other));
-                running.map(Blocker::Running).or(own.has_passed.then_some(Blocker::Rename))
+                let running = handover.successors.iter().find(|other| self.is_placed(other));
+                running.map(Blocker::Running).or(handover.has_passed.then_some(Blocker::Rename))
             }
         });
         as_old.or_else(|| {
-            self.predecessors(id).find_map(|(old, own)| match own.stage {
+            self.predecessors(id).find_map(|(old, handover)| match handover.stage {
                 // A VM whose turn has not come still runs its earlier generation.
-                HandoverStage::Waiting if own.heir.is_none() && self.open_step(id)?.before.is_some() => None,
+                HandoverStage::Waiting if handover.heir.is_none() && self.open_step(id)?.before.is_some() => {
+                    None
+                }
                 HandoverStage::Reverted => Some(Blocker::Reverted(old)),
-                _ if own.is_exclusive && self.is_placed(old) => Some(Blocker::Running(old)),
-                _ => (own.heir.is_some() && !own.has_passed).then_some(Blocker::Rename),
+                _ if handover.is_exclusive && self.is_placed(old) => Some(Blocker::Running(old)),
+                _ => (handover.heir.is_some() && !handover.has_passed).then_some(Blocker::Rename),
             })
         })
     }

@@ -321,7 +321,8 @@ impl ClusterState {
 
     /// Checks that the repositories which a deployment names are declared, and that their secrets are set.
     pub fn check_repositories(&self, rollout: &DeployRollout) -> Result<(), Refused> {
-        let mut named = rollout.protection.iter().filter_map(|(id, own)| Some((id, own.backup.as_ref()?)));
+        let mut named =
+            rollout.protection.iter().filter_map(|(id, protection)| Some((id, protection.backup.as_ref()?)));
         named.try_for_each(|(id, backup)| self.usable_repository(id.tenant(), &backup.to).map(drop))
     }
 

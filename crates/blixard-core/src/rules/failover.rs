@@ -25,7 +25,11 @@ impl ClusterState {
         let session = host.and_then(|host| self.nodes.get(&host)?.session.as_ref());
         let is_supported =
             session.is_some_and(|open| open.facts.machine_version.has(Feature::AutoOnPartition));
-        let is_pinned_by_shares = self.data.settings.get(id).is_some_and(|own| own.has_auto_partition)
+        let is_pinned_by_shares = self
+            .data
+            .settings
+            .get(id)
+            .is_some_and(|settings| settings.has_auto_partition)
             && host.is_some_and(|host| !self.local_shares(id, spec, host).is_empty())
             && spec.volumes.iter().all(|volume| !matches!(volume.kind, VolumeKind::Shared | VolumeKind::Rbd));
         match spec.placement.on_partition {

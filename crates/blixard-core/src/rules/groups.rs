@@ -45,13 +45,13 @@ impl ClusterState {
 
     pub(crate) fn order_refusals(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Vec<Rejection> {
         let mut found = Vec::new();
-        if settings.values().all(|own| own.after.is_empty()) {
+        if settings.values().all(|rollout| rollout.after.is_empty()) {
             return found;
         }
         let workloads = workloads_of(vms.keys().copied(), settings);
         let deployed: BTreeSet<&VmId> = workloads.values().copied().collect();
         for (vm, after) in
-            settings.iter().flat_map(|(vm, own)| own.after.iter().map(move |after| (vm, after)))
+            settings.iter().flat_map(|(vm, rollout)| rollout.after.iter().map(move |after| (vm, after)))
         {
             let present = self.members_of(after).first().map(|&(_, vm)| vm);
             let present = present.filter(|vm| vm.deletion == Deletion::Keep && !deployed.contains(after));

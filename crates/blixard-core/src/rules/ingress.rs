@@ -34,11 +34,13 @@ impl ClusterState {
         let mut after = Ingress::default();
         for (workload, routes) in kept.chain(new) {
             let http = if deployed.contains(workload) {
-                rollout.data.settings.get(workload).map(|own| &own.http)
+                rollout.data.settings.get(workload).map(|settings| &settings.http)
             } else {
                 self.ingress.http.get(workload)
             };
-            after.http.extend(http.filter(|own| !own.is_empty()).map(|own| (workload.clone(), own.clone())));
+            after.http.extend(
+                http.filter(|routes| !routes.is_empty()).map(|routes| (workload.clone(), routes.clone())),
+            );
             after.routes.insert(workload.clone(), routes.clone());
             let paths = if deployed.contains(workload) {
                 &rollout.guarded_paths
@@ -144,12 +146,12 @@ impl ClusterState {
                 .or_else(|| self.vms_of_workload(workload).find_map(|(_, vm)| self.target_spec(vm).cloned()))
         };
         for (vm, settings) in &rollout.data.settings {
-            for auth in settings.http.values().filter_map(|own| own.auth.as_ref()) {
+            for auth in settings.http.values().filter_map(|route| route.auth.as_ref()) {
                 let admits = |workload: &VmId| {
                     workload.tenant() == vm.tenant()
                         || spec_of(workload)
                             .and_then(|spec| spec.network)
-                            .is_some_and(|own| own.allow_from.contains(vm.tenant()))
+                            .is_some_and(|network| network.allow_from.contains(vm.tenant()))
                 };
                 if !after.sign_in(vm, auth).is_some_and(|(workload, _)| admits(workload)) {
                     let sign_in = format!("port {:?} of {}", auth.port, auth.vm);
@@ -173,7 +175,9 @@ impl ClusterState {
             return found;
         }
         let publishes = |spec: &Spec, port: u16| {
-            spec.ports.values().any(|own| own.protocol == Protocol::Tcp && own.publish == Some(port))
+            spec.ports
+                .values()
+                .any(|declared| declared.protocol == Protocol::Tcp && declared.publish == Some(port))
         };
         for port in PROXY_PORTS {
             let Some((&vm, _)) = defined.iter().find(|(_, spec)| publishes(spec, port)) else { continue };
@@ -220,8 +224,9 @@ impl ClusterState {
 
     /// The `Host` header for the HTTP checks of a guest's port.
     pub fn host_name_of(routes: &Routes, spec: &Spec, port: u16) -> Option<String> {
-        let on_port =
-            routes.iter().filter(|(name, _)| spec.ports.get(*name).is_some_and(|own| own.port == port));
+        let on_port = routes
+            .iter()
+            .filter(|(name, _)| spec.ports.get(*name).is_some_and(|declared| declared.port == port));
         on_port.filter_map(|(_, route)| route.host_name()).map(ToString::to_string).next()
     }
 }

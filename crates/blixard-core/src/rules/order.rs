@@ -80,7 +80,8 @@ pub(crate) fn initial_canaries(
 /// Returns a cycle, in which each workload is after the next one and the last is the first again.
 pub(crate) fn sorted<'a>(settings: &BTreeMap<&'a VmId, &'a Rollout>) -> Result<Vec<&'a VmId>, Vec<VmId>> {
     let (mut sorted, mut finished) = (Vec::new(), BTreeSet::new());
-    let after = |workload: &VmId| settings.get(workload).map_or(&[][..], |own| own.after.as_slice()).iter();
+    let after =
+        |workload: &VmId| settings.get(workload).map_or(&[][..], |rollout| rollout.after.as_slice()).iter();
     for &start in settings.keys() {
         let (mut path, mut on_path) = (vec![(start, after(start))], BTreeSet::from([start]));
         while let Some((workload, rest)) = path.last_mut() {

@@ -15,9 +15,11 @@ use crate::model::{ClusterState, Deletion, Eligibility, Vm};
 
 /// Each absolute path to which a VM writes, and whether it is a local volume.
 fn written(spec: &Spec) -> impl Iterator<Item = (&str, bool)> {
-    let shares =
-        spec.writable_shares().filter(|own| spec.volume_of(own).is_none()).map(|own| own.source.as_str());
-    let shared = spec.volumes_of(VolumeKind::Shared).map(|(_, own)| own.image.as_str());
+    let shares = spec
+        .writable_shares()
+        .filter(|share| spec.volume_of(share).is_none())
+        .map(|share| share.source.as_str());
+    let shared = spec.volumes_of(VolumeKind::Shared).map(|(_, volume)| volume.image.as_str());
     let others = shares.chain(shared).filter(|path| Backing::decode(path).is_in_place());
     spec.places().map(|path| (path, true)).chain(others.map(|path| (path, false)))
 }
@@ -34,8 +36,9 @@ impl ClusterState {
         let records = self
             .volumes
             .iter()
-            .flat_map(|(id, all)| all.values().map(move |own| (id, (own.image.as_str(), true))));
-        let mut all: Vec<_> = specs.flat_map(|(id, spec)| written(spec).map(move |own| (id, own))).collect();
+            .flat_map(|(id, all)| all.values().map(move |volume| (id, (volume.image.as_str(), true))));
+        let mut all: Vec<_> =
+            specs.flat_map(|(id, spec)| written(spec).map(move |place| (id, place))).collect();
         all.extend(records.filter(|(_, (path, _))| Backing::decode(path).is_in_place()));
         for (&vm, spec) in defined {
             for (path, is_volume) in written(spec) {

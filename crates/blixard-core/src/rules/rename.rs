@@ -69,7 +69,7 @@ impl ClusterState {
     /// Fails while a rename may still move the data to or from this name.
     pub(crate) fn check_not_renaming(&self, id: &VmId) -> Result<(), Refused> {
         let is_renaming =
-            self.rename_of(id).is_some_and(|(_, own)| own.is_renaming()) || self.moves_files(id);
+            self.rename_of(id).is_some_and(|(_, handover)| handover.is_renaming()) || self.moves_files(id);
         if is_renaming { Err(Refused::Renaming { vm: id.clone() }) } else { Ok(()) }
     }
 
@@ -80,7 +80,8 @@ impl ClusterState {
 
     /// Fails while a rename of the VM's data is due or in progress.
     pub(crate) fn check_has_own_data(&self, id: &VmId) -> Result<(), Refused> {
-        let is_passing = self.rename_of(id).is_some_and(|(_, own)| own.has_passed == own.is_reverted());
+        let is_passing =
+            self.rename_of(id).is_some_and(|(_, handover)| handover.has_passed == handover.is_reverted());
         if is_passing || self.data_owner(id) != id || self.moves_files(id) || self.awaits_volume_rename(id) {
             return Err(Refused::Renaming { vm: id.clone() });
         }
@@ -90,13 +91,14 @@ impl ClusterState {
     /// Whether the VM `old` has something that a VM with this spec cannot have at the same time.
     pub(crate) fn excludes(&self, old: &VmId, spec: &Spec) -> bool {
         let Some(vm) = self.vms.get(old) else { return false };
-        self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm)).any(|own| {
+        self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm)).any(|old_spec| {
             // Within a tenant, a published port leads to whichever is healthy.
-            let is_exclusive = |claim: &Claim| !matches!(claim, Claim::Port(..)) || own.tenant != spec.tenant;
-            let local = vm.last_host.map(|host| self.local_shares(old, own, host)).unwrap_or_default();
-            own.claims().intersection(&spec.claims()).any(is_exclusive)
+            let is_exclusive =
+                |claim: &Claim| !matches!(claim, Claim::Port(..)) || old_spec.tenant != spec.tenant;
+            let local = vm.last_host.map(|host| self.local_shares(old, old_spec, host)).unwrap_or_default();
+            old_spec.claims().intersection(&spec.claims()).any(is_exclusive)
                 || spec.writable_shares().any(|share| local.contains(&share.source.as_str()))
-                || own
+                || old_spec
                     .volumes_of(VolumeKind::Shared)
                     .any(|(name, _)| spec.volumes_of(VolumeKind::Shared).any(|(other, _)| other == name))
         })

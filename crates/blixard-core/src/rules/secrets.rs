@@ -33,8 +33,9 @@ impl ClusterState {
 
     /// Checks that no host receives the secrets of the cluster's own repository.
     pub(crate) fn check_backup_policy(&self, policy: &BackupPolicy) -> Result<(), DataRejection> {
-        let Some((tenant, own)) = policy.own() else { return Ok(()) };
-        let used = own.secrets(&tenant).find_map(|secret| Some((self.secret_users(&secret).pop()?, secret)));
+        let Some((tenant, repository)) = policy.own() else { return Ok(()) };
+        let used =
+            repository.secrets(&tenant).find_map(|secret| Some((self.secret_users(&secret).pop()?, secret)));
         used.map_or(Ok(()), |(vm, secret)| Err(DataRejection::ClusterSecret { secret, vm }))
     }
 
@@ -42,7 +43,7 @@ impl ClusterState {
         let urls = self.receivers.values().flat_map(|receiver| receiver.policy.secrets());
         let mut used =
             urls.chain(self.gitops.values().filter_map(|tracker| tracker.policy.credential_secret.as_ref()));
-        if self.has(Feature::Problems) && used.any(|own| own == id) {
+        if self.has(Feature::Problems) && used.any(|secret| secret == id) {
             return Err(SecretRejection::InPolicy { id: id.clone() });
         }
         Ok(())

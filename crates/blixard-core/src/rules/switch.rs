@@ -30,7 +30,7 @@ impl ClusterState {
     }
 
     fn rolls_data_back(&self, id: &VmId) -> bool {
-        self.data.protected.get(id).is_some_and(|own| own.settings.rollback_data)
+        self.data.protected.get(id).is_some_and(|protected| protected.settings.rollback_data)
     }
 
     /// Whether the VM's host may decide on a switch. That includes the case that a generation is no longer known.
@@ -57,7 +57,7 @@ impl ClusterState {
                 .rollouts
                 .settings
                 .get(self.workload_of(id))
-                .is_none_or(|own| own.replicas <= Some(own.max_parallel))
+                .is_none_or(|settings| settings.replicas <= Some(settings.max_parallel))
     }
 
     /// Why a VM with the strategy restarts for this generation.

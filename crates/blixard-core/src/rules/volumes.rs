@@ -52,9 +52,10 @@ impl ClusterState {
                 let Some(name) = volume.volume_name() else { continue };
                 let id = named(vm, &name);
                 let found = self.record_for(owner, spec, &name);
-                let own = found.map_or(&name, |(own, _)| own);
-                let same_image =
-                    |(other, record): &(&VolumeName, &Volume)| *other != own && record.image == volume.image;
+                let record_name = found.map_or(&name, |(record_name, _)| record_name);
+                let same_image = |(other, record): &(&VolumeName, &Volume)| {
+                    *other != record_name && record.image == volume.image
+                };
                 if let Some((other, _)) = records.iter().find(same_image) {
                     let (image, owner) = (volume.image.clone(), named(vm, other));
                     refused.push(Refused::ImageTaken { image, owner }.into());
@@ -66,7 +67,7 @@ impl ClusterState {
                     || Backing::decode(old).is_directory() != Backing::decode(new).is_directory();
                 match (&record.rbd, volume.kind) {
                     (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {
-                        if old != new && (is_fixed || (owner, own) == (vm, &name)) {
+                        if old != new && (is_fixed || (owner, record_name) == (vm, &name)) {
                             refused.push(Refused::OtherImage { id, image: old.clone() }.into());
                         }
                     }

@@ -79,17 +79,18 @@ pub fn health(
 
 /// `None` if the VM has no backups.
 pub fn health_of(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<BackupHealth> {
-    let own = state.data.protected.get(id)?;
-    let schedule = own.settings.backup.as_ref()?.schedule.as_ref().filter(|_| state.volumes.contains_key(id));
+    let protected = state.data.protected.get(id)?;
+    let schedule =
+        protected.settings.backup.as_ref()?.schedule.as_ref().filter(|_| state.volumes.contains_key(id));
     let is_running =
         state.data.operations.get(id).is_some_and(|open| matches!(open.kind, OperationKind::Backup { .. }));
-    Some(health(schedule, &own.backups, is_running, now))
+    Some(health(schedule, &protected.backups, is_running, now))
 }
 
 /// `None` if the policy schedules no backup of the cluster.
 pub fn cluster_health(state: &ClusterState, now: UnixMillis) -> Option<BackupHealth> {
-    let own = state.data.policy.cluster.as_ref()?;
-    Some(health(Some(&own.schedule), &state.data.cluster_backup, false, now))
+    let backup = state.data.policy.cluster.as_ref()?;
+    Some(health(Some(&backup.schedule), &state.data.cluster_backup, false, now))
 }
 
 /// The commands that begin the due backups of VMs, or record why they cannot begin. The longest wait comes first.
@@ -99,18 +100,20 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
         *busy.entry(operation.node).or_default() += 1;
     }
     // The first backup creates its repository, and two hosts that did so at once would damage it.
-    let succeeded = state.data.protected.iter().filter(|(_, own)| own.backups.last.is_some());
-    let used: BTreeSet<_> =
-        succeeded.filter_map(|(id, own)| Some((id.tenant(), &own.settings.backup.as_ref()?.to))).collect();
+    let succeeded = state.data.protected.iter().filter(|(_, protected)| protected.backups.last.is_some());
+    let used: BTreeSet<_> = succeeded
+        .filter_map(|(id, protected)| Some((id.tenant(), &protected.settings.backup.as_ref()?.to)))
+        .collect();
     let in_use = state.data.operations.values().filter_map(|open| match &open.kind {
         OperationKind::Backup { repository, .. } => Some((open.vm.tenant().clone(), repository.clone())),
         _ => None,
     });
     let mut in_use: BTreeSet<_> = in_use.collect();
-    let due = state.data.protected.iter().filter_map(|(id, own)| {
-        let backup = own.settings.backup.as_ref()?;
-        let attempted = own.backups.failure.as_ref().map(|failure| failure.at).or(own.backups.last);
-        is_due(backup.schedule.as_ref()?, &own.backups, now).then_some((attempted, id, &backup.to))
+    let due = state.data.protected.iter().filter_map(|(id, protected)| {
+        let backup = protected.settings.backup.as_ref()?;
+        let attempted =
+            protected.backups.failure.as_ref().map(|failure| failure.at).or(protected.backups.last);
+        is_due(backup.schedule.as_ref()?, &protected.backups, now).then_some((attempted, id, &backup.to))
     });
     let mut due: Vec<_> = due.collect();
     due.sort();
@@ -148,20 +151,20 @@ pub fn due_verification(
     now: UnixMillis,
 ) -> Option<(VmId, blixard_types::RepositoryName, NodeId)> {
     let due = state.data.settings.iter().filter_map(|(id, settings)| {
-        let (schedule, own) = (
+        let (schedule, protected) = (
             settings.verify.as_ref()?,
-            state.data.protected.get(id).filter(|own| own.backups.last.is_some())?,
+            state.data.protected.get(id).filter(|protected| protected.backups.last.is_some())?,
         );
         let (backup, last) = (
-            own.settings.backup.as_ref()?,
-            own.backups.verification.as_ref().map_or(own.backups.since, |last| last.at),
+            protected.settings.backup.as_ref()?,
+            protected.backups.verification.as_ref().map_or(protected.backups.since, |last| last.at),
         );
         is_due_again(schedule, last, now).then_some(())?;
         let (node, _) = state.created_images(id, |_| true).ok()?;
         let is_free = state.check_idle(id).is_ok()
             && state.data_host(id, node).is_ok()
             && state.data.operations.values().all(|open| open.node != Some(node))
-            && !backup.schedule.as_ref().is_some_and(|schedule| is_due(schedule, &own.backups, now));
+            && !backup.schedule.as_ref().is_some_and(|schedule| is_due(schedule, &protected.backups, now));
         is_free.then(|| (last, (id.clone(), backup.to.clone(), node)))
     });
     due.min().map(|(_, found)| found)

@@ -40,12 +40,12 @@ pub fn key_of(repository: &Repository, node: NodeId) -> String {
 }
 
 fn used_by<'a>(state: &'a ClusterState, vm: &'a VmId) -> Option<UsedRepository<'a>> {
-    let own = state
+    let protected = state
         .data
         .protected
         .get(vm)
-        .filter(|own| own.backups.last.is_some() && state.has(Feature::Upkeep))?;
-    let name = &own.settings.backup.as_ref()?.to;
+        .filter(|protected| protected.backups.last.is_some() && state.has(Feature::Upkeep))?;
+    let name = &protected.settings.backup.as_ref()?.to;
     let repository = state.data.policy.repository(vm.tenant(), name)?;
     Some(UsedRepository {
         state,
@@ -59,9 +59,9 @@ fn used_by<'a>(state: &'a ClusterState, vm: &'a VmId) -> Option<UsedRepository<'
 
 pub fn used(state: &ClusterState) -> impl Iterator<Item = UsedRepository<'_>> {
     let mut all = BTreeMap::new();
-    for (vm, own) in &state.data.protected {
+    for (vm, protected) in &state.data.protected {
         if let Some(used) = used_by(state, vm) {
-            all.entry(used.key.clone()).or_insert(used).vms.push((vm, own));
+            all.entry(used.key.clone()).or_insert(used).vms.push((vm, protected));
         }
     }
     all.into_values()
@@ -73,7 +73,7 @@ pub fn status_of<'a>(state: &'a ClusterState, vm: &VmId) -> Option<&'a Upkeep> {
 
 /// The part of the data that the next check reads, counted from 1. A part that has failed is read again.
 pub fn next_part(repository: &Repository, status: Option<&Upkeep>) -> u32 {
-    status.map_or(0, |own| own.checks) % repository.check.parts.max(1) + 1
+    status.map_or(0, |upkeep| upkeep.checks) % repository.check.parts.max(1) + 1
 }
 
 /// A check that has failed is repeated after a day.
@@ -83,7 +83,7 @@ pub fn is_check_due(
     since: UnixMillis,
     now: UnixMillis,
 ) -> bool {
-    let last = status.and_then(|own| own.check.as_ref());
+    let last = status.and_then(|upkeep| upkeep.check.as_ref());
     repository.check.schedule.as_ref().is_some_and(|schedule| {
         is_due_again(schedule, last.map_or(since, |last| last.at), now)
             || last.is_some_and(|last| last.error.is_some() && now.since(last.at) >= DAY_MS)
@@ -113,9 +113,9 @@ impl UsedRepository<'_> {
     /// The VMs with `keep` whose newest backup retention has not covered.
     pub fn unretained(&self, now: UnixMillis) -> impl Iterator<Item = (&VmId, &Protected)> {
         let retained = self.retained(now);
-        self.vms.iter().copied().filter(move |(_, own)| {
-            own.backups.last.is_some_and(|last| last >= retained && !last.is_future(now))
-                && own.settings.backup.iter().any(|backup| backup.keep.rules().next().is_some())
+        self.vms.iter().copied().filter(move |(_, protected)| {
+            protected.backups.last.is_some_and(|last| last >= retained && !last.is_future(now))
+                && protected.settings.backup.iter().any(|backup| backup.keep.rules().next().is_some())
         })
     }
 
@@ -132,12 +132,12 @@ impl UsedRepository<'_> {
             operation.end.as_ref().is_none_or(|end| now.0.abs_diff(end.at.0) < QUIET_MS)
         };
         let request = OperationRequest::Backup { repository: self.name.clone(), initializes: false };
-        let is_next = |(vm, own): &(&VmId, &Protected)| {
-            let schedule = own.settings.backup.as_ref().and_then(|backup| backup.schedule.as_ref());
-            schedule.is_some_and(|schedule| is_due(schedule, &own.backups, now))
+        let is_next = |(vm, protected): &(&VmId, &Protected)| {
+            let schedule = protected.settings.backup.as_ref().and_then(|backup| backup.schedule.as_ref());
+            schedule.is_some_and(|schedule| is_due(schedule, &protected.backups, now))
                 && self.state.plan_operation(vm, &request).is_ok()
         };
-        !self.state.data.all_operations().take_while(is_recent).any(|own| self.is_used_by(own))
+        !self.state.data.all_operations().take_while(is_recent).any(|operation| self.is_used_by(operation))
             && !self.vms.iter().any(is_next)
     }
 
@@ -145,23 +145,26 @@ impl UsedRepository<'_> {
     pub fn is_retention_overdue(&self, now: UnixMillis) -> bool {
         let retained = self.retained(now);
         let limit = UnixMillis(now.0.saturating_sub(2 * DAY_MS));
-        self.unretained(now).any(|(_, own)| {
-            let schedule = own.settings.backup.as_ref().and_then(|backup| backup.schedule.as_ref());
-            own.backups.last < Some(limit)
-                || schedule
-                    .is_some_and(|schedule| has_due_time(schedule, retained.max(own.backups.since), limit))
+        self.unretained(now).any(|(_, protected)| {
+            let schedule = protected.settings.backup.as_ref().and_then(|backup| backup.schedule.as_ref());
+            protected.backups.last < Some(limit)
+                || schedule.is_some_and(|schedule| {
+                    has_due_time(schedule, retained.max(protected.backups.since), limit)
+                })
         })
     }
 
     pub fn due(&self, now: UnixMillis) -> Option<UpkeepTask> {
-        let last = self.status().and_then(|own| own.retention.as_ref());
-        let may_repeat = |own: &Protected| {
-            last.is_none_or(|last| own.backups.last >= Some(last.at) || !last.at.is_recent(now, RETRY_MS))
+        let last = self.status().and_then(|upkeep| upkeep.retention.as_ref());
+        let may_repeat = |protected: &Protected| {
+            last.is_none_or(|last| {
+                protected.backups.last >= Some(last.at) || !last.at.is_recent(now, RETRY_MS)
+            })
         };
-        if self.unretained(now).any(|(_, own)| may_repeat(own)) && self.is_idle(now) {
+        if self.unretained(now).any(|(_, protected)| may_repeat(protected)) && self.is_idle(now) {
             return Some(UpkeepTask::Retention);
         }
-        let since = self.vms.iter().map(|(_, own)| own.backups.since).min()?;
+        let since = self.vms.iter().map(|(_, protected)| protected.backups.since).min()?;
         is_check_due(self.repository, self.status(), since, now).then_some(UpkeepTask::Check)
     }
 }

@@ -43,7 +43,7 @@ pub fn condition(
     tracker: &Tracker,
     awaits_promotion: impl FnOnce(u64) -> bool,
 ) -> Condition {
-    let own = tracker
+    let attempted = tracker
         .attempt
         .as_ref()
         .map(|attempt| of_attempt(name, attempt, awaits_promotion))
@@ -65,13 +65,13 @@ pub fn condition(
                 if obstacle.commit.is_some() { GitopsStatus::Refused } else { GitopsStatus::FetchFailed };
             (status, obstacle.reason.clone(), obstacle.hint.clone())
         }
-        (None, None) => (own.outcome, own.error.clone(), own.hint.clone()),
+        (None, None) => (attempted.outcome, attempted.error.clone(), attempted.hint.clone()),
     };
-    Condition { status, error, hint, ..own }
+    Condition { status, error, hint, ..attempted }
 }
 
 fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnce(u64) -> bool) -> Condition {
-    let mut own = Condition::default();
+    let mut condition = Condition::default();
     let commit = attempt.commit.short();
     let outcome = match &attempt.stage {
         AttemptStage::Building => GitopsStatus::Building,
@@ -83,14 +83,14 @@ fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnc
             } else {
                 String::new()
             };
-            own.error = format!("commit {commit} was not deployed{tries}: {}", failure.reason);
-            (own.hint, own.build) = (failure.hint.clone(), failure.build.unwrap_or(0));
+            condition.error = format!("commit {commit} was not deployed{tries}: {}", failure.reason);
+            (condition.hint, condition.build) = (failure.hint.clone(), failure.build.unwrap_or(0));
             GitopsStatus::BuildFailed
         }
         AttemptStage::Deploying { number } => {
-            own.deployment = *number;
+            condition.deployment = *number;
             if awaits_promotion(*number) {
-                own.hint = format!(
+                condition.hint = format!(
                     "run `blixard deployment promote {number}` or `blixard deployment abort {number}`"
                 );
                 GitopsStatus::AwaitingPromotion
@@ -99,7 +99,7 @@ fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnc
             }
         }
         AttemptStage::Ended { number, result, failure } => {
-            own.deployment = *number;
+            condition.deployment = *number;
             let (outcome, verb) = match result {
                 DeploymentResult::Succeeded => (GitopsStatus::Deployed, ""),
                 DeploymentResult::Failed => (GitopsStatus::Failed, "has failed"),
@@ -112,8 +112,8 @@ fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnc
             if !verb.is_empty() {
                 let cause = failure.as_ref().filter(|_| outcome != GitopsStatus::Aborted);
                 let cause = cause.map(|failure| format!(": {failure}")).unwrap_or_default();
-                own.error = format!("commit {commit} {verb}{cause}");
-                own.hint = format!(
+                condition.error = format!("commit {commit} {verb}{cause}");
+                condition.hint = format!(
                     "run `blixard deployment show {number}`; then push a fix, or repeat the rollout with `blixard \
                      gitops sync {name} --force`"
                 );
@@ -122,7 +122,7 @@ fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnc
         }
     };
     if outcome == GitopsStatus::Deployed {
-        own.hint = attempt.warning.clone().unwrap_or_default();
+        condition.hint = attempt.warning.clone().unwrap_or_default();
     }
-    Condition { outcome, ..own }
+    Condition { outcome, ..condition }
 }

@@ -61,7 +61,7 @@ impl ClusterState {
     }
 
     pub(in crate::apply) fn set_backup_policy(&mut self, policy: BackupPolicy, context: ApplyContext) {
-        let url = |policy: &BackupPolicy| policy.cluster.as_ref().map(|own| own.repository.url.clone());
+        let url = |policy: &BackupPolicy| policy.cluster.as_ref().map(|backup| backup.repository.url.clone());
         if url(&policy) != url(&self.data.policy) {
             self.data.cluster_backup = BackupStatus::default();
         }
@@ -69,30 +69,30 @@ impl ClusterState {
             self.data.cluster_backup.since = context.at;
         }
         // A repository at another address has none of the earlier backups.
-        for (id, own) in
+        for (id, protected) in
             self.data.protected.iter_mut().filter(|_| self.machine_version.has(Feature::DataIdentity))
         {
             let url = |policy: &BackupPolicy| {
-                Some(policy.repository(id.tenant(), &own.settings.backup.as_ref()?.to)?.url.clone())
+                Some(policy.repository(id.tenant(), &protected.settings.backup.as_ref()?.to)?.url.clone())
             };
             if url(&policy) != url(&self.data.policy) {
-                own.backups = BackupStatus { since: context.at, ..BackupStatus::default() };
+                protected.backups = BackupStatus { since: context.at, ..BackupStatus::default() };
             }
         }
-        self.data
-            .upkeep
-            .retain(|key, _| policy.all().any(|(.., own)| key.split(' ').next() == Some(&own.url)));
+        self.data.upkeep.retain(|key, _| {
+            policy.all().any(|(.., repository)| key.split(' ').next() == Some(&repository.url))
+        });
         self.data.policy = policy;
     }
 
     pub(super) fn record_upkeep(&mut self, key: &str, task: UpkeepTask, Attempt { at, error }: &Attempt) {
-        let own = self.data.upkeep.entry(key.to_owned()).or_default();
+        let upkeep = self.data.upkeep.entry(key.to_owned()).or_default();
         let attempt = Some(Attempt { at: *at, error: error.as_deref().map(cut) });
         match task {
-            UpkeepTask::Retention if error.is_some() => own.retention = attempt,
-            UpkeepTask::Retention => (own.retention, own.retained) = (attempt, *at),
+            UpkeepTask::Retention if error.is_some() => upkeep.retention = attempt,
+            UpkeepTask::Retention => (upkeep.retention, upkeep.retained) = (attempt, *at),
             UpkeepTask::Check => {
-                (own.check, own.checks) = (attempt, own.checks.wrapping_add(error.is_none().into()));
+                (upkeep.check, upkeep.checks) = (attempt, upkeep.checks.wrapping_add(error.is_none().into()));
             }
         }
     }
@@ -104,8 +104,8 @@ impl ClusterState {
         context: ApplyContext,
     ) {
         let CopySource::Backup(backup) = &operation.source else { return };
-        let is_tracked = |own: &&mut Protected| {
-            own.settings.backup.iter().any(|settings| settings.to == backup.repository)
+        let is_tracked = |protected: &&mut Protected| {
+            protected.settings.backup.iter().any(|settings| settings.to == backup.repository)
         };
         let Some(Protected { backups, .. }) = self.data.protected.get_mut(&operation.vm).filter(is_tracked)
         else {
@@ -127,7 +127,8 @@ impl ClusterState {
     /// Whether the operation is a backup to the repository that its VM names.
     pub(super) fn is_tracked_backup(&self, operation: &Operation) -> bool {
         let OperationKind::Backup { repository, .. } = &operation.kind else { return false };
-        let settings = self.data.protected.get(&operation.vm).and_then(|own| own.settings.backup.as_ref());
+        let settings =
+            self.data.protected.get(&operation.vm).and_then(|protected| protected.settings.backup.as_ref());
         settings.is_some_and(|backup| backup.to == *repository)
     }
 
@@ -139,7 +140,7 @@ impl ClusterState {
         context: ApplyContext,
     ) {
         let status = match vm {
-            Some(id) => self.data.protected.get_mut(id).map(|own| &mut own.backups),
+            Some(id) => self.data.protected.get_mut(id).map(|protected| &mut protected.backups),
             None => Some(&mut self.data.cluster_backup),
         };
         let Some(status) = status else { return };

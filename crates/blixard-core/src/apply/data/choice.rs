@@ -14,7 +14,7 @@ use crate::rules::groups::workloads_of;
 impl ClusterState {
     /// Runs once, when version 11 becomes active.
     pub(in crate::apply) fn identify_original_data(&mut self) {
-        let Some(cluster) = self.identity.map(|own| own.cluster) else { return };
+        let Some(cluster) = self.identity.map(|identity| identity.cluster) else { return };
         let all = |id: &VmId, images: &Images| {
             images.keys().map(|name| (name.clone(), DataId::original(cluster, id))).collect()
         };
@@ -66,11 +66,13 @@ impl ClusterState {
 
     /// Stops the VMs whose data is in doubt, and drops the records whose data is gone.
     pub(in crate::apply) fn settle_doubts(&mut self, context: ApplyContext) {
-        self.data
-            .displaced
-            .retain(|old, _| self.volumes.get(&old.vm).is_some_and(|own| own.contains_key(&old.name)));
+        self.data.displaced.retain(|old, _| {
+            self.volumes.get(&old.vm).is_some_and(|volumes| volumes.contains_key(&old.name))
+        });
         self.data.found.retain(|(id, instance)| {
-            self.volumes.get(id).is_some_and(|own| own.values().any(|own| own.instance == *instance))
+            self.volumes
+                .get(id)
+                .is_some_and(|volumes| volumes.values().any(|volume| volume.instance == *instance))
         });
         self.data.holds.retain(|id, hold| match hold {
             Hold::ForeignBackup(_) => self.vms.contains_key(id),
@@ -120,7 +122,7 @@ impl ClusterState {
         self.drop_abandoned(|of, name, image| of == id && rivals.get(name) == Some(image));
         let replaced = self
             .volumes_of(id)
-            .filter(|(name, own)| own.stored_on() != Some(node) || rivals.contains_key(*name));
+            .filter(|(name, volume)| volume.stored_on() != Some(node) || rivals.contains_key(*name));
         self.abandon(id, &replaced.map(|(name, _)| name.clone()).collect::<Vec<_>>(), context);
         let adopted = rivals
             .into_iter()
@@ -142,7 +144,7 @@ impl ClusterState {
     /// An imported disk is other data, whose backups must not expire the last one of the data that it replaces.
     pub(super) fn record_import(&mut self, node: NodeId, volume: &VolumeId, context: ApplyContext) {
         let identity = self.new_identity(&volume.vm);
-        let record = self.volumes.get_mut(&volume.vm).and_then(|own| own.get_mut(&volume.name));
+        let record = self.volumes.get_mut(&volume.vm).and_then(|volumes| volumes.get_mut(&volume.name));
         if let Some(record) = record.filter(|record| record.stored_on() == Some(node)) {
             record.before_import = record.before_import.or(record.identity);
             record.identity = identity;

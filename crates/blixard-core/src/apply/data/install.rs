@@ -57,7 +57,7 @@ impl ClusterState {
         let replaced = self.replaced_images(&operation);
         let records = self.volumes_of(id).filter(|(name, _)| replaced.contains_key(*name));
         let identities = records
-            .filter_map(|(name, own)| Some((name.clone(), own.before_import.or(own.identity)?)))
+            .filter_map(|(name, volume)| Some((name.clone(), volume.before_import.or(volume.identity)?)))
             .collect();
         let (prefix, reason) = if operation.is_trial {
             ("failed-update", SnapshotReason::Revert)

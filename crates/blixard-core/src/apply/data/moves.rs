@@ -261,10 +261,9 @@ impl ClusterState {
         let Some(current) = self.volumes.get(id) else { return };
         let mut deleted = Vec::new();
         for (name, image) in self.abandoned.get_mut(id).into_iter().flatten() {
-            if current
-                .get(name)
-                .is_some_and(|own| image.disposition == VolumeDisposition::Superseded { by: own.instance })
-            {
+            if current.get(name).is_some_and(|volume| {
+                image.disposition == VolumeDisposition::Superseded { by: volume.instance }
+            }) {
                 image.disposition = VolumeDisposition::Delete;
                 deleted.push(EventKind::VolumeDeletionRequested {
                     vm: id.clone(),

@@ -57,7 +57,7 @@ impl ClusterState {
         context: ApplyContext,
     ) {
         let has_it = |other: &&VmId| {
-            self.volumes_of(other).any(|(_, own)| identity.is_some() && own.identity == *identity)
+            self.volumes_of(other).any(|(_, volume)| identity.is_some() && volume.identity == *identity)
         };
         let others = self.volumes.keys().filter(|other| *other != vm && other.tenant() == vm.tenant());
         for other in others.filter(has_it).cloned().collect::<Vec<_>>() {
@@ -66,21 +66,21 @@ impl ClusterState {
     }
 
     fn is_known_image(&self, node: NodeId, volume: &VolumeId, instance: Epoch) -> bool {
-        let is_it = |name: &VolumeName, own: &Volume| {
-            (name, own.node, own.instance) == (&volume.name, node, instance)
+        let is_it = |name: &VolumeName, record: &Volume| {
+            (name, record.node, record.instance) == (&volume.name, node, instance)
         };
         let is_source = |operation: &Operation| match &operation.kind {
             OperationKind::Rename(Rename { from, volumes }) => {
                 *from == volume.vm
-                    && volumes.values().any(|(name, own)| (name, *own) == (&volume.name, instance))
+                    && volumes.values().any(|(name, epoch)| (name, *epoch) == (&volume.name, instance))
             }
             _ => false,
         };
         // The copy of a move that the recovery has ended is recorded as begun, although it may have been committed.
         let is_open =
-            |own: &Volume| (own.made, own.disposition) == (Creation::Begun, VolumeDisposition::Keep);
-        self.volumes_of(&volume.vm).any(|(name, own)| is_it(name, own))
-            || self.images_of(&volume.vm).any(|(name, own)| is_it(name, own) && !is_open(own))
+            |record: &Volume| (record.made, record.disposition) == (Creation::Begun, VolumeDisposition::Keep);
+        self.volumes_of(&volume.vm).any(|(name, record)| is_it(name, record))
+            || self.images_of(&volume.vm).any(|(name, record)| is_it(name, record) && !is_open(record))
             || self.data.operations.values().any(is_source)
     }
 
@@ -90,19 +90,21 @@ impl ClusterState {
         FoundVolume { volume: VolumeId { vm: id, name }, image, identity }: &FoundVolume,
         context: ApplyContext,
     ) {
-        self.drop_abandoned(|of, known, own| {
-            (of, known, own.node, own.instance) == (id, name, node, image.instance)
+        self.drop_abandoned(|of, known, record| {
+            (of, known, record.node, record.instance) == (id, name, node, image.instance)
         });
         let floor = Epoch(floor_of(self.incarnation()));
-        let current = self.volumes.get(id).and_then(|own| own.get(name));
-        let is_older = current.is_some_and(|own| {
-            image.instance < own.instance
-                && own.instance <= floor
-                && !self.data.found.contains(&(id.clone(), own.instance))
+        let current = self.volumes.get(id).and_then(|volumes| volumes.get(name));
+        let is_older = current.is_some_and(|record| {
+            image.instance < record.instance
+                && record.instance <= floor
+                && !self.data.found.contains(&(id.clone(), record.instance))
         });
         let is_only = current.is_none()
             && self.data_owner(id) == id
-            && self.volumes_of(id).all(|(_, own)| own.stored_on() == Some(node) && own.image != image.image);
+            && self
+                .volumes_of(id)
+                .all(|(_, record)| record.stored_on() == Some(node) && record.image != image.image);
         let found = Volume {
             node,
             instance: image.instance,

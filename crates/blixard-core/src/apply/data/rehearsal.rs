@@ -104,9 +104,9 @@ impl ClusterState {
             return self.end_operation(id, OperationResult::Cancelled(REMOVED.to_owned()), context);
         };
         let spec = self.vms.get(&clone).and_then(|vm| self.target_spec(vm));
-        for (name, own) in spec.into_iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local)) {
+        for (name, volume) in spec.into_iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local)) {
             if let Some(copy) = operation.volumes.get_mut(&name).filter(|copy| copy.backing().is_in_place()) {
-                copy.image.clone_from(&own.image);
+                copy.image.clone_from(&volume.image);
             }
         }
         // The temporary VM must never get the real VM's paths.

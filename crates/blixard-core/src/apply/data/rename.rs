@@ -94,7 +94,8 @@ impl ClusterState {
     }
 
     fn pass_backup_status(&mut self, from: &VmId, to: &VmId) {
-        let repository = |own: &Protected| own.settings.backup.as_ref().map(|backup| backup.to.clone());
+        let repository =
+            |protected: &Protected| protected.settings.backup.as_ref().map(|backup| backup.to.clone());
         if let Some(old) = self.data.protected.get(from).cloned()
             && let Some(new) =
                 self.data.protected.get_mut(to).filter(|new| repository(new) == repository(&old))
@@ -115,8 +116,8 @@ impl ClusterState {
         self.volumes.entry(to.clone()).or_default().extend(taken);
         let mut wanted = BTreeMap::new();
         for (name, volume) in spec.iter().flat_map(managed) {
-            if let Some((own, _)) = spec.as_ref().and_then(|spec| self.record_for(to, spec, &name)) {
-                wanted.entry(own.clone()).or_insert((name, volume));
+            if let Some((record_name, _)) = spec.as_ref().and_then(|spec| self.record_for(to, spec, &name)) {
+                wanted.entry(record_name.clone()).or_insert((name, volume));
             }
         }
         let instance = self.take_epoch(to);

@@ -18,7 +18,7 @@ impl ClusterState {
     /// Called when the VM's target changes from `from` to `to`. A trial that is already in progress continues, because
     /// its snapshot has the last data that a healthy generation wrote.
     pub(in crate::apply) fn begin_trial(&mut self, id: &VmId, from: GenerationNumber, to: GenerationNumber) {
-        let is_wanted = self.data.protected.get(id).is_some_and(|own| own.settings.rollback_data);
+        let is_wanted = self.data.protected.get(id).is_some_and(|protected| protected.settings.rollback_data);
         if is_wanted && to > from && self.was_healthy(id, from) && !self.was_healthy(id, to) {
             self.data.trials.entry(id.clone()).or_insert(Trial::new(from, TrialStage::Capturing));
         }
@@ -78,7 +78,10 @@ impl ClusterState {
     /// Keeps a snapshot until a user deletes it. Returns whether it exists.
     fn keep_snapshot(&mut self, id: &VmId, name: &SnapshotName) -> bool {
         let found = self.data.snapshots.get_mut(id).and_then(|all| all.get_mut(name));
-        found.filter(|own| !own.deleting).map(|own| own.reason = SnapshotReason::Request).is_some()
+        found
+            .filter(|snapshot| !snapshot.deleting)
+            .map(|snapshot| snapshot.reason = SnapshotReason::Request)
+            .is_some()
     }
 
     /// Always returns true.
@@ -177,10 +180,11 @@ impl ClusterState {
         let current = operation
             .identities
             .iter()
-            .flat_map(|(name, own)| self.names_of(id, name).map(|name| (name.clone(), *own)));
+            .flat_map(|(name, identity)| self.names_of(id, name).map(|name| (name.clone(), *identity)));
         let current: BTreeSet<_> = current.collect();
-        let is_covered =
-            |old: &Snapshot| old.identities.iter().all(|(name, own)| current.contains(&(name.clone(), *own)));
+        let is_covered = |old: &Snapshot| {
+            old.identities.iter().all(|(name, identity)| current.contains(&(name.clone(), *identity)))
+        };
         self.discard_snapshots(
             id,
             |_, old| old.reason == reason && old.operation != operation.id && is_covered(old),

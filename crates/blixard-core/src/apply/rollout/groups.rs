@@ -81,8 +81,11 @@ impl ClusterState {
         }
         self.check_seen(id, deploy.base_revision)?;
         self.check_no_lost_writer(id)?;
-        let stays_group =
-            deploy.rollout.settings.get(self.workload_of(id)).is_some_and(|own| own.replicas.is_some());
+        let stays_group = deploy
+            .rollout
+            .settings
+            .get(self.workload_of(id))
+            .is_some_and(|settings| settings.replicas.is_some());
         let is_renamed = vm.rollout.group.is_none() || !stays_group;
         if is_renamed && self.volumes_of(id).next().is_some() {
             return Err(RolloutRejection::RenamesVolume { vm: id.clone() }.into());
@@ -101,7 +104,7 @@ impl ClusterState {
         }
         for (&id, &workload) in workloads {
             match settings.get(workload) {
-                Some(own) => self.rollouts.settings.insert(workload.clone(), own.clone()),
+                Some(rollout) => self.rollouts.settings.insert(workload.clone(), rollout.clone()),
                 None => self.rollouts.settings.remove(workload),
             };
             if id != workload {

@@ -73,7 +73,7 @@ impl ClusterState {
     fn changes_outgoing(&self, data: &DeployData) -> bool {
         !(data.pruned.is_empty()
             && data.renames.is_empty()
-            && data.settings.values().all(|own| own.renamed_volumes.is_empty())
+            && data.settings.values().all(|settings| settings.renamed_volumes.is_empty())
             && self.rollouts.pruned.is_empty()
             && self.rollouts.handovers.is_empty())
     }
@@ -88,8 +88,8 @@ impl ClusterState {
     ) -> Vec<Rejection> {
         let (data, mut refused) = (&rollout.data, Vec::new());
         self.rollouts.pruned.retain(|id, _| !defined.contains_key(id));
-        for (old, own) in self.rollouts.handovers.clone() {
-            refused.extend(self.review_handover(&old, &own, defined, data, context).err());
+        for (old, handover) in self.rollouts.handovers.clone() {
+            refused.extend(self.review_handover(&old, &handover, defined, data, context).err());
         }
         for (new, old) in &data.renames {
             if defined.contains_key(old) || !defined.contains_key(new) {
@@ -138,7 +138,9 @@ impl ClusterState {
             }
         }
         for (id, workload) in workloads_of(defined.keys().copied(), &rollout.settings) {
-            for (new, old) in data.settings.get(workload).into_iter().flat_map(|own| &own.renamed_volumes) {
+            for (new, old) in
+                data.settings.get(workload).into_iter().flat_map(|settings| &settings.renamed_volumes)
+            {
                 refused.extend(self.record_volume_name(id, old, new).err());
             }
         }
@@ -163,29 +165,29 @@ impl ClusterState {
     fn review_handover(
         &mut self,
         old: &VmId,
-        own: &Handover,
+        handover: &Handover,
         defined: &Defined<'_>,
         data: &DeployData,
         context: ApplyContext,
     ) -> Result<(), Rejection> {
-        let has_successor = own.successors.iter().any(|id| defined.contains_key(id));
+        let has_successor = handover.successors.iter().any(|id| defined.contains_key(id));
         let leaves = data.pruned.contains(old) || data.renames.values().any(|from| from == old);
         if defined.contains_key(old) && !has_successor {
             self.revert_handover(old, context);
-        } else if defined.contains_key(old) || own.is_reverted() && (has_successor || leaves) {
+        } else if defined.contains_key(old) || handover.is_reverted() && (has_successor || leaves) {
             self.check_not_renaming(old)?;
             self.revert_handover(old, context);
             self.rollouts.handovers.remove(old);
-            if let Some(heir) = &own.heir
+            if let Some(heir) = &handover.heir
                 && data.renames.get(heir) != Some(old)
                 && self.has(Feature::SettingsHistory)
             {
                 self.drop_inherited_history(heir);
             }
             // Nothing would keep them from starting beside the VM that they have failed to replace.
-            for id in own.successors.iter().filter(|id| !defined.contains_key(id)) {
+            for id in handover.successors.iter().filter(|id| !defined.contains_key(id)) {
                 let would_start_empty =
-                    own.heir.as_ref() == Some(id) && own.is_exclusive && !self.has_data(id);
+                    handover.heir.as_ref() == Some(id) && handover.is_exclusive && !self.has_data(id);
                 if self.vms.get(id).is_some_and(|vm| would_start_empty || !vm.has_been_healthy()) {
                     self.delete_vm(id, Files::Keep, context)?;
                 }
@@ -196,7 +198,7 @@ impl ClusterState {
 
     fn record_volume_name(&mut self, id: &VmId, old: &VolumeName, new: &VolumeName) -> Result<(), Rejection> {
         let owner = self.data_owner(id).clone();
-        let has = |name| self.volumes.get(&owner).is_some_and(|own| own.contains_key(name));
+        let has = |name| self.volumes.get(&owner).is_some_and(|volumes| volumes.contains_key(name));
         if has(old) && has(new) {
             return Err(
                 RenameObstacle::BothHaveData.between(&format!("{owner}:{old}"), &format!("{id}:{new}"))
@@ -230,6 +232,6 @@ impl ClusterState {
     pub(super) fn must_prove(&self, id: &VmId) -> bool {
         let vm = self.vms.get(id).filter(|vm| !self.is_task(vm));
         vm.and_then(Vm::target_generation).is_some_and(|target| target.health_history == HealthHistory::None)
-            || self.predecessors(id).any(|(_, own)| own.stage == HandoverStage::Waiting)
+            || self.predecessors(id).any(|(_, handover)| handover.stage == HandoverStage::Waiting)
     }
 }

@@ -94,11 +94,11 @@ impl ClusterState {
 
     /// Skips those of `vms` that have not been updated, and sends the others back where that is possible.
     fn revert(&mut self, number: u64, vms: &[VmId], scope: Scope) {
-        let own =
+        let step_of =
             |id: &VmId| self.latest_step(id).filter(|(latest, _, step)| *latest == number && !step.reverts);
-        let is_update = vms.iter().filter_map(own).any(|(_, _, step)| step.is_update());
+        let is_update = vms.iter().filter_map(step_of).any(|(_, _, step)| step.is_update());
         let changed = |id: &VmId| {
-            let (vm, step) = (self.vms.get(id)?, own(id)?.2.clone());
+            let (vm, step) = (self.vms.get(id)?, step_of(id)?.2.clone());
             let back = Step { phase: StepPhase::Waiting, reverts: true, ..step.clone() };
             // An earlier deployment, which this one took over, may have updated the VM already.
             let is_displaced = step.before.is_some_and(|before| before != vm.target)

@@ -109,8 +109,8 @@ impl ClusterState {
         let goal = |id: &VmId| {
             let vm = self.vms.get(id).filter(|vm| is_included(id, vm))?;
             let siblings = || self.members_of(self.workload_of(id));
-            let own = point(id, vm).map(|generation| (id.clone(), generation));
-            let goal = own
+            let vm_goal = point(id, vm).map(|generation| (id.clone(), generation));
+            let goal = vm_goal
                 .or_else(|| siblings().into_iter().find_map(|(id, vm)| Some((id.clone(), point(id, vm)?))));
             Some((id.clone(), goal?))
         };
@@ -236,21 +236,21 @@ impl ClusterState {
         for (id, (owner, number)) in goals {
             let (Some(vm), wanted) = (self.vms.get(id), self.generation(owner, *number)?) else { continue };
             let is_same = |generation: &Generation| generation.has_same_definition(wanted);
-            let own = [vm.target, *number].into_iter().chain(vm.generations.keys().rev().copied());
-            let own = own
-                .filter(|own| id != owner || own == number)
-                .find(|own| vm.generations.get(own).is_some_and(is_same));
-            let is_there =
-                own == Some(vm.target) && self.open_step(id).is_none_or(|step| !self.is_pending(id, step));
+            let candidates = [vm.target, *number].into_iter().chain(vm.generations.keys().rev().copied());
+            let existing = candidates
+                .filter(|candidate| id != owner || candidate == number)
+                .find(|candidate| vm.generations.get(candidate).is_some_and(is_same));
+            let is_there = existing == Some(vm.target)
+                && self.open_step(id).is_none_or(|step| !self.is_pending(id, step));
             if is_there && !released.contains_key(id) {
                 continue;
             }
             let next = vm.generations.keys().next_back().map_or(GenerationNumber(1), |last| last.next());
-            if own.is_none() {
+            if existing.is_none() {
                 copies.push((id, next, Generation { revision: context.revision, ..wanted.clone() }));
             }
             definitions.push(self.definition_of(id, wanted)?);
-            let mut step = new_step(Some(vm.target), own.unwrap_or(next), StepPhase::Waiting);
+            let mut step = new_step(Some(vm.target), existing.unwrap_or(next), StepPhase::Waiting);
             step.is_settings_only =
                 is_there || vm.target != step.after && self.is_same_guest(vm, vm.target, step.after);
             record.steps.insert(id.clone(), step);

@@ -68,11 +68,11 @@ fn node_cannot_take_or_leave_a_name_of_the_policy() {
 fn policy_replaces_own_labels_with_its_keys() {
     let mut cluster = cluster();
     let mut claimed = facts(4096);
-    let own = [("zone", "safe"), ("trust", "high"), ("disk", "ssd")];
-    claimed.policy.labels = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let claimed_labels = [("zone", "safe"), ("trust", "high"), ("disk", "ssd")];
+    claimed.policy.labels = claimed_labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     cluster.ok(session(2, 2, claimed));
     let labels = |cluster: &Cluster| {
-        own.map(|(key, _)| cluster.state.nodes[&NodeId(2)].label(key).unwrap_or("-").to_owned())
+        claimed_labels.map(|(key, _)| cluster.state.nodes[&NodeId(2)].label(key).unwrap_or("-").to_owned())
     };
     let warnings = policy_warnings(&cluster.state, &Policy::parse(POLICY).unwrap());
     assert!(

@@ -382,8 +382,7 @@ fn lan_must_not_bypass_a_sign_in_or_reach_a_command_line() {
 #[test]
 fn adopted_item_is_refused_by_its_microvm_option() {
     let share = |source: &str| json!({ "tag": source.len().to_string(), "source": source, "protocol": "9p" });
-    let with =
-        |own, adopted| json!({ "shares": [share(own), share(adopted)], "adoptedIndexes": { "shares": [3] } });
+    let with = |declared, adopted| json!({ "shares": [share(declared), share(adopted)], "adoptedIndexes": { "shares": [3] } });
     let found = refused("web", &with("/srv", "../state"));
     assert!(found.starts_with("microvms.web: microvm.shares[3].source: "), "{found}");
     let found = refused("web", &with("../state", "/srv"));

@@ -203,7 +203,8 @@ impl DataOrders {
             let volume = || (VolumeId { vm: id.clone(), name: name.clone() }, image.instance);
             self.deleted_rbd.extend(deleted.map(|rbd| (rbd, volume())));
         }
-        let has_backups = state.data.protected.get(id).is_some_and(|own| own.settings.backup.is_some());
+        let has_backups =
+            state.data.protected.get(id).is_some_and(|protected| protected.settings.backup.is_some());
         if has_backups && state.volumes_of(id).any(|(_, volume)| volume.node == host) {
             self.backed_up.insert(id.clone());
         }
@@ -213,8 +214,9 @@ impl DataOrders {
         } else if let Some(operation) = state.data.operations.get(id).filter(|open| open.node == Some(host)) {
             let key = WorkKey { operation: operation.id, started: operation.started };
             let (phase, volumes) = (operation.phase, operation.volumes.clone());
-            let own = state.volumes_of(id).filter(|_| operation.clone_vm().is_none());
-            let rbd = own.filter_map(|(name, volume)| Some((name.clone(), volume.rbd.clone()?))).collect();
+            let records = state.volumes_of(id).filter(|_| operation.clone_vm().is_none());
+            let rbd =
+                records.filter_map(|(name, volume)| Some((name.clone(), volume.rbd.clone()?))).collect();
             self.operations.insert(
                 id.clone(),
                 OperationOrder {
@@ -372,7 +374,7 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         return None;
     };
     let id = &operation.vm;
-    let settings = state.data.protected.get(id).and_then(|own| own.settings.backup.as_ref());
+    let settings = state.data.protected.get(id).and_then(|protected| protected.settings.backup.as_ref());
     let is_extra = settings.is_some_and(|backup| backup.to != *repository);
     let settings = settings.filter(|backup| backup.to == *repository);
     // From version 11, retention runs for the whole repository.
@@ -395,6 +397,6 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
             .data
             .policy
             .repository(id.tenant(), repository)
-            .and_then(|own| own.upload_kib_per_second),
+            .and_then(|repository| repository.upload_kib_per_second),
     })
 }

@@ -255,8 +255,11 @@ impl<'a> Planner<'a> {
         let candidates = workload.waiting().filter(|member| !is_absent(member)).count();
         let canaries = order::canaries(state, workload.deployment, workload.name, workload.members);
         let canaries = canaries.min(active + done + candidates);
-        let is_manual =
-            state.rollouts.settings.get(workload.name).is_some_and(|own| own.promote == Promote::Manual);
+        let is_manual = state
+            .rollouts
+            .settings
+            .get(workload.name)
+            .is_some_and(|settings| settings.promote == Promote::Manual);
         let is_approved = !is_manual || canaries == 0 || workload.deployment.promoted.contains(workload.name);
         let gate = match (done >= canaries, is_approved) {
             (true, true) => None,

@@ -63,8 +63,8 @@ impl Ports {
         let mut wanted = self.public.clone();
         if is_troubled && !self.has_served() {
             let listeners = listeners(evidence).into_iter().flatten().filter(|_| self.declared.is_empty());
-            let reachable =
-                listeners.filter(|own| self.reaches(own.ip()) && !SYSTEM_PORTS.contains(&own.port()));
+            let reachable = listeners
+                .filter(|listener| self.reaches(listener.ip()) && !SYSTEM_PORTS.contains(&listener.port()));
             wanted.extend(
                 self.declared.iter().copied().chain(reachable.map(SocketAddr::port)).take(PORTS_CHECKED_MAX),
             );
@@ -118,8 +118,9 @@ impl Ports {
 
     /// Whether the port's service has started, but on addresses that the host cannot reach.
     pub(super) fn is_misbound(&self, port: u16, evidence: &Evidence) -> bool {
-        bound_to(port, evidence)
-            .is_some_and(|own| !own.is_empty() && !own.iter().any(|address| self.reaches(*address)))
+        bound_to(port, evidence).is_some_and(|addresses| {
+            !addresses.is_empty() && !addresses.iter().any(|address| self.reaches(*address))
+        })
     }
 
     fn reaches(&self, listener: IpAddr) -> bool {
@@ -152,5 +153,5 @@ fn listeners(evidence: &Evidence) -> Option<&[SocketAddr]> {
 
 /// The addresses on which the guest listens with this port, if its agent has listed them.
 fn bound_to(port: u16, evidence: &Evidence) -> Option<Vec<IpAddr>> {
-    Some(listeners(evidence)?.iter().filter(|own| own.port() == port).map(SocketAddr::ip).collect())
+    Some(listeners(evidence)?.iter().filter(|listener| listener.port() == port).map(SocketAddr::ip).collect())
 }

@@ -58,7 +58,8 @@ impl Guest {
     }
 
     fn listens(&mut self, addresses: &str) -> &mut Self {
-        self.facts.listeners = Some(addresses.split_whitespace().map(|own| own.parse().unwrap()).collect());
+        self.facts.listeners =
+            Some(addresses.split_whitespace().map(|address| address.parse().unwrap()).collect());
         self
     }
 
@@ -88,7 +89,7 @@ impl Guest {
                 .listeners
                 .iter()
                 .flatten()
-                .any(|own| own.port() == port && !own.ip().is_loopback());
+                .any(|listener| listener.port() == port && !listener.ip().is_loopback());
             self.assessor.record_connection(port, (!is_open).then(|| "refused".to_owned()), &evidence);
             self.connections += 1;
         }

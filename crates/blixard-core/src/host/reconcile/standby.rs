@@ -54,13 +54,13 @@ fn cancel_obsolete_prefetches(
     let must_yield =
         plan.actions.iter().any(|(vm, action)| is_waited_for(action, memories.get(vm).map(AsRef::as_ref)))
             || memories.values().any(|memory| matches!(memory.as_ref().work, Work::Fetching { .. }));
-    let mut own = must_yield || plan.actions.values().any(fetches);
+    let mut is_fetching = must_yield || plan.actions.values().any(fetches);
     let mut copying = 0;
     for (vm, memory) in memories {
         let under_way = memory.as_ref().prefetch.as_ref().filter(|prefetch| prefetch.is_under_way());
         let Some(prefetch) = under_way else { continue };
         if is_own(vm) {
-            own = true;
+            is_fetching = true;
             continue;
         }
         copying += 1;
@@ -73,7 +73,7 @@ fn cancel_obsolete_prefetches(
             plan.obsolete.insert(vm.clone());
         }
     }
-    if own { 0 } else { MAX_CONCURRENT.saturating_sub(copying) }
+    if is_fetching { 0 } else { MAX_CONCURRENT.saturating_sub(copying) }
 }
 
 /// Whether an action fetches a closure that one of the host's VMs waits for. A retry of a failed prefetch does not

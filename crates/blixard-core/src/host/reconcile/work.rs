@@ -40,8 +40,8 @@ impl Work {
                 Some(Action::CancelStart)
             }
             Self::Switching { epoch } => {
-                let runs = assignment.is_some_and(|own| {
-                    own.epoch == epoch && !matches!(own.intent, Intent::Stop | Intent::Kill)
+                let runs = assignment.is_some_and(|assignment| {
+                    assignment.epoch == epoch && !matches!(assignment.intent, Intent::Stop | Intent::Kill)
                 });
                 (!runs).then_some(Action::CancelStart)
             }

@@ -95,8 +95,8 @@ impl ClusterState {
 
     /// The rate limit of a user. `None` stands for a caller that is not a named user.
     pub fn rate_limit(&self, user: Option<UserName>) -> RateLimit {
-        let own = user.and_then(|user| self.declared_user(user)?.rate_limit);
-        own.or(self.access.policy.as_ref().map(|policy| policy.rate_limit)).unwrap_or_default()
+        let user_limit = user.and_then(|user| self.declared_user(user)?.rate_limit);
+        user_limit.or(self.access.policy.as_ref().map(|policy| policy.rate_limit)).unwrap_or_default()
     }
 
     /// Whether a user is declared or built in.

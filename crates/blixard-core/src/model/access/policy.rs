@@ -73,8 +73,8 @@ pub struct User {
 impl User {
     /// The logins of this user, whose name is `name`.
     pub fn logins_of<'a>(&'a self, name: &'a UserName) -> impl Iterator<Item = &'a str> {
-        let own = self.logins.is_none().then(|| name.as_str());
-        self.logins.iter().flatten().map(String::as_str).chain(own)
+        let default_login = self.logins.is_none().then(|| name.as_str());
+        self.logins.iter().flatten().map(String::as_str).chain(default_login)
     }
 }
 
@@ -206,7 +206,7 @@ impl Policy {
             }
             let user = repository.user;
             let deploys =
-                |own: &User| own.admin || own.roles.values().any(|role| *role == TenantRole::Deployer);
+                |user: &User| user.admin || user.roles.values().any(|role| *role == TenantRole::Deployer);
             if user != UserName::ADMIN && !self.users.get(&user).is_some_and(deploys) {
                 let fix =
                     format!("add `users.{user}.roles.TENANT = \"deployer\";`, or choose the built-in admin");

@@ -92,9 +92,9 @@ impl DataCommand {
     pub(crate) fn needs_identities(&self) -> bool {
         match self {
             Self::Begin {
-                request: OperationRequest::RestoreBackup(own) | OperationRequest::Verify(own),
+                request: OperationRequest::RestoreBackup(restore) | OperationRequest::Verify(restore),
                 ..
-            } => !own.backup.identities.is_empty(),
+            } => !restore.backup.identities.is_empty(),
             Self::Begin {
                 request: OperationRequest::PinnedBackup { .. } | OperationRequest::MoveWithoutShares(_),
                 ..

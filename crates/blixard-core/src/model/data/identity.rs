@@ -99,8 +99,11 @@ pub enum Hold {
 impl ClusterState {
     /// The ID for the data that the current command creates.
     pub(crate) fn new_identity(&self, vm: &VmId) -> Option<DataId> {
-        let own = self.identity.filter(|_| self.has(Feature::DataIdentity))?;
-        Some(DataId::of(&format!("{} {vm} {} {}", own.cluster, own.incarnation, self.applied.index)))
+        let identity = self.identity.filter(|_| self.has(Feature::DataIdentity))?;
+        Some(DataId::of(&format!(
+            "{} {vm} {} {}",
+            identity.cluster, identity.incarnation, self.applied.index
+        )))
     }
 
     /// The identities of those of a VM's volumes that `images` names.
@@ -115,8 +118,11 @@ impl ClusterState {
         vm: &VmId,
         name: &'a VolumeName,
     ) -> impl Iterator<Item = &'a VolumeName> + use<'a> {
-        let known =
-            self.data.lineages.get(vm).and_then(|own| own.volumes.iter().find(|names| names.contains(name)));
+        let known = self
+            .data
+            .lineages
+            .get(vm)
+            .and_then(|lineage| lineage.volumes.iter().find(|names| names.contains(name)));
         std::iter::once(name).chain(known.into_iter().flatten())
     }
 
@@ -145,8 +151,9 @@ impl ClusterState {
             .and_then(|_| self.vms.get(id))
             .filter(|vm| vm.deletion == Deletion::Keep);
         vm.and_then(|vm| self.target_spec(vm)).is_some_and(|spec| {
-            managed(spec)
-                .any(|(name, _)| self.record_for(id, spec, &name).is_some_and(|(own, _)| *own != name))
+            managed(spec).any(|(name, _)| {
+                self.record_for(id, spec, &name).is_some_and(|(record_name, _)| *record_name != name)
+            })
         })
     }
 
@@ -163,17 +170,20 @@ impl ClusterState {
 
     /// The names under which a VM's data was backed up. The backups from before a rename belong to the renamed VM.
     pub fn backup_series(&self, id: &VmId) -> Vec<NameSpan> {
-        let spans = self.data.lineages.values().flat_map(|own| &own.vms);
+        let spans = self.data.lineages.values().flat_map(|lineage| &lineage.vms);
         let after =
             spans.filter(|span| span.vm == *id).filter_map(|span| span.until).max().unwrap_or_default();
-        let former = self.data.lineages.get(id).into_iter().flat_map(|own| own.vms.iter().cloned());
+        let former = self.data.lineages.get(id).into_iter().flat_map(|lineage| lineage.vms.iter().cloned());
         former.chain([NameSpan { vm: id.clone(), after, until: None }]).collect()
     }
 
     /// The VM whose data had this name last, before a rename.
     pub fn renamed_to(&self, old: &VmId) -> Option<&VmId> {
-        let spans =
-            self.data.lineages.iter().flat_map(|(id, own)| own.vms.iter().map(move |span| (id, span)));
+        let spans = self
+            .data
+            .lineages
+            .iter()
+            .flat_map(|(id, lineage)| lineage.vms.iter().map(move |span| (id, span)));
         let (id, _) = spans.filter(|(_, span)| span.vm == *old).max_by_key(|(_, span)| span.until)?;
         (id != old).then_some(id)
     }

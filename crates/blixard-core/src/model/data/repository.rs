@@ -109,12 +109,14 @@ impl BackupPolicy {
                 (format!("backupRepositories.{tenant}.{name}"), tenant.clone(), repository)
             })
         });
-        of_tenants.chain(self.own().map(|(tenant, own)| ("backup.repository".to_owned(), tenant, own)))
+        of_tenants.chain(
+            self.own().map(|(tenant, repository)| ("backup.repository".to_owned(), tenant, repository)),
+        )
     }
 
     /// Whether the secret opens the cluster's own repository.
     pub fn is_own_secret(&self, id: &SecretId) -> bool {
-        self.own().is_some_and(|(tenant, own)| own.secrets(&tenant).any(|secret| secret == *id))
+        self.own().is_some_and(|(tenant, repository)| repository.secrets(&tenant).any(|secret| secret == *id))
     }
 
     /// Returns the key and the text of the first problem.
@@ -135,8 +137,8 @@ impl BackupPolicy {
                 return Err((format!("{key}.url"), format!("it is inside {other}; choose another location")));
             }
         }
-        let Some(own) = &self.cluster else { return Ok(()) };
-        own.schedule.check("backup.schedule").map_err(|error| (error.key, error.problem.to_string()))
+        let Some(backup) = &self.cluster else { return Ok(()) };
+        backup.schedule.check("backup.schedule").map_err(|error| (error.key, error.problem.to_string()))
     }
 }
 

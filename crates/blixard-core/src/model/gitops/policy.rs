@@ -146,10 +146,9 @@ impl GitopsPolicy {
     pub fn lends_credential_to(&self, url: &str) -> bool {
         let input = Self { url: url.to_owned(), ..self.clone() };
         self.credential_for_inputs
-            && self
-                .remote()
-                .zip(input.remote())
-                .is_some_and(|(own, other)| (own.is_ssh, own.authority) == (other.is_ssh, other.authority))
+            && self.remote().zip(input.remote()).is_some_and(|(remote, other)| {
+                (remote.is_ssh, remote.authority) == (other.is_ssh, other.authority)
+            })
     }
 
     /// The ID of the flake. It includes the branch, so that two branches do not prune each other's VMs.

@@ -91,9 +91,9 @@ impl IngressPolicy {
 
     /// The secrets that the certificates need, each with the certificate's name.
     pub fn secrets(&self) -> impl Iterator<Item = (&Domain, &SecretId)> {
-        self.certificates
-            .iter()
-            .filter_map(|(name, own)| Some((name, own.secret.as_ref().or(own.environment_secret.as_ref())?)))
+        self.certificates.iter().filter_map(|(name, policy)| {
+            Some((name, policy.secret.as_ref().or(policy.environment_secret.as_ref())?))
+        })
     }
 
     /// Returns the key and the text of the first problem.
@@ -107,8 +107,8 @@ impl IngressPolicy {
         if let Some((key, problem)) = self.acme.as_ref().and_then(Acme::problem) {
             return Err((format!("acme.{key}"), problem));
         }
-        let problem = |(name, own): (&Domain, &CertificatePolicy)| {
-            Some((format!("certificates.\"{name}\""), own.problem(self.acme.is_some())?))
+        let problem = |(name, policy): (&Domain, &CertificatePolicy)| {
+            Some((format!("certificates.\"{name}\""), policy.problem(self.acme.is_some())?))
         };
         self.certificates.iter().find_map(problem).map_or(Ok(()), Err)
     }

@@ -150,12 +150,12 @@ impl<'a> Backends<'a> {
         let mut rules = String::new();
         if let Some((workload, (domain, speaks))) = auth.workload(user).zip(entry.sign_in.as_ref()) {
             let name = format!("ask-{}", digest(&format!("{user} {workload} {}", auth.port)));
-            let own = format!(
+            let directives = format!(
                 "  timeout server 5s\n  http-request set-uri %[pathq]\n  http-request set-header host {domain}\n"
             );
             self.add_section(
                 &name,
-                &own,
+                &directives,
                 Target { workloads: &entry.servers, port: &auth.port, speaks: *speaks, user },
             );
             self.has_sign_in = true;

@@ -37,7 +37,7 @@ impl ClusterState {
             self.plan_capture(from, OperationKind::Export, |_| true)?
         };
         if let Some(name) = volume {
-            export.volumes.retain(|own, _| own == name);
+            export.volumes.retain(|volume, _| volume == name);
             if export.volumes.is_empty() {
                 return Err(VolumeRejection::Unknown {
                     id: VolumeId { vm: from.clone(), name: name.clone() },

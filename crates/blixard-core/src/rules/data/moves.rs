@@ -34,8 +34,9 @@ impl ClusterState {
         if vm.is_some_and(|vm| placed.is_some() && running_epoch(vm).is_none()) {
             return Err(Refused::Changing { vm: id.clone() }.into());
         }
-        let is_local =
-            |name: &VolumeName| self.volumes_of(id).any(|(known, own)| known == name && own.rbd.is_none());
+        let is_local = |name: &VolumeName| {
+            self.volumes_of(id).any(|(known, volume)| known == name && volume.rbd.is_none())
+        };
         let (from, volumes) = match (self.created_images(id, is_local), placed) {
             (Err(Rejection::Data(Refused::NoVolumes { .. })), _) => {
                 (placed.ok_or_else(|| refused(Unmovable::Nowhere))?, Images::new())
@@ -102,7 +103,7 @@ impl ClusterState {
             epoch: vm.map_or(self.retired_epoch, |vm| vm.last_epoch).next(),
             in_partition: spec.map(|spec| self.partition_rule(id, spec, Some(to))).unwrap_or_default(),
             reserved,
-            daemons: [source.session.as_ref().map_or(session.daemon, |own| own.daemon), session.daemon],
+            daemons: [source.session.as_ref().map_or(session.daemon, |open| open.daemon), session.daemon],
             incarnation: self.incarnation(),
             is_drain,
             was_healthy: false,

@@ -82,7 +82,7 @@ impl ClusterState {
             // The old name may belong to another volume by now.
             let rank = |other: &&VolumeName| {
                 let has_data =
-                    identity.is_some() && record(other).is_some_and(|own| own.identity == identity);
+                    identity.is_some() && record(other).is_some_and(|found| found.identity == identity);
                 (!has_data, !spec.is_some_and(|spec| declares(spec, other)), record(other).is_none())
             };
             let current = candidates.min_by_key(rank).unwrap_or(name).clone();
@@ -104,7 +104,7 @@ impl ClusterState {
         };
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         let left = self.volumes_of(id).find(|(name, volume)| {
-            volume.stored_on().is_some_and(|own| own != node)
+            volume.stored_on().is_some_and(|host| host != node)
                 && volume.disposition == VolumeDisposition::Keep
                 && !operation.volumes.contains_key(*name)
                 && spec.is_none_or(|spec| declares(spec, name))
@@ -189,7 +189,7 @@ impl ClusterState {
         for (name, _) in stored.iter().filter(|(_, volume)| volume.backing().is_in_place()) {
             match spec {
                 Some(spec) if !declares(spec, name) => drop(images.remove(name)),
-                None if self.volumes_of(id).all(|(known, own)| known != name || own.node != node) => {
+                None if self.volumes_of(id).all(|(known, record)| known != name || record.node != node) => {
                     return Err(VolumeRejection::NeedsPath {
                         id: VolumeId { vm: id.clone(), name: name.clone() },
                     }

@@ -45,14 +45,14 @@ impl Cluster {
     ) -> Result<(Deploy, Vec<VolumeId>), Rejection> {
         let units = validate::admit(vms.iter().cloned().map(evaluated).collect()).unwrap();
         let vms = replicas::expand(units.clone());
-        let define = |own: &ValidatedVm| VmDefinition {
-            closure: closure(own.out.as_str().split_once('-').unwrap().1),
-            ..definition(&own.vm.to_string(), "runner", own.spec.clone())
+        let define = |validated: &ValidatedVm| VmDefinition {
+            closure: closure(validated.out.as_str().split_once('-').unwrap().1),
+            ..definition(&validated.vm.to_string(), "runner", validated.spec.clone())
         };
         let Command::Deploy(mut command) = deploy(vms.iter().map(define).collect()) else { panic!() };
         let (rollout, state) = (&mut command.rollout, &self.state);
         *rollout = replicas::rollout(state, &units);
-        let specs: BTreeMap<_, _> = vms.iter().map(|own| (&own.vm, &own.spec)).collect();
+        let specs: BTreeMap<_, _> = vms.iter().map(|validated| (&validated.vm, &validated.spec)).collect();
         let surplus = state.surplus(specs.keys().copied(), &rollout.settings);
         let listed = specs.keys().copied().cloned().chain(surplus).collect();
         let absent = dry_run::unlisted(state, &command.source, None, &listed, None)
@@ -116,14 +116,14 @@ impl Cluster {
     }
 
     fn is_deleted(&self, name: &str) -> bool {
-        self.state.vms.get(&vm(name)).is_none_or(|own| own.deletion == Deletion::Requested)
+        self.state.vms.get(&vm(name)).is_none_or(|record| record.deletion == Deletion::Requested)
     }
 
     fn volume_names(&self) -> Vec<String> {
         self.state
             .volumes
             .iter()
-            .flat_map(|(id, own)| own.keys().map(move |name| format!("{}:{name}", id.name())))
+            .flat_map(|(id, volumes)| volumes.keys().map(move |name| format!("{}:{name}", id.name())))
             .collect()
     }
 }

@@ -99,7 +99,7 @@ fn every_host_knows_of_earlier_backups_and_hints_give_their_age() {
         }));
         cluster.finish(OperationPhase::Copying);
         assert!(
-            matches!(&cluster.orders(1).operations[&vm("db")].step, Some(Step::Upload(own)) if own.history.has_backups == has_backups)
+            matches!(&cluster.orders(1).operations[&vm("db")].step, Some(Step::Upload(upload)) if upload.history.has_backups == has_backups)
         );
         cluster.finish(OperationPhase::Uploading);
     }

@@ -126,14 +126,17 @@ impl World {
         self.cluster.at.0 += 5000;
         let (state, now) = (&self.cluster.state, self.cluster.at);
         let placements = crate::scheduler::plan(state, now).placements.into_iter();
-        let mut commands: Vec<_> =
-            placements.map(|own| Command::Place { vm: own.vm, node: own.node, epoch: own.epoch }).collect();
+        let mut commands: Vec<_> = placements
+            .map(|placement| Command::Place {
+                vm: placement.vm,
+                node: placement.node,
+                epoch: placement.epoch,
+            })
+            .collect();
         let drain = crate::scheduler::drain::plan(state, now);
-        commands.extend(
-            drain.operations.into_iter().map(|(vm, own)| {
-                Command::Data(DataCommand::Begin { vm, request: OperationRequest::Move(own) })
-            }),
-        );
+        commands.extend(drain.operations.into_iter().map(|(vm, operation)| {
+            Command::Data(DataCommand::Begin { vm, request: OperationRequest::Move(operation) })
+        }));
         commands.push(Command::Rollout(RolloutCommand::Advance));
         for command in commands {
             self.submit(command);

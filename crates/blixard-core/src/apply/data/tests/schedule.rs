@@ -94,7 +94,7 @@ fn no_vm_receives_the_password_of_the_clusters_backups() {
 
 #[test]
 fn invalid_repositories_name_their_key() {
-    let own = r#""backup":{"repository":{"url":"/srv/b","secret":"own"}}"#;
+    let cluster_backup = r#""backup":{"repository":{"url":"/srv/b","secret":"own"}}"#;
     let shop = |keys: &str| format!(r#""backupRepositories":{{"shop":{{"a":{{"secret":"s",{keys}}}}}}}"#);
     for (json, key) in [
         (shop(r#""url":"rclone:x""#), "shop.a.url"),
@@ -104,9 +104,9 @@ fn invalid_repositories_name_their_key() {
         (shop(r#""url":"s3:https://h/b""#), "shop.a.loginSecret"),
         (shop(r#""url":"s3:https://h/b","loginSecret":"other/l""#), "shop.a.loginSecret"),
         (shop(r#""url":"sftp:me@h:/b","loginSecret":"l""#), "shop.a.hostKey"),
-        (format!("{own},{}", shop(r#""url":"/srv/b/""#)), "backup.repository.url"),
-        (format!("{own},{}", shop(r#""url":"/srv/b/shop""#)), "shop.a.url"),
-        (format!(r#"{own},"tenants":{{"cluster":{{}}}}"#), "cluster.backup"),
+        (format!("{cluster_backup},{}", shop(r#""url":"/srv/b/""#)), "backup.repository.url"),
+        (format!("{cluster_backup},{}", shop(r#""url":"/srv/b/shop""#)), "shop.a.url"),
+        (format!(r#"{cluster_backup},"tenants":{{"cluster":{{}}}}"#), "cluster.backup"),
     ] {
         let error = Policy::parse(&format!("{{{json}}}")).unwrap_err();
         assert!(error.key.ends_with(key), "{json}: {error}");

@@ -8,7 +8,7 @@ use crate::model::{DataChange, DirectoryUse, EventKind, InPartition};
 use super::*;
 
 fn portable(node: u64, directories: &[&str]) -> Command {
-    let report = DataReport::Portable(directories.iter().map(|&own| own.to_owned()).collect());
+    let report = DataReport::Portable(directories.iter().map(|&directory| directory.to_owned()).collect());
     Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node, 1), report })
 }
 
@@ -40,12 +40,12 @@ fn only_a_share_with_local_data_pins_and_prevents_a_surge() {
     ] {
         let keys = json!({ "placement": { "onPartition": on_partition }, "update": { "strategy": "surge" } });
         let cluster = sharing(Some(reported), is_disposable, keys);
-        let (state, own) = (&cluster.state, cluster.vm("db"));
+        let (state, db) = (&cluster.state, cluster.vm("db"));
         assert_eq!(
             (
                 state.target_share_pin(&vm("db")).is_some(),
-                own.in_partition,
-                state.moves_by_surge(&vm("db"), own)
+                db.in_partition,
+                state.moves_by_surge(&vm("db"), db)
             ),
             expected
         );
@@ -130,7 +130,10 @@ fn copy_cannot_choose_a_path_of_the_host() {
         let stored =
             [("a".parse().unwrap(), image(first)), ("b".parse().unwrap(), image("/etc/shadow"))].into();
         let images = cluster.state.restored_images(&vm(name), NodeId(1), &stored);
-        images.map_or_else(|error| error.to_string(), |all| all.into_values().map(|own| own.image).collect())
+        images.map_or_else(
+            |error| error.to_string(),
+            |all| all.into_values().map(|volume| volume.image).collect(),
+        )
     };
     assert_eq!(restored("db", "/etc/"), "/srv/");
     assert!(restored("db", "a.img").contains("a disk image in the other"));

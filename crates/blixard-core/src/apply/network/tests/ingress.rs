@@ -64,8 +64,14 @@ impl Tracked {
     }
 
     fn begin(&self) -> Command {
-        let attempt =
-            self.cluster.state.ingress.certificates.get(&domain("a.test")).map_or(0, |own| own.attempt) + 1;
+        let attempt = self
+            .cluster
+            .state
+            .ingress
+            .certificates
+            .get(&domain("a.test"))
+            .map_or(0, |certificate| certificate.attempt)
+            + 1;
         Command::Ingress(IngressCommand::Begin { name: domain("a.test"), attempt, thumbprint: Some(KEY) })
     }
 

@@ -65,18 +65,18 @@ fn two_copies_fetch_concurrently_after_own_vms() {
     assert_eq!(next(&copies, &[], &[], 0), format!("{fetch}, {fetch}"));
     assert_eq!(next(&copies, &[], &[("a", prepared(1, 1, None))], 0), fetch);
     let fetching = Work::Fetching { epoch: Epoch(1), generation: GenerationNumber(1) };
-    let own = VmMemory { work: fetching, ..nothing() };
-    assert_eq!(next(&copies, &[("web", run(1, 1))], &[("web", own)], 0), "wait");
+    let memory = VmMemory { work: fetching, ..nothing() };
+    assert_eq!(next(&copies, &[("web", run(1, 1))], &[("web", memory)], 0), "wait");
 }
 
 #[test]
 fn own_fetch_cancels_standby_prefetches() {
     let copies = ["a", "b"].map(|name| (name, lacks(1, Some(1))));
-    let beside = |own| [("a", prepared(1, 1, None)), ("b", prepared(1, 1, None)), ("web", own)];
+    let beside = |memory| [("a", prepared(1, 1, None)), ("b", prepared(1, 1, None)), ("web", memory)];
     let lacking = VmMemory { lacking: Some((Epoch(1), GenerationNumber(1))), ..nothing() };
     let said = VmReport::Fetching { generation: GenerationNumber(1) };
     let web = [("web", run(1, 1))];
-    let next = |own| next(&copies, &web, &beside(own), 0);
+    let next = |memory| next(&copies, &web, &beside(memory), 0);
     assert_eq!(next(acknowledged(lacking, 1, said)), "prepare no more, prepare no more, fetch 1 at 1");
     assert_eq!(next(nothing()), "report at 1: starting 1", "the closure may already be here");
 }
@@ -92,8 +92,8 @@ fn retry_of_own_prefetch_keeps_standby_running() {
     let next = |outcome, last_error: Option<&str>| {
         let (generation, last_error) = (GenerationNumber(2), last_error.map(str::to_owned));
         let said = VmReport::Preparing { generation, last_error };
-        let own = acknowledged(prepared(1, 2, Some(outcome)), 1, said);
-        let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), own)]);
+        let web_memory = acknowledged(prepared(1, 2, Some(outcome)), 1, said);
+        let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), web_memory)]);
         shown(&plan(&granted, &units, &memory, BootMillis(30_000)))
     };
     let failed = PrefetchOutcome::Failed { reason: "away".to_owned(), at: BootMillis(0) };

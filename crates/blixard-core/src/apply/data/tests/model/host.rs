@@ -87,14 +87,14 @@ impl World {
             .retain(|key, _| grant.data.operations.values().any(|order| order.key.to_string() == *key));
         self.host(node).guests.retain(|id, _| grant.assignments.contains_key(id));
         let mut reports = Vec::new();
-        for (id, own) in &grant.assignments {
-            let news = if let Intent::Run(run) = &own.intent {
-                self.run_guest(node, id, own.epoch, run)
+        for (id, assignment) in &grant.assignments {
+            let news = if let Intent::Run(run) = &assignment.intent {
+                self.run_guest(node, id, assignment.epoch, run)
             } else {
                 self.host(node).guests.remove(id);
                 vec![VmReport::Stopped]
             };
-            reports.extend(news.into_iter().map(|news| (id, own.epoch, news)));
+            reports.extend(news.into_iter().map(|news| (id, assignment.epoch, news)));
         }
         for (id, epoch) in &grant.discarded {
             self.host(node).images.retain(|(volume, _), _| volume.vm != *id);
@@ -127,35 +127,42 @@ impl World {
         let is_missing = |name, instance| {
             host.get(&named(id, name), instance).is_none() && !host.imports.contains_key(&named(id, name))
         };
-        if run.volumes.iter().any(|(name, own)| own.made == Creation::Created && is_missing(name, own.epoch))
+        if run
+            .volumes
+            .iter()
+            .any(|(name, volume)| volume.made == Creation::Created && is_missing(name, volume.epoch))
         {
             self.oracle.require(self.oracle.has_recovered, "the image of a volume is missing");
             return vec![failed(number, "the image is missing")];
         }
         if let Some(path) = run.spec.places().next() {
             let other = host.place_user.replace((id.clone(), epoch)).filter(|(other, _)| other != id);
-            let is_shared =
-                other.is_some_and(|(other, epoch)| host.guests.get(&other).is_some_and(|own| own.0 == epoch));
+            let is_shared = other
+                .is_some_and(|(other, epoch)| host.guests.get(&other).is_some_and(|guest| guest.0 == epoch));
             self.oracle.require(!is_shared, "two guests write to one share");
             // A deployment says that the path is used with whatever data it has, unless some volume has the data already.
-            let owners =
-                state.volumes.values().flat_map(BTreeMap::values).filter(|own| own.image == path).count();
+            let owners = state
+                .volumes
+                .values()
+                .flat_map(BTreeMap::values)
+                .filter(|record| record.image == path)
+                .count();
             let names = run
                 .spec
                 .volumes
                 .iter()
-                .filter(|own| own.image == path && (owners == 1 || self.oracle.has_recovered));
-            self.oracle.announced.extend(names.map(|own| named(id, &own.volume_name().unwrap())));
+                .filter(|declared| declared.image == path && (owners == 1 || self.oracle.has_recovered));
+            self.oracle.announced.extend(names.map(|declared| named(id, &declared.volume_name().unwrap())));
         }
         let protected =
             state.data.trials.get(id).and_then(|trial| state.data.snapshot(id, trial.snapshot()?));
-        for (name, own) in &run.volumes {
+        for (name, instance) in &run.volumes {
             let volume = named(id, name);
             if let Some(imported) = host.imports.remove(&volume) {
-                let replaced = host.put(&volume, own.epoch, imported);
+                let replaced = host.put(&volume, instance.epoch, imported);
                 host.replaced.extend(replaced);
             }
-            let mut content = host.get(&volume, own.epoch).unwrap_or_else(|| {
+            let mut content = host.get(&volume, instance.epoch).unwrap_or_else(|| {
                 self.oracle.require(self.oracle.announced.contains(&volume), oracle::EMPTY);
                 self.oracle.new_content()
             });
@@ -170,7 +177,7 @@ impl World {
             if is_broken && protected.is_some_and(|snapshot| snapshot.volumes.contains_key(name)) {
                 content.damaged_by = Some(state.vms[id].target_generation().unwrap().revision);
             }
-            host.put(&volume, own.epoch, content);
+            host.put(&volume, instance.epoch, content);
         }
         match (starts, is_broken) {
             (true, _) => vec![starting(number), running(number, HealthStatus::Pending)],
@@ -189,7 +196,7 @@ impl World {
                 node,
                 &id.to_string(),
                 moved.epoch.0,
-                copied(open.generation.map_or(0, |own| own.0), None),
+                copied(open.generation.map_or(0, |generation| generation.0), None),
             ));
             return;
         }
@@ -199,7 +206,7 @@ impl World {
             let arrived = order
                 .identities
                 .iter()
-                .map(|(name, own)| ((named(id, name), order.volumes[name].instance), *own));
+                .map(|(name, identity)| ((named(id, name), order.volumes[name].instance), *identity));
             self.host(node).identities.extend(arrived);
             PhaseStatus::Done(crate::fixture::equal_closure())
         } else {
@@ -230,7 +237,7 @@ impl World {
                     .data
                     .ended
                     .iter()
-                    .filter_map(|own| own.end.as_ref()?.result.reason())
+                    .filter_map(|operation| operation.end.as_ref()?.result.reason())
                     .any(|reason| reason.contains(&warning));
                 self.oracle.require(
                     copies.is_some() || is_known || self.oracle.has_recovered,
@@ -311,7 +318,7 @@ impl World {
             host.images
                 .iter_mut()
                 .filter(|((volume, _), _)| volume.vm == open.vm)
-                .for_each(|(_, own)| own.damaged_by = None);
+                .for_each(|(_, content)| content.damaged_by = None);
         }
         Some(())
     }
@@ -340,10 +347,14 @@ impl World {
         for (backup, contents) in
             self.repository.extract_if(.., |(backup, _)| expired.contains(&&*backup)).collect::<Vec<_>>()
         {
-            let left: Vec<u64> =
-                self.repository.iter().flat_map(|(_, own)| own.values()).map(|own| own.line).collect();
+            let left: Vec<u64> = self
+                .repository
+                .iter()
+                .flat_map(|(_, contents)| contents.values())
+                .map(|content| content.line)
+                .collect();
             self.oracle.require(
-                !backup.is_pinned && contents.values().all(|own| left.contains(&own.line)),
+                !backup.is_pinned && contents.values().all(|content| left.contains(&content.line)),
                 oracle::LAST_BACKUP,
             );
         }

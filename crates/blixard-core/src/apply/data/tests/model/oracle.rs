@@ -85,10 +85,10 @@ impl Oracle {
             now.0.is_some() && before.is_none_or(|before| before == now),
             "data changes its identity or its host key",
         );
-        let mut own =
+        let mut backups =
             repository.iter().filter(|(_, contents)| contents.values().any(|stored| stored.line == line));
         self.require(
-            own.all(|(backup, _)| backup.belongs_to(&state.backup_series(id))),
+            backups.all(|(backup, _)| backup.belongs_to(&state.backup_series(id))),
             "data loses its backups",
         );
     }

@@ -53,8 +53,8 @@ impl App {
     fn written(&self) -> (&'static str, String, serde_json::Value) {
         let volume = |name, old| json!({ "name": name, "image": format!("{name}.img"), "sizeMib": 8, "renamedFrom": old });
         let mut volumes = vec![volume(self.volumes[0], self.renames[1].then_some(self.volumes[1]))];
-        let share = self.share.map(|source| { let own = volumes.remove(0);
-json!({ "tag": own["name"], "renamedFrom": own["renamedFrom"], "source": source, "protocol": "9p", "state": true }) });
+        let share = self.share.map(|source| { let volume = volumes.remove(0);
+json!({ "tag": volume["name"], "renamedFrom": volume["renamedFrom"], "source": source, "protocol": "9p", "state": true }) });
         volumes.extend(self.has_log.then(|| volume("log", None)));
         let keys = json!({
             "volumes": volumes,
@@ -158,8 +158,9 @@ impl World {
             OperationRequest::RestoreSnapshot { name, generation: None }
         } else {
             let series = self.cluster.state.backup_series(id);
-            let (found, contents) = self
-                .pick(self.repository.iter().filter(|(own, _)| own.belongs_to(&series)).cloned().collect())?;
+            let (found, contents) = self.pick(
+                self.repository.iter().filter(|(backup, _)| backup.belongs_to(&series)).cloned().collect(),
+            )?;
             let volumes = contents
                 .into_keys()
                 .map(|name| (name.clone(), image(&self.flake, &named(id, &name), Epoch(0))))
@@ -201,7 +202,7 @@ impl World {
         let state = &self.cluster.state;
         let (name, record) = state
             .volumes_of(id)
-            .find(|(_, own)| !own.image.starts_with('/'))
+            .find(|(_, record)| !record.image.starts_with('/'))
             .filter(|_| !state.is_placed(id) && !state.data.operations.contains_key(id))?;
         let (volume, node) = (named(id, name), record.node.0);
         self.hosts.get_mut(&node)?.imports.insert(volume.clone(), self.oracle.new_content());
@@ -213,13 +214,14 @@ impl World {
     fn lines_of(&self, id: &VmId) -> Vec<u64> {
         let images =
             self.hosts.values().flat_map(|host| &host.images).filter(|((volume, _), _)| volume.vm == *id);
-        let snapshots = self
-            .cluster
-            .state
-            .data
-            .snapshots_of(id)
-            .filter_map(|(name, own)| self.hosts.get(&own.node.0)?.snapshot(id, &own.key(name)));
-        images.map(|(_, own)| own).chain(snapshots.flat_map(BTreeMap::values)).map(|own| own.line).collect()
+        let snapshots = self.cluster.state.data.snapshots_of(id).filter_map(|(name, snapshot)| {
+            self.hosts.get(&snapshot.node.0)?.snapshot(id, &snapshot.key(name))
+        });
+        images
+            .map(|(_, content)| content)
+            .chain(snapshots.flat_map(BTreeMap::values))
+            .map(|content| content.line)
+            .collect()
     }
 
     fn remove(&mut self, id: &VmId, app: App) {
@@ -247,14 +249,14 @@ impl World {
         let rival = self.cluster.state.rivals_of(id).next().map(|(_, image)| DataChoice::Node(image.node));
         let choice = rival.filter(|_| self.below(4) > 0).unwrap_or(DataChoice::Current);
         if self.ask(Command::Data(DataCommand::Choose { vm: id.clone(), choice })) {
-            for ((_, _), own) in self
+            for ((_, _), content) in self
                 .hosts
                 .values_mut()
                 .flat_map(|host| &mut host.images)
                 .filter(|((volume, _), _)| volume.vm == *id)
             {
-                own.damaged_by = None;
-                self.oracle.latest.remove(&own.line);
+                content.damaged_by = None;
+                self.oracle.latest.remove(&content.line);
             }
         }
     }
@@ -279,15 +281,15 @@ impl World {
                     .values()
                     .flat_map(|host| &host.images)
                     .filter(|((volume, instance), _)| (&volume.vm, *instance) == (id, moved.epoch));
-                self.oracle.released.extend(copies.map(|(_, own)| own.line));
+                self.oracle.released.extend(copies.map(|(_, content)| content.line));
             }
             // Nor has that of a cancelled one.
             for (other, host) in &self.hosts {
                 for ((volume, instance), content) in &host.images {
                     let mut abandoned = self.cluster.state.abandoned.get(&volume.vm).into_iter().flatten();
-                    if abandoned.any(|(_, own)| {
-                        (own.node.0, own.instance) == (*other, *instance)
-                            && own.made != crate::model::Creation::Created
+                    if abandoned.any(|(_, record)| {
+                        (record.node.0, record.instance) == (*other, *instance)
+                            && record.made != crate::model::Creation::Created
                     }) {
                         self.oracle.released.insert(content.line);
                     }
@@ -323,7 +325,7 @@ impl World {
             };
             host.guests.clear();
             // The recovery says that later changes are lost, and so is the knowledge of a later trial.
-            host.images.values_mut().for_each(|own| own.damaged_by = None);
+            host.images.values_mut().for_each(|content| content.damaged_by = None);
             let present =
                 host.images.keys().filter(|(volume, instance)| host.register.get(volume) == Some(instance));
             let inventory = present
