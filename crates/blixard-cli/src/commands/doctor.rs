@@ -52,9 +52,11 @@ pub(super) async fn run(
             {
                 nodes = listed.into_inner().nodes;
             }
-            let own = nodes.into_iter().find(|node| Some(&node.boot_id) == machine.boot_id.as_ref());
-            let checks =
-                check_machine(&machine, own.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm));
+            let local_node = nodes.into_iter().find(|node| Some(&node.boot_id) == machine.boot_id.as_ref());
+            let checks = check_machine(
+                &machine,
+                local_node.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm),
+            );
             platform = Some(machine.platform);
             checks
         }

@@ -20,10 +20,11 @@ pub(crate) fn is_source_of(reference: &str, source_id: &str) -> bool {
         local_tree(id)?.join(dir).canonicalize().ok()
     };
     let reference = reference.split_once('#').map_or(reference, |(flake, _)| flake);
-    let own = directory(reference).or_else(|| Path::new(reference).canonicalize().ok());
+    let path = directory(reference).or_else(|| Path::new(reference).canonicalize().ok());
     // Like Nix, search the parent directories for the flake.
-    let own = own.as_deref().and_then(|own| own.ancestors().find(|dir| dir.join("flake.nix").exists()));
-    reference == source_id || own.is_some_and(|own| Some(own) == directory(source_id).as_deref())
+    let flake_dir =
+        path.as_deref().and_then(|path| path.ancestors().find(|dir| dir.join("flake.nix").exists()));
+    reference == source_id || flake_dir.is_some_and(|dir| Some(dir) == directory(source_id).as_deref())
 }
 
 /// Formats a position as `file:line:column`.

@@ -57,29 +57,29 @@ pub(crate) async fn list(session: &mut Session<'_>, request: ReadFilesRequest) -
         }
     };
     session.reporter.line(one_line(&format!("{} in {}", request.path, origin(&request, &end))));
-    let files = entries.iter().map(|own| {
+    let files = entries.iter().map(|entry| {
         json!({
-            "name": own.name, "kind": kind(own), "mode": own.mode & 0o7777, "uid": own.uid, "gid": own.gid,
-            "sizeBytes": own.size_bytes, "modifiedAtMs": own.modified_at_ms, "link": some(own.link.clone()),
+            "name": entry.name, "kind": kind(entry), "mode": entry.mode & 0o7777, "uid": entry.uid, "gid": entry.gid,
+            "sizeBytes": entry.size_bytes, "modifiedAtMs": entry.modified_at_ms, "link": some(entry.link.clone()),
         })
     });
     let json = json!({ "backup": some(end.backup), "takenAtMs": end.taken_at_ms, "files": files.collect::<Vec<_>>() });
     session.print_list(
         &json,
-        entries.iter().map(|own| one_line(&own.name)),
+        entries.iter().map(|entry| one_line(&entry.name)),
         "the directory is empty",
         |out| {
             let mut table = Table::new(["KIND", "MODE", "OWNER", "SIZE", "MODIFIED", "NAME"]);
-            for own in &entries {
-                let fact = |text: String| or_nothing((!own.name.starts_with('/')).then_some(text));
-                let arrow = if own.link.is_empty() { "" } else { " -> " };
+            for entry in &entries {
+                let fact = |text: String| or_nothing((!entry.name.starts_with('/')).then_some(text));
+                let arrow = if entry.link.is_empty() { "" } else { " -> " };
                 table.row([
-                    kind(own).to_owned(),
-                    fact(format!("{:04o}", own.mode & 0o7777)),
-                    fact(format!("{}:{}", own.uid, own.gid)),
-                    or_nothing((kind(own) == "file").then(|| size(own.size_bytes))),
-                    fact(utc(own.modified_at_ms)),
-                    one_line(&format!("{}{arrow}{}", own.name, own.link)),
+                    kind(entry).to_owned(),
+                    fact(format!("{:04o}", entry.mode & 0o7777)),
+                    fact(format!("{}:{}", entry.uid, entry.gid)),
+                    or_nothing((kind(entry) == "file").then(|| size(entry.size_bytes))),
+                    fact(utc(entry.modified_at_ms)),
+                    one_line(&format!("{}{arrow}{}", entry.name, entry.link)),
                 ]);
             }
             table.write(out)

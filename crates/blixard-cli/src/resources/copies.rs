@@ -11,19 +11,21 @@ use crate::session::{Session, call};
 pub(crate) async fn snapshots(session: &Session<'_>) -> Result<Vec<Snapshot>> {
     match session.snapshots().list(call(ListSnapshotsRequest::default())).await {
         Err(status) if lacks_method(&status) => Ok(Vec::new()),
-        listed => Ok(listed?.into_inner().snapshots.into_iter().filter(|own| !own.deleting).collect()),
+        listed => {
+            Ok(listed?.into_inner().snapshots.into_iter().filter(|snapshot| !snapshot.deleting).collect())
+        }
     }
 }
 
 /// Describes each snapshot and abandoned volume on a node.
 pub(crate) async fn on_node(session: &Session<'_>, node: &str) -> Result<Vec<String>> {
-    let snapshots = snapshots(session).await?.into_iter().filter(|own| own.node == node);
+    let snapshots = snapshots(session).await?.into_iter().filter(|snapshot| snapshot.node == node);
     let volumes = super::volume::read_all(session, None, false).await?.volumes.into_iter();
-    let abandoned = volumes.filter(|own| own.node == node && own.status == "abandoned");
-    let abandoned =
-        abandoned.map(|own| format!("the abandoned instance {} of volume {}", own.instance, own.volume));
+    let abandoned = volumes.filter(|volume| volume.node == node && volume.status == "abandoned");
+    let abandoned = abandoned
+        .map(|volume| format!("the abandoned instance {} of volume {}", volume.instance, volume.volume));
     Ok(snapshots
-        .map(|own| format!("snapshot {} of {}", own.name, own.vm))
+        .map(|snapshot| format!("snapshot {} of {}", snapshot.name, snapshot.vm))
         .chain(abandoned)
         .map(|text| one_line(&text))
         .collect())

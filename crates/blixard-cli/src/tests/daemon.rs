@@ -423,9 +423,9 @@ impl DeployService for Services {
         &self,
         request: Request<Streaming<UploadRequest>>,
     ) -> Result<Response<Self::UploadStream>, Status> {
-        let (own, parts) = (self.clone(), request.into_inner());
+        let (daemon, parts) = (self.clone(), request.into_inner());
         let (answers, queue) = mpsc::channel(1);
-        let work = async move { own.take(parts, answers).await.err().map(Err) };
+        let work = async move { daemon.take(parts, answers).await.err().map(Err) };
         let refusal = work.into_stream().filter_map(std::future::ready);
         Ok(Response::new(stream::select(ReceiverStream::new(queue), refusal).boxed()))
     }

@@ -121,7 +121,7 @@ pub(super) async fn delete(session: &mut Session<'_>, backup: &NamedBackup, dry_
         (details.last_copy, ", the only backup of its data"),
     ];
     let facts: String = facts.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
-    let taken = utc(details.backup.as_ref().map_or(0, |own| own.taken_at_ms));
+    let taken = utc(details.backup.as_ref().map_or(0, |backup| backup.taken_at_ms));
     let verb = if dry_run { "would delete" } else { "deleted" };
     session.print_line(
         &json!({ "backup": json_of(&details.into()), "dryRun": dry_run }),

@@ -76,9 +76,10 @@ impl From<v1::StatusResponse> for Cluster {
             status.members.into_iter().map(|server| member(server, leader, most)).collect();
         // Fill in the responding node's own name. The Raft membership has no name for the cluster's first node until a
         // second server joins.
-        for own in members.iter_mut().filter(|member| member.node_id == status.node && member.node.is_empty())
+        for local_member in
+            members.iter_mut().filter(|member| member.node_id == status.node && member.node.is_empty())
         {
-            own.node.clone_from(&status.node_name);
+            local_member.node.clone_from(&status.node_name);
         }
         Self {
             cluster_id: status.cluster_id,

@@ -31,11 +31,12 @@ pub(super) struct Held {
 
 /// Sends the parts of a flake that the builder lacks and can never fetch: its source, its lock file and its local inputs.
 pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held> {
-    let own = OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
+    let flake_source =
+        OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
     let lock = flake.lock.iter().map(|lock| offered(&lock.path, &lock.nar_hash));
     let inputs = flake.inputs.iter().filter(|input| input.is_local);
     let inputs = inputs.map(|input| offered(&input.path, &input.nar_hash));
-    let mut sources: Vec<OfferedSource> = std::iter::once(own).chain(lock).chain(inputs).collect();
+    let mut sources: Vec<OfferedSource> = std::iter::once(flake_source).chain(lock).chain(inputs).collect();
     loop {
         let call = Call::begin(session, sources.clone()).await?;
         let is_wanted = |input: &&Input| call.wanted.iter().any(|path| path == input.path.as_str());

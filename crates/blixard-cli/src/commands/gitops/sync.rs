@@ -53,13 +53,13 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         take_over: args.take_over,
     };
     let mut known = session.gitops().sync(call(request)).await.requires(Feature::Gitops)?;
-    let (own, name) = (known.last_request, cell(&name));
+    let (request_number, name) = (known.last_request, cell(&name));
     if args.no_wait {
         return session.print_line(&repository_json(&known), format_args!("{name}: a poll is requested"));
     }
     let (mut shown, mut noted) = (String::new(), 0);
     loop {
-        let is_served = known.served_request >= own;
+        let is_served = known.served_request >= request_number;
         let is_reached = match known.status() {
             GitopsStatus::Waiting | GitopsStatus::Building | GitopsStatus::Deploying => false,
             GitopsStatus::AwaitingPromotion => {

@@ -43,7 +43,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
         for warning in found.warnings.iter().filter(|warning| !known.contains(*warning)) {
             session.reporter.line(format!("warning: {}", one_line(warning)));
         }
-        found.requests.into_iter().try_for_each(|own| write(session, own))?;
+        found.requests.into_iter().try_for_each(|request| write(session, request))?;
         session.out.flush()?;
         if !args.follow {
             return Ok(());

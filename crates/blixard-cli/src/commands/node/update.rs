@@ -118,11 +118,11 @@ fn select(session: &Session<'_>, args: &UpdateArgs, cluster: &Cluster) -> Result
         ))
         .hint(format!("write {PLACEHOLDER} where the node's name belongs")));
     }
-    let own = own_node(session, cluster).filter(|own| args.expects_reboot() && ids.contains(own));
-    if let Some(own) = own.and_then(|own| cluster.node(own)) {
+    let local_id = own_node(session, cluster).filter(|id| args.expects_reboot() && ids.contains(id));
+    if let Some(local_node) = local_id.and_then(|id| cluster.node(id)) {
         return Err(Failure::refused(format!(
             "this command runs on {}, whose reboot would end it",
-            own.node
+            local_node.node
         ))
         .hint("run it on another machine with `--context`, or name only the other nodes"));
     }

@@ -104,11 +104,13 @@ fn warn_of_references(session: &mut Session<'_>, vm: &VmId, warnings: &[String])
 async fn warn_of_snapshots(session: &mut Session<'_>, args: &DeleteArgs, targets: &[Target]) -> Result {
     let snapshots =
         if args.volumes { crate::resources::copies::snapshots(session).await? } else { Vec::new() };
-    for own in snapshots.iter().filter(|own| targets.iter().any(|target| target.id.to_string() == own.vm)) {
+    for snapshot in
+        snapshots.iter().filter(|snapshot| targets.iter().any(|target| target.id.to_string() == snapshot.vm))
+    {
         session.reporter.warning(format_args!(
             "{}: `--volumes` also deletes snapshot {}",
-            own.vm,
-            one_line(&own.name)
+            snapshot.vm,
+            one_line(&snapshot.name)
         ));
     }
     Ok(())

@@ -55,12 +55,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
     let disk = Disk::open(&args.file)?;
     let cluster = read_cluster(session, args).await?;
     let spec = cluster.vm.as_ref().and_then(|vm| serde_json::from_str::<Spec>(&vm.spec).ok());
-    if let Some(own) = spec
+    if let Some(volume) = spec
         .iter()
         .flat_map(|spec| &spec.volumes)
-        .find(|own| own.name == args.volume.name.as_str() && own.kind == VolumeKind::Local)
+        .find(|volume| volume.name == args.volume.name.as_str() && volume.kind == VolumeKind::Local)
     {
-        check_form(args, &own.image)?;
+        check_form(args, &volume.image)?;
     }
     let target = target::find(&cluster, &args.volume, args.replace)?;
     if let Target::Api(api) = session.target {

@@ -48,7 +48,8 @@ impl Cluster {
     fn has_caught_up(&self, id: u64) -> bool {
         let newest =
             self.status.members.iter().filter_map(|member| Some(member.report.as_ref()?.applied_index)).max();
-        self.report(id).is_some_and(|own| own.leader.is_some() && Some(own.applied_index + LAG_MAX) >= newest)
+        self.report(id)
+            .is_some_and(|report| report.leader.is_some() && Some(report.applied_index + LAG_MAX) >= newest)
     }
 
     /// These nodes in the order of their update: hosts without a log, then servers, and the leader last.
