@@ -78,11 +78,11 @@ async fn list_on_older_host(
     let mut all = Vec::new();
     for vm in names {
         let request = HostBackupsRequest { repository: Some(repository.clone()), vm: vm.to_string() };
-        all.extend(client.list_backups(request).await?.into_inner().backups.into_iter().map(|own| {
+        all.extend(client.list_backups(request).await?.into_inner().backups.into_iter().map(|backup| {
             ListedBackup {
-                id: own.id,
-                taken: UnixMillis(own.taken_at_ms),
-                added_bytes: own.added_bytes,
+                id: backup.id,
+                taken: UnixMillis(backup.taken_at_ms),
+                added_bytes: backup.added_bytes,
                 vm: Some(vm.clone()),
                 ..ListedBackup::default()
             }

@@ -248,8 +248,8 @@ fn failure(name: &GitopsName, error: &DeployError, status: &Status, build: Optio
             format!("run `blixard build log {build}`, and push a fix")
         }
         _ => {
-            let own = hint_of(status).map(|hint| format!("{hint}; ")).unwrap_or_default();
-            format!("{own}{sync} tries the commit again")
+            let prefix = hint_of(status).map(|hint| format!("{hint}; ")).unwrap_or_default();
+            format!("{prefix}{sync} tries the commit again")
         }
     };
     // A build's status quotes its log.

@@ -31,7 +31,7 @@ impl Resolved {
     /// Lets one preview show what would otherwise take one attempt each.
     pub(crate) async fn list_other_refusals(&self, first: &DeployError, mut flake: Flake) {
         let mut vms = std::mem::take(&mut flake.previewed);
-        vms.retain(|own| self.order.grants.has(own.vm.tenant(), TenantRole::Deployer));
+        vms.retain(|vm| self.order.grants.has(vm.vm.tenant(), TenantRole::Deployer));
         if vms.is_empty() {
             return;
         }
@@ -52,10 +52,10 @@ impl Resolved {
         );
         refused.extend(refusals::missing(&state, &vms));
         if self.order.take_over == TakeOver::Refuse {
-            let elsewhere = |own| dry_run::check_machine(&state, flake.identity(), self.order.by, own).err();
+            let elsewhere = |vms| dry_run::check_machine(&state, flake.identity(), self.order.by, vms).err();
             refused.extend(expanded.chunks(1).filter_map(elsewhere));
         }
-        refused.retain(|own| !is_part_of(first, own, &expanded));
+        refused.retain(|refusal| !is_part_of(first, refusal, &expanded));
         let caller = Caller::unaudited(None, self.order.grants.clone());
         let said = to_status(first, &caller);
         let lines: BTreeSet<_> = refused
@@ -64,7 +64,7 @@ impl Resolved {
             .chain(self.bad_schedules(&flake, &expanded))
             .chain(store_shares(&state, &expanded))
             .chain(self.other_hosts_guests(&state, &flake, &expanded))
-            .map(|own| to_status(&own, &caller))
+            .map(|error| to_status(&error, &caller))
             .filter(|status| status.message() != said.message())
             .map(|status| {
                 let hint =
@@ -101,7 +101,7 @@ impl Resolved {
         let specs = specs(vms);
         self.check_current(|state| {
             let then = state.before_checks(&specs, &flake.rollout, flake.identity())?;
-            vms.iter().try_for_each(|own| then.check_one_host(&own.vm, &own.system, &own.spec))?;
+            vms.iter().try_for_each(|vm| then.check_one_host(&vm.vm, &vm.system, &vm.spec))?;
             then.check_routes(&flake.vms, &flake.rollout)
         })
         .await?;
@@ -140,13 +140,15 @@ impl Resolved {
             .rollout
             .protection
             .iter()
-            .filter_map(|(vm, own)| Some((vm, own.backup.as_ref()?.schedule.as_ref()?)));
+            .filter_map(|(vm, protection)| Some((vm, protection.backup.as_ref()?.schedule.as_ref()?)));
         let of_verifications =
             vms.iter().filter_map(|vm| Some((&vm.vm, vm.definition.backup.as_ref()?.verify.as_ref()?)));
         let now = self.server.clock.wall();
         let all = of_tasks.chain(of_backups).chain(of_verifications);
-        all.filter_map(|(vm, own)| Some(DeployError::Schedule(vm.clone(), DueTimes::check(own, now).err()?)))
-            .collect()
+        all.filter_map(|(vm, schedule)| {
+            Some(DeployError::Schedule(vm.clone(), DueTimes::check(schedule, now).err()?))
+        })
+        .collect()
     }
 
     /// Repeats a failed check on the current state, because its cause may just have been removed through another server.
@@ -201,7 +203,7 @@ fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
             .map(|all| all.get(workload).cloned().unwrap_or_default());
         for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let [old, new] = [&old, &new].map(|routes| routes.get(name).cloned().unwrap_or_default());
-            let http = flake.rollout.data.settings.get(workload).and_then(|own| own.http.get(name));
+            let http = flake.rollout.data.settings.get(workload).and_then(|settings| settings.http.get(name));
             let http =
                 http_changes(state.ingress.http_of(workload, name), &http.cloned().unwrap_or_default());
             let [old_paths, new_paths] = [&state.ingress.guarded_paths, &flake.rollout.guarded_paths]
@@ -229,9 +231,9 @@ fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
 }
 
 fn route_changes(old: &Route, new: &Route) -> impl Iterator<Item = String> {
-    let only = |own: &Route, other: &Route, verb: &str| {
+    let only = |route: &Route, other: &Route, verb: &str| {
         let names: Vec<_> =
-            own.domains.iter().filter(|name| !other.domains.contains(name)).map(Domain::as_str).collect();
+            route.domains.iter().filter(|name| !other.domains.contains(name)).map(Domain::as_str).collect();
         (!names.is_empty()).then(|| format!("{verb} {}", names.join(", ")))
     };
     let clients: Vec<_> = new.allow_clients.iter().map(ToString::to_string).collect();
@@ -248,7 +250,8 @@ fn route_changes(old: &Route, new: &Route) -> impl Iterator<Item = String> {
 }
 
 fn http_changes(old: &HttpRoute, new: &HttpRoute) -> Vec<String> {
-    let [old, new] = [old, new].map(|own| serde_json::json!(own).as_object().cloned().unwrap_or_default());
+    let [old, new] =
+        [old, new].map(|route| serde_json::json!(route).as_object().cloned().unwrap_or_default());
     let removed =
         old.keys().filter(|key| !new.contains_key(*key)).map(|key| format!("no longer has `{key}`"));
     let changed = new.iter().filter(|(key, value)| old.get(*key) != Some(value));
@@ -258,7 +261,7 @@ fn http_changes(old: &HttpRoute, new: &HttpRoute) -> Vec<String> {
 fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
     let (none, mut changes) = (Protection::default(), BTreeSet::new());
     for (id, workload) in workloads_of(&flake.vms, &flake.rollout.settings) {
-        let old = state.data.protected.get(id).map_or(&none, |own| &own.settings);
+        let old = state.data.protected.get(id).map_or(&none, |protected| &protected.settings);
         let new = flake.rollout.protection.get(workload).unwrap_or(&none);
         if old.backup != new.backup {
             changes.extend(new.backup.as_ref().map(|backup| format!("{workload}: {}", describe(backup))));
@@ -291,7 +294,7 @@ fn is_part_of(error: &DeployError, other: &Rejection, vms: &[ValidatedVm]) -> bo
         (DeployError::MissingSecrets(_), Rejection::Secret(_)) => true,
         // Validation reports a conflict within the flake, unless one of its VMs is invalid.
         (DeployError::Invalid(errors), Rejection::Claimed { claim, owner, .. }) => {
-            let mut claims = vms.iter().filter(|own| own.vm == *owner).flat_map(|own| own.spec.claims());
+            let mut claims = vms.iter().filter(|vm| vm.vm == *owner).flat_map(|vm| vm.spec.claims());
             claims
                 .find(|held| held.stored_text() == *claim)
                 .is_some_and(|claim| errors.iter().any(|error| error.claim.as_ref() == Some(&claim)))

@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn outcome_of_another_deployment_is_rejected() {
-        let [own, other]: [VmId; 2] = ["shop/web", "blog/web"].map(|name| name.parse().unwrap());
+        let [web, other]: [VmId; 2] = ["shop/web", "blog/web"].map(|name| name.parse().unwrap());
         let vms =
-            vec![DeployedVm { vm: own.clone(), generation: GenerationNumber(1), change: VmChange::Added }];
+            vec![DeployedVm { vm: web.clone(), generation: GenerationNumber(1), change: VmChange::Added }];
         let outcome = Outcome::Deployed { revision: Revision(1), vms: vms.clone() };
-        assert_eq!(own_outcome(outcome.clone(), &[own]).unwrap().1, vms);
+        assert_eq!(own_outcome(outcome.clone(), &[web]).unwrap().1, vms);
         assert!(matches!(own_outcome(outcome, &[other]), Err(DeployError::RequestReused)));
     }
 }

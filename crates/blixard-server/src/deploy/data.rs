@@ -123,7 +123,10 @@ impl Resolved {
                     .flat_map(|id| state.backup_series(id))
                     .collect()
             };
-            (state.identity.map(|own| own.cluster), vms.iter().map(names).collect::<Vec<Vec<NameSpan>>>())
+            (
+                state.identity.map(|identity| identity.cluster),
+                vms.iter().map(names).collect::<Vec<Vec<NameSpan>>>(),
+            )
         });
         let listed = self.read_repository(tenant, name, &series.concat()).await;
         for (&id, series) in vms.iter().zip(&series) {

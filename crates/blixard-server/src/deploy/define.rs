@@ -51,7 +51,8 @@ pub(super) async fn define(
         let same = rooted && known.closure.root == vm.out && !built.contains(&vm.out);
         same.then_some(known)
     };
-    let same_spec = |vm: &ValidatedVm, known: &Known| vm.spec.digest().is_ok_and(|own| own == known.spec);
+    let same_spec =
+        |vm: &ValidatedVm, known: &Known| vm.spec.digest().is_ok_and(|digest| digest == known.spec);
     let (mut closures, mut roots_of, mut new) = (BTreeMap::new(), Roots::default(), Vec::new());
     for vm in &admitted {
         let found = kept(vm);

@@ -47,7 +47,8 @@ pub(crate) fn removed(unlisted: &[Unlisted]) -> BTreeSet<VmId> {
 /// Whether this deployment, or one in progress, renames the VM. The deployment's notes say so.
 pub(super) fn is_renamed(state: &ClusterState, flake: &Flake, vm: &VmId) -> bool {
     flake.rollout.data.renames.values().any(|old| old == vm)
-        || state.is_outgoing(vm) && state.rollouts.handovers.get(vm).is_some_and(|own| own.heir.is_some())
+        || state.is_outgoing(vm)
+            && state.rollouts.handovers.get(vm).is_some_and(|handover| handover.heir.is_some())
 }
 
 impl Resolved {

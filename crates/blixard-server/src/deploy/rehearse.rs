@@ -19,7 +19,8 @@ fn is_changed(state: &ClusterState, new: &VmDefinition) -> bool {
 
 /// A rehearsal finds volumes by their current names, so it would boot such a VM on empty ones.
 fn renames_data(state: &ClusterState, data: &DeployData, id: &VmId, workload: &VmId) -> bool {
-    let mut old_names = data.settings.get(workload).into_iter().flat_map(|own| own.renamed_volumes.values());
+    let mut old_names =
+        data.settings.get(workload).into_iter().flat_map(|settings| settings.renamed_volumes.values());
     data.renames.get(id).is_some_and(|old| state.volumes.contains_key(old))
         || old_names.any(|old| state.volumes_of(id).any(|(name, _)| name == old))
 }

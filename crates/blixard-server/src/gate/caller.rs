@@ -82,12 +82,12 @@ impl Caller {
         let text = format!("{who} is not allowed to do this: it needs the role {role} in tenant {tenant}");
         let denied = Status::permission_denied(text);
         // A name without a tenant is in the default tenant, which is rarely what a user of another one means.
-        let own = self.grants().roles.keys().next();
-        match own.filter(|_| *tenant == TenantName::default() && !self.sees(tenant)) {
-            Some(own) => Err(with_hint(
+        let first_tenant = self.grants().roles.keys().next();
+        match first_tenant.filter(|_| *tenant == TenantName::default() && !self.sees(tenant)) {
+            Some(tenant) => Err(with_hint(
                 denied,
                 &format!(
-                    "for a VM of your tenant, write `{own}/NAME`, and set `blixard.vm.tenant = \"{own}\"` in its flake"
+                    "for a VM of your tenant, write `{tenant}/NAME`, and set `blixard.vm.tenant = \"{tenant}\"` in its flake"
                 ),
             )),
             None => Err(with_hint(denied, ROLE_HINT)),

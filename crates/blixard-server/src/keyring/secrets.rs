@@ -40,13 +40,13 @@ impl Server {
         let names: Vec<Domain> = self.state.read(|state| {
             let declared = state.ingress.policy.certificates.iter();
             declared
-                .filter(|(_, own)| own.secret.as_ref() == Some(id))
+                .filter(|(_, policy)| policy.secret.as_ref() == Some(id))
                 .map(|(name, _)| name.clone())
                 .collect()
         });
         for name in names {
             let current = self.supplied_certificate(&name, id).await.ok();
-            let current = current.as_ref().map(|(own, _)| own.chain());
+            let current = current.as_ref().map(|(certificate, _)| certificate.chain());
             let Err(error) =
                 WebCertificate::parse(&name, value).and_then(|new| new.check(current, self.clock.wall()))
             else {

@@ -148,9 +148,9 @@ impl Issuer {
         }
         let failed = |error: &dyn std::error::Error| before_contact(format!("cannot create a key: {error}"));
         let nonce = Sha256Hash::of(&self.server.entropy.id());
-        let own = key.certificate_key(name, nonce).map_err(|error| failed(&error))?;
+        let private_key = key.certificate_key(name, nonce).map_err(|error| failed(&error))?;
         let account_key = key.acme_account().map_err(|error| failed(&error))?.to_pem();
-        let request = own.request(name).map_err(|error| failed(&error))?;
+        let request = private_key.request(name).map_err(|error| failed(&error))?;
         let chain = self
             .client
             .order(CertificateOrder {
@@ -163,13 +163,14 @@ impl Issuer {
             })
             .await?;
         let current = self.server.state.read(|state| chain_to_match(state, name, acme));
-        let certificate = WebCertificate::parse(name, format!("{chain}\n{}", own.to_pem()).as_bytes())
-            .and_then(|new| new.check(current.as_deref(), self.server.clock.wall()).map(|()| new))
-            .map_err(|error| OrderFailure {
-                reason: format!("cannot use the authority's response: {error}"),
-                has_reached_authority: true,
-                limited_until: None,
-            })?;
+        let certificate =
+            WebCertificate::parse(name, format!("{chain}\n{}", private_key.to_pem()).as_bytes())
+                .and_then(|new| new.check(current.as_deref(), self.server.clock.wall()).map(|()| new))
+                .map_err(|error| OrderFailure {
+                    reason: format!("cannot use the authority's response: {error}"),
+                    has_reached_authority: true,
+                    limited_until: None,
+                })?;
         let (server, chain) = (acme.server.clone(), certificate.chain().to_owned());
         Ok(certificate.issued(Origin::Acme { server, chain, key: key.fingerprint(), nonce }))
     }

@@ -91,11 +91,11 @@ impl UpkeepJob {
         if task == UpkeepTask::Check {
             return Some(check);
         }
-        let vms = used.unretained(now).filter_map(|(vm, own)| {
+        let vms = used.unretained(now).filter_map(|(vm, protected)| {
             let upload = Upload {
                 cluster: state.identity?.cluster,
                 taken: now,
-                keep: own.settings.backup.as_ref()?.keep,
+                keep: protected.settings.backup.as_ref()?.keep,
                 initializes: false,
                 history: History { series: state.backup_series(vm), ..History::default() },
                 limit_kib: used.repository.upload_kib_per_second,

@@ -62,7 +62,7 @@ async fn begin(
     let mut all = backups::list(&mut client, &open, &series).await?;
     let last = server.state.read(|state| state.data.protected.get(vm)?.backups.last);
     order_by_age(&mut all, last, server.clock.wall());
-    let newest = identity.and_then(|own| candidates(&all, own.cluster).first().copied());
+    let newest = identity.and_then(|identity| candidates(&all, identity.cluster).first().copied());
     let newest =
         newest.ok_or_else(|| Status::not_found(format!("the repository {name} has no backup of the VM")))?;
     let (backup, volumes) = backups::describe(&mut client, &open, (vm, name), newest).await?;

@@ -57,8 +57,8 @@ impl AccessService for AccessApi {
         let id = server.request_id(&request.request_id)?;
         let policy =
             Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        for (key, _, own) in policy.backups().all() {
-            let checked = own
+        for (key, _, repository) in policy.backups().all() {
+            let checked = repository
                 .check
                 .schedule
                 .iter()
@@ -66,8 +66,8 @@ impl AccessService for AccessApi {
             checked
                 .map_err(|error| Status::invalid_argument(format!("blixard.cluster.{key}.check.{error}")))?;
         }
-        if let Some(own) = &policy.backup {
-            let checked = DueTimes::check(&own.schedule, server.clock.wall());
+        if let Some(backup) = &policy.backup {
+            let checked = DueTimes::check(&backup.schedule, server.clock.wall());
             checked.map_err(|error| Status::invalid_argument(format!("blixard.cluster.backup.{error}")))?;
         }
         server.linearize().await?;

@@ -77,8 +77,8 @@ impl Server {
             Outcome::Begun { operation, .. } => self.operation(caller, *operation).ok(),
             _ => None,
         };
-        let own = operation.filter(|operation| operation.vm == vm.to_string());
-        own.ok_or_else(|| Status::invalid_argument("the request ID was already used by another call"))
+        let operation = operation.filter(|operation| operation.vm == vm.to_string());
+        operation.ok_or_else(|| Status::invalid_argument("the request ID was already used by another call"))
     }
 
     async fn begin(

@@ -167,8 +167,9 @@ impl ClusterStores {
         }
         let roots = roots.into_iter().map(|RootName(name)| name).collect();
         let stores = self.collect_on(nodes, &CollectStoreRequest { dry_run, roots }, scope).await;
-        let own = self.server.node;
-        let node = self.server.state.read(|state| state.nodes.get(&own).map(|node| node.name.to_string()));
+        let node_id = self.server.node;
+        let node =
+            self.server.state.read(|state| state.nodes.get(&node_id).map(|node| node.name.to_string()));
         Ok(Response::new(CollectGarbageResponse {
             node: node.unwrap_or_default(),
             forgotten,

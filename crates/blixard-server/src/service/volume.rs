@@ -106,11 +106,14 @@ fn next_start_warnings(
 }
 
 fn identities<'a>(state: &'a ClusterState, vm: &'a VmId) -> impl Iterator<Item = Entry> + 'a {
-    let of_volumes = state
-        .images_of(vm)
-        .filter_map(|(name, own)| Some((name, entry::Image::Instance(own.instance.0), own.identity?)));
-    let of_snapshots = state.data.snapshots_of(vm).flat_map(|(snapshot, own)| {
-        own.identities.iter().map(|(name, data)| (name, entry::Image::Snapshot(snapshot.to_string()), *data))
+    let of_volumes = state.images_of(vm).filter_map(|(name, volume)| {
+        Some((name, entry::Image::Instance(volume.instance.0), volume.identity?))
+    });
+    let of_snapshots = state.data.snapshots_of(vm).flat_map(|(snapshot, record)| {
+        record
+            .identities
+            .iter()
+            .map(|(name, data)| (name, entry::Image::Snapshot(snapshot.to_string()), *data))
     });
     of_volumes.chain(of_snapshots).map(|(name, image, data)| Entry {
         vm: vm.to_string(),
@@ -190,7 +193,7 @@ impl VolumeService for VolumeApi {
             };
             let vms: BTreeSet<&VmId> = state.disk_owners().filter(is_listed).collect();
             DataIdentities {
-                cluster: state.identity.map(|own| own.cluster.to_string()).unwrap_or_default(),
+                cluster: state.identity.map(|identity| identity.cluster.to_string()).unwrap_or_default(),
                 entries: vms.into_iter().flat_map(|vm| identities(state, vm)).collect(),
             }
         })))

@@ -96,9 +96,9 @@ impl Digests {
             return Ok(());
         };
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(own) = recent.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
-        let own = own.digest;
-        if own == digest {
+        let Some(entry) = recent.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
+        let local = entry.digest;
+        if local == digest {
             return Ok(());
         }
         if !known.contain(machine_version) {
@@ -106,7 +106,7 @@ impl Digests {
             return Ok(());
         }
         Err(format!(
-            "the state at revision {revision} has digest {own} here but {digest} on the leader; this \
+            "the state at revision {revision} has digest {local} here but {digest} on the leader; this \
              server's memory, disk or binary is faulty; remove it from the cluster and join it again"
         ))
     }

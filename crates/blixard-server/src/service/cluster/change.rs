@@ -116,8 +116,8 @@ impl ClusterApi {
         };
         let others = self.server.state.read(|state| staying(state, self.server.node));
         let others = join_all(others.into_iter().map(ask)).await;
-        let own = self.server.keyring.identity().map(|identity| identity.key);
-        own.into_iter().chain(others.into_iter().flatten()).map(KeyPin::of).collect()
+        let local_key = self.server.keyring.identity().map(|identity| identity.key);
+        local_key.into_iter().chain(others.into_iter().flatten()).map(KeyPin::of).collect()
     }
 
     /// Only a server may create a join token for the `server` role, because servers receive the CA key.
@@ -279,8 +279,10 @@ fn addresses(state: &ClusterState, here: NodeId) -> Vec<NodeAddress> {
 /// The steps that get the VMs with volumes off a lost host.
 fn lost_disk_hint(state: &ClusterState, node: NodeId, now: UnixMillis) -> Option<String> {
     let name = &state.nodes.get(&node).filter(|host| host.presence != Presence::Present)?.name;
-    let vms =
-        state.volumes.iter().filter(|(_, own)| own.values().any(|volume| volume.stored_on() == Some(node)));
+    let vms = state
+        .volumes
+        .iter()
+        .filter(|(_, volumes)| volumes.values().any(|volume| volume.stored_on() == Some(node)));
     let restores: Vec<String> =
         vms.take(3).map(|(id, _)| restore_hint(id, state.backup_age_ms(id, now))).collect();
     let confirm = if state.vms.on(node).is_empty() {

@@ -105,11 +105,11 @@ impl ClusterApi {
     }
 
     /// The status of every Raft member. Queries the other members.
-    async fn members(&self, own: &StatusResponse, digest: bool) -> Vec<MemberStatus> {
+    async fn members(&self, local_status: &StatusResponse, digest: bool) -> Vec<MemberStatus> {
         let raft_status = self.server.log.raft_status();
         let reports = raft_status.members.iter().map(|member| async {
             let answer = if member.node == self.server.node {
-                Ok(own.clone())
+                Ok(local_status.clone())
             } else {
                 self.ask(member.node, digest).await
             };

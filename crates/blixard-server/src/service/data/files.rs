@@ -37,13 +37,19 @@ impl DataApi {
     async fn find_snapshot(&self, vm: &VmId, name: &SnapshotName) -> Result<Found, Status> {
         self.server.linearize().await?;
         self.server.state.read(|state| {
-            let own = state.known_snapshot(vm, name).map_err(refused)?;
-            state.data_host(vm, own.node).map_err(refused)?;
+            let snapshot = state.known_snapshot(vm, name).map_err(refused)?;
+            state.data_host(vm, snapshot.node).map_err(refused)?;
             let (source, end) = (
-                FilesSource::Snapshot(vm.clone(), own.key(name)),
-                End { taken_at_ms: own.taken.0, ..End::default() },
+                FilesSource::Snapshot(vm.clone(), snapshot.key(name)),
+                End { taken_at_ms: snapshot.taken.0, ..End::default() },
             );
-            Ok(Found { source, volumes: own.volumes.clone(), node: own.node, repository: None, end })
+            Ok(Found {
+                source,
+                volumes: snapshot.volumes.clone(),
+                node: snapshot.node,
+                repository: None,
+                end,
+            })
         })
     }
 
@@ -53,10 +59,13 @@ impl DataApi {
         if id.is_empty() {
             reader.check_unambiguous(&all, self.server.clock.wall())?;
         }
-        let own = reader.find(&all, id)?;
-        let volumes = reader.downloads(own).await?.pop().map(|download| download.volumes).unwrap_or_default();
-        let (source, end) =
-            (FilesSource::Backup(own.id.clone()), End { backup: own.id.clone(), taken_at_ms: own.taken.0 });
+        let listed = reader.find(&all, id)?;
+        let volumes =
+            reader.downloads(listed).await?.pop().map(|download| download.volumes).unwrap_or_default();
+        let (source, end) = (
+            FilesSource::Backup(listed.id.clone()),
+            End { backup: listed.id.clone(), taken_at_ms: listed.taken.0 },
+        );
         Ok(Found { source, volumes, node: reader.node, repository: Some(reader.repository), end })
     }
 }

@@ -56,8 +56,8 @@ impl Server {
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.linearize().await?;
         let only_releases = self.state.read(|state| {
-            let has_more = state.volumes_of(&vm).any(|(_, own)| own.stored_on().is_some())
-                || state.vms.get(&vm).is_some_and(|own| own.run.host().is_some());
+            let has_more = state.volumes_of(&vm).any(|(_, volume)| volume.stored_on().is_some())
+                || state.vms.get(&vm).is_some_and(|record| record.run.host().is_some());
             state.target_share_pin(&vm).is_some_and(|host| !has_more || state.data_host(&vm, host).is_err())
         });
         if !only_releases {

@@ -59,8 +59,9 @@ impl OperationPeerService for OperationPeerApi {
         let (node, id) =
             (self.server.calling_member(request.extensions())?, OperationId(request.get_ref().operation));
         let (tenant, repository) = self.server.state.read(|state| {
-            let own = state.data.operation(id).filter(|open| open.end.is_none() && open.node == Some(node));
-            let needed = own.and_then(|open| Some((open.vm.tenant(), open.repository_in_use()?)));
+            let operation =
+                state.data.operation(id).filter(|open| open.end.is_none() && open.node == Some(node));
+            let needed = operation.and_then(|open| Some((open.vm.tenant(), open.repository_in_use()?)));
             let (tenant, name) = needed.ok_or_else(|| {
                 Status::permission_denied(format!("operation {id} needs no repository on this host"))
             })?;

@@ -42,8 +42,8 @@ pub(super) struct Reader {
 /// The repository that a request means.
 pub(super) fn repository_of(state: &ClusterState, vm: &VmId, named: &str) -> Result<RepositoryName, Status> {
     status::require(state, Feature::Operations)?;
-    let own = state.data.protected.get(vm).and_then(|own| own.settings.backup.as_ref());
-    if let Some(name) = parse_optional(named)?.or_else(|| own.map(|backup| backup.to.clone())) {
+    let settings = state.data.protected.get(vm).and_then(|protected| protected.settings.backup.as_ref());
+    if let Some(name) = parse_optional(named)?.or_else(|| settings.map(|backup| backup.to.clone())) {
         return Ok(name);
     }
     let tenant = vm.tenant();
@@ -79,8 +79,9 @@ pub(super) fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<
         return state.data_host(vm, node).map(|_| vec![node]).map_err(refused);
     }
     let is_usable = |node: &NodeId| state.data_host(vm, *node).is_ok();
-    let own = state.volumes_of(vm).map(|(_, volume)| volume.node).find(is_usable);
-    Ok(own.map_or_else(|| hosts().map(|(node, _)| *node).filter(is_usable).collect(), |own| vec![own]))
+    let volume_host = state.volumes_of(vm).map(|(_, volume)| volume.node).find(is_usable);
+    Ok(volume_host
+        .map_or_else(|| hosts().map(|(node, _)| *node).filter(is_usable).collect(), |node| vec![node]))
 }
 
 impl Reader {
@@ -238,10 +239,10 @@ impl DataApi {
             .state
             .read(|state| (state.backup_series(&vm), state.identity, state.has(Feature::DataIdentity)));
         // Until a VM's old name is used again, it still finds the backups that were made under it.
-        if let Some(own) =
+        if let Some(span) =
             series.last_mut().filter(|_| server.state.read(|state| !state.vms.contains_key(&vm)))
         {
-            own.after = UnixMillis(0);
+            span.after = UnixMillis(0);
         }
         let cluster = identity.ok_or_else(|| refused(Rejection::NotInitialised))?.cluster;
         let status = server

@@ -34,7 +34,7 @@ pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events)
     let is_pending = |state: &ClusterState, domain: &Domain| {
         let ingress = &state.ingress;
         ingress.policy.source_of(domain).is_some()
-            && ingress.certificate_of(domain).is_none_or(|(_, own)| own.ended == 0)
+            && ingress.certificate_of(domain).is_none_or(|(_, certificate)| certificate.ended == 0)
     };
     let is_waiting = || server.state.read(|state| domains.iter().any(|domain| is_pending(state, domain)));
     let mut changes = server.state.changes();

@@ -24,8 +24,9 @@ const WARNINGS_MAX: usize = 20;
 
 pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[DeployedVm], events: &Events) {
     let mut changes = server.state.changes();
-    let is_waiting =
-        || server.state.read(|state| vms.iter().any(|own| unchecked_port(state, &own.vm).is_some()));
+    let is_waiting = || {
+        server.state.read(|state| vms.iter().any(|deployed| unchecked_port(state, &deployed.vm).is_some()))
+    };
     let _ = timeout(CHECK_WAIT, async { while is_waiting() && changes.changed().await.is_ok() {} }).await;
     let late = await_routes(server, hosts, vms).await;
     let mut warnings: Vec<_> = server.state.read(|state| {
@@ -36,9 +37,13 @@ pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[De
             )
         });
         let used: BTreeSet<NodeId> =
-            vms.iter().filter_map(|own| state.vms.get(&own.vm)?.run.host()).collect();
+            vms.iter().filter_map(|deployed| state.vms.get(&deployed.vm)?.run.host()).collect();
         let of_memory = used.into_iter().filter_map(|node| memory_warning(state, node));
-        vms.iter().flat_map(|own| guest_warnings(state, &own.vm)).chain(of_hosts).chain(of_memory).collect()
+        vms.iter()
+            .flat_map(|deployed| guest_warnings(state, &deployed.vm))
+            .chain(of_hosts)
+            .chain(of_memory)
+            .collect()
     });
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.split_off(WARNINGS_MAX).len();
@@ -122,8 +127,11 @@ async fn await_routes(server: &Server, hosts: &dyn ConsoleAccess, vms: &[Deploye
 fn expected_routes(state: &ClusterState, vms: &[DeployedVm]) -> MapChange {
     let is_reachable =
         |entry: &MapVm| entry.healthy && !(entry.published.is_empty() && entry.served.is_empty());
-    let entries = vms.iter().filter_map(|own| {
-        Some((state.instance_name(&own.vm).for_host(), Some(MapVm::of(state, &own.vm).filter(is_reachable)?)))
+    let entries = vms.iter().filter_map(|deployed| {
+        Some((
+            state.instance_name(&deployed.vm).for_host(),
+            Some(MapVm::of(state, &deployed.vm).filter(is_reachable)?),
+        ))
     });
     let mut expected = MapChange { vms: entries.collect(), ..MapChange::default() };
     expected.proxy.revision = state.ingress.revision;

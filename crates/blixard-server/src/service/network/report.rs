@@ -35,7 +35,8 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
 
 /// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
 pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<IpAddr>, HostNetworkError>) {
-    let is_recorded = |own: &IpAddr| own.is_ipv4() || server.state.read(|state| state.has(Feature::Lans));
+    let is_recorded =
+        |address: &IpAddr| address.is_ipv4() || server.state.read(|state| state.has(Feature::Lans));
     loop {
         let range =
             server.state.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));

@@ -44,21 +44,22 @@ impl NetworkApi {
         .await;
         let mut all = ListRequestsResponse { positions, ..Default::default() };
         for ((_, name), answer) in hosts.into_iter().zip(answers) {
-            all.positions.extend(answer.iter().map(|own| (name.clone(), own.until_ms)));
-            let (requests, warning) =
-                answer.map_or_else(|reason| (Vec::new(), reason), |own| (own.requests, own.warning));
+            all.positions.extend(answer.iter().map(|response| (name.clone(), response.until_ms)));
+            let (requests, warning) = answer
+                .map_or_else(|reason| (Vec::new(), reason), |response| (response.requests, response.warning));
             all.warnings.extend((!warning.is_empty()).then(|| format!("{name}: {warning}")));
-            for mut own in requests.into_iter().rev() {
-                let vm = format!("{tenant}/{}", own.replica).parse().ok().as_ref().and_then(first_name);
-                (own.node, own.replica) = (name.clone(), vm.map_or(own.replica, |vm| vm.name().to_string()));
-                all.requests.push(own);
+            for mut entry in requests.into_iter().rev() {
+                let vm = format!("{tenant}/{}", entry.replica).parse().ok().as_ref().and_then(first_name);
+                (entry.node, entry.replica) =
+                    (name.clone(), vm.map_or(entry.replica, |vm| vm.name().to_string()));
+                all.requests.push(entry);
             }
         }
         if all.positions.is_empty() {
             let reason = all.warnings.first().map_or("no host has the ingress enabled", String::as_str);
             return Err(Status::failed_precondition(format!("cannot read the requests: {reason}")));
         }
-        all.requests.sort_by_key(|own| own.at_ms);
+        all.requests.sort_by_key(|entry| entry.at_ms);
         all.requests.drain(..all.requests.len().saturating_sub(limit as usize));
         Ok(all)
     }

@@ -198,9 +198,9 @@ async fn hung_dns_order_delays_no_other_domain_and_no_challenge_goes_out_without
         .server
         .state
         .read(|state| state.ingress.certificates.values().map(|record| record.error.clone()).collect());
-    let [None, Some(http), Some(own)] = errors.as_slice() else { panic!("{errors:?}") };
+    let [None, Some(http), Some(supplied)] = errors.as_slice() else { panic!("{errors:?}") };
     assert!(
-        http.starts_with("no ingress host serves port 80") && own.contains("secret set default/pem"),
+        http.starts_with("no ingress host serves port 80") && supplied.contains("secret set default/pem"),
         "{errors:?}"
     );
 }

@@ -70,9 +70,9 @@ fn digest_mismatch_in_supported_version_halts_server() {
     for machine_version in [1, 2] {
         let state_store = supporting(1, 2);
         apply_all(&state_store, &log(1, machine_version)).unwrap();
-        let own = state_store.digests().borrow().unwrap();
-        assert_eq!(own.machine_version, StateMachineVersion(machine_version));
-        state_store.apply(position(6), &check_digests(own)).unwrap();
+        let digest = state_store.digests().borrow().unwrap();
+        assert_eq!(digest.machine_version, StateMachineVersion(machine_version));
+        state_store.apply(position(6), &check_digests(digest)).unwrap();
         let halt = state_store.apply(position(7), &other(machine_version)).unwrap_err();
         assert!(halt.reason.contains("at revision 4"), "{halt}");
     }

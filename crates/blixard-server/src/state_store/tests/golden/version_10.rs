@@ -285,8 +285,8 @@ fn version_10_ingress_matches_golden_digests() {
         "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "identity": {}, "network": { "egress": "none" },
         "ports": { "http": { "port": 80, "domains": ["a.test"] } },
     });
-    let (own, rollout) = Rollout::parse_with_spec(&json).unwrap();
-    let Command::Deploy(mut web) = deploy("web", "web-1", |spec| *spec = own) else { unreachable!() };
+    let (parsed, rollout) = Rollout::parse_with_spec(&json).unwrap();
+    let Command::Deploy(mut web) = deploy("web", "web-1", |spec| *spec = parsed) else { unreachable!() };
     web.rollout.routes.insert("web".parse().unwrap(), rollout.routes);
     let origin =
         Origin::Acme { server: "https://ca.test".to_owned(), chain: "chain".to_owned(), key, nonce: key };

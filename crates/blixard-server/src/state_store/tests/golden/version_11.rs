@@ -29,7 +29,7 @@ fn version_11_log_matches_golden_digests() {
     ];
     let mut log = members();
     log.extend([announce(1), announce(2), flake("a", 2), place("store", 1, 1)]);
-    log.extend((1..).zip(reports).map(|(sequence, own)| report(1, sequence, "store", 1, own)));
+    log.extend((1..).zip(reports).map(|(sequence, news)| report(1, sequence, "store", 1, news)));
     insta::assert_snapshot!(Sha256Hash::of(made_of(log).as_bytes()), @"sha256-Ydd5mulCjv2GuVHgFEOZl3yHr3HeHfqdum9co0jr3RE=");
 }
 
@@ -70,7 +70,7 @@ fn version_11_switch_matches_golden_digests() {
         begun(1),
         running(1, HealthStatus::Healthy),
     ];
-    log.extend((2..).zip(reports).map(|(sequence, own)| report(1, sequence, "app", 1, own)));
+    log.extend((2..).zip(reports).map(|(sequence, news)| report(1, sequence, "app", 1, news)));
     let made = made_of(log);
     assert!(made.lines().rev().take(4).all(|line| line.ends_with("Changed")), "{made}");
     insta::assert_snapshot!(Sha256Hash::of(made.as_bytes()), @"sha256-EODy6gVBD3OW0laVMAP4hEh93lSmdjXYQZVJzZHktsE=");
