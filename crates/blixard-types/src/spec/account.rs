@@ -54,8 +54,8 @@ impl Account {
     /// # Errors
     /// Fails if the user or the group does not exist.
     pub fn numbers(&self, users: &str, groups: &str) -> Result<(u32, u32), NoAccount> {
-        if let Some(own) = OwnNumber::of(self) {
-            return Ok((own.uid(), own.uid()));
+        if let Some(number) = OwnNumber::of(self) {
+            return Ok((number.uid(), number.uid()));
         }
         let number = |what, text, name: &String| {
             number_in(text, name).ok_or_else(|| NoAccount { what, name: name.clone() })
@@ -107,8 +107,8 @@ impl OwnNumber {
     #[must_use]
     pub fn of(account: &Account) -> Option<Self> {
         let number = account.user.strip_prefix(Self::PREFIX)?.strip_prefix('-')?.parse().ok()?;
-        let own = (1..=Self::COUNT).contains(&number).then_some(Self(number))?;
-        (own.account() == *account).then_some(own)
+        let candidate = (1..=Self::COUNT).contains(&number).then_some(Self(number))?;
+        (candidate.account() == *account).then_some(candidate)
     }
 
     /// The account's UID, which is also its GID.
@@ -131,10 +131,10 @@ mod tests {
 
     #[test]
     fn dedicated_account_round_trips_through_name_and_uid() {
-        for own in [OwnNumber::after(0), OwnNumber::after(OwnNumber::COUNT - 1)] {
-            assert_eq!(OwnNumber::of(&own.account()), Some(own));
-            assert_eq!(OwnNumber::of_uid(own.uid()), Some(own));
-            assert_eq!(own.account().numbers("", ""), Ok((own.uid(), own.uid())));
+        for number in [OwnNumber::after(0), OwnNumber::after(OwnNumber::COUNT - 1)] {
+            assert_eq!(OwnNumber::of(&number.account()), Some(number));
+            assert_eq!(OwnNumber::of_uid(number.uid()), Some(number));
+            assert_eq!(number.account().numbers("", ""), Ok((number.uid(), number.uid())));
         }
         assert_eq!(OwnNumber::after(OwnNumber::COUNT - 1).next(), OwnNumber::after(0));
         assert_eq!(OwnNumber::after(0).uid(), 1_878_982_657);

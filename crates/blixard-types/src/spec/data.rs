@@ -129,8 +129,8 @@ impl DataSettings {
     /// Returns the first problem and its key.
     pub fn parse(json: &Value, spec: &Spec) -> Result<Self, SpecError> {
         let written: Written = super::parse::read(&super::place::with_share_volumes(json))?;
-        for (at, (share, own)) in spec.shares.iter().zip(&written.shares).enumerate() {
-            if own.disposable && spec.volume_of(share).is_some() {
+        for (at, (share, keys)) in spec.shares.iter().zip(&written.shares).enumerate() {
+            if keys.disposable && spec.volume_of(share).is_some() {
                 rule_broken(
                     format!("shares[{at}].disposable"),
                     &true,
@@ -138,7 +138,7 @@ impl DataSettings {
                 )?;
             }
         }
-        let disposable = spec.shares.iter().zip(&written.shares).filter(|(_, own)| own.disposable);
+        let disposable = spec.shares.iter().zip(&written.shares).filter(|(_, keys)| keys.disposable);
         let WrittenBackup { start_empty, verify } = written.backup.unwrap_or_default();
         verify.iter().try_for_each(|schedule| schedule.check("backup.verify"))?;
         let mut settings = Self {
@@ -152,11 +152,11 @@ impl DataSettings {
                 && json.pointer("/placement/onPartition").is_none_or(|value| value == "auto"),
             ..Self::default()
         };
-        for (at, (volume, own)) in spec.volumes.iter().zip(written.volumes).enumerate() {
+        for (at, (volume, keys)) in spec.volumes.iter().zip(written.volumes).enumerate() {
             let name =
                 volume.volume_name().filter(|_| matches!(volume.kind, VolumeKind::Local | VolumeKind::Rbd));
-            settings.mount_points.extend(name.clone().zip(own.mount_point));
-            let Some(old) = own.renamed_from else { continue };
+            settings.mount_points.extend(name.clone().zip(keys.mount_point));
+            let Some(old) = keys.renamed_from else { continue };
             let key = format!("volumes[{at}].renamedFrom");
             if name.is_none() {
                 rule_broken(key, &old, "only a volume of the kind `local` or `rbd` can be renamed")?;

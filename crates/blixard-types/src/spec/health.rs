@@ -97,12 +97,12 @@ impl Check {
 
     /// This check for a VM whose address in the cluster network is `own`.
     #[must_use]
-    pub fn at(&self, own: Ipv4Addr) -> Self {
+    pub fn at(&self, guest_ip: Ipv4Addr) -> Self {
         let mut check = self.clone();
         if let (Self::Tcp { address } | Self::Http { address, .. }, Some(port)) =
             (&mut check, self.own_port())
         {
-            *address = format!("{own}:{port}");
+            *address = format!("{guest_ip}:{port}");
         }
         check
     }

@@ -152,17 +152,16 @@ impl HttpRoute {
         self.auth.iter().try_for_each(|auth| auth.validate(&key("auth"), spec))?;
         // The guest may read a path differently than the proxy does, so another route to its port would be a way in.
         let is_guarded = self.auth.is_some() || !self.paths.is_empty() && !route.allow_clients.is_empty();
-        let Some(own) = spec.ports.get(name).filter(|_| is_guarded) else { return Ok(()) };
-        if let Some(number) = own.publish {
+        let Some(guarded) = spec.ports.get(name).filter(|_| is_guarded) else { return Ok(()) };
+        if let Some(number) = guarded.publish {
             return rule_broken(key("publish"), &number, "a published port would bypass `auth`; remove it");
         }
-        let twin = spec
-            .ports
-            .iter()
-            .find(|(other, port)| *other != name && (port.port, port.protocol) == (own.port, own.protocol));
+        let twin = spec.ports.iter().find(|(other, port)| {
+            *other != name && (port.port, port.protocol) == (guarded.port, guarded.protocol)
+        });
         twin.map_or(Ok(()), |(other, _)| {
             let rule = "another name guards this port with `auth` or `allowClients`, and this one would bypass it; remove it";
-            rule_broken(format!("ports.{other}.port"), &own.port, rule)
+            rule_broken(format!("ports.{other}.port"), &guarded.port, rule)
         })
     }
 }
@@ -171,9 +170,9 @@ impl HttpRoute {
 pub(super) fn parse(json: &Value, spec: &Spec) -> Result<HttpRoutes, SpecError> {
     let (mut all, mut seen) = (HttpRoutes::new(), BTreeSet::new());
     for (name, port) in json.get("ports").and_then(Value::as_object).into_iter().flatten() {
-        let (route, own): (Route, HttpRoute) =
+        let (route, http): (Route, HttpRoute) =
             (read(name, port, &Route::KEYS)?, read(name, port, &HttpRoute::KEYS)?);
-        for (domain, path, is_redirect) in own.locations(&route) {
+        for (domain, path, is_redirect) in http.locations(&route) {
             let key = format!("ports.{name}.{}", if is_redirect { "redirectFrom" } else { "domains" });
             let location = format!("{domain}{path}");
             if seen.len() == DOMAINS_MAX {
@@ -186,17 +185,17 @@ pub(super) fn parse(json: &Value, spec: &Spec) -> Result<HttpRoutes, SpecError> 
                 duplicate(key, &location)?;
             }
         }
-        if own != HttpRoute::default() {
-            own.validate(name, &route, spec)?;
-            all.insert(name.clone(), own);
+        if http != HttpRoute::default() {
+            http.validate(name, &route, spec)?;
+            all.insert(name.clone(), http);
         }
     }
     Ok(all)
 }
 
 fn read<T: serde::de::DeserializeOwned>(name: &str, port: &Value, keys: &[&str]) -> Result<T, SpecError> {
-    let own: Value = keys.iter().filter_map(|key| Some((*key, port.get(key)?.clone()))).collect();
-    serde_path_to_error::deserialize(own).map_err(|error| SpecError {
+    let selected: Value = keys.iter().filter_map(|key| Some((*key, port.get(key)?.clone()))).collect();
+    serde_path_to_error::deserialize(selected).map_err(|error| SpecError {
         key: format!("ports.{name}.{}", error.path()),
         problem: SpecProblem::Shape(error.into_inner().to_string()),
     })
@@ -204,10 +203,10 @@ fn read<T: serde::de::DeserializeOwned>(name: &str, port: &Value, keys: &[&str])
 
 /// Adds the settings to the JSON schema of [`Spec`].
 pub(super) fn extend_schema(root: &mut Value) {
-    let own = schemars::schema_for!(HttpRoute).to_value();
+    let http_schema = schemars::schema_for!(HttpRoute).to_value();
     for (from, to) in [("properties", "/$defs/Port/properties"), ("$defs", "/$defs")] {
         if let Some(object) = root.pointer_mut(to).and_then(Value::as_object_mut) {
-            object.extend(own.get(from).and_then(Value::as_object).cloned().unwrap_or_default());
+            object.extend(http_schema.get(from).and_then(Value::as_object).cloned().unwrap_or_default());
         }
     }
 }

@@ -193,7 +193,7 @@ impl Spec {
 
     /// The VM's own taps and macvtaps.
     pub fn host_interfaces(&self) -> impl Iterator<Item = &super::Interface> {
-        self.interfaces.iter().filter(|own| own.kind != InterfaceKind::User)
+        self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User)
     }
 
     /// Whether Blixard puts the VM on one of its host's LANs.
@@ -261,7 +261,9 @@ impl Spec {
         };
         let rule = if self.identity.is_none() {
             "this needs the identity disk: set `blixard.vm.identity.enable = true`"
-        } else if self.host_interfaces().any(|own| OWN_LINKS.iter().any(|prefix| own.id.starts_with(prefix)))
+        } else if self
+            .host_interfaces()
+            .any(|interface| OWN_LINKS.iter().any(|prefix| interface.id.starts_with(prefix)))
         {
             "the `id` of an interface must not begin with `guest0`, `outer`, `lan-` or `bx`"
         } else {
@@ -326,9 +328,9 @@ mod tests {
     #[test]
     fn only_port_check_takes_own_address() {
         let tcp = |address: &str| Check::Tcp { address: address.to_owned() };
-        let own = "10.213.0.2".parse().unwrap();
-        assert_eq!(tcp(":80").at(own), tcp("10.213.0.2:80"));
-        assert_eq!(tcp("[::1]:80").at(own), tcp("[::1]:80"));
+        let guest_ip = "10.213.0.2".parse().unwrap();
+        assert_eq!(tcp(":80").at(guest_ip), tcp("10.213.0.2:80"));
+        assert_eq!(tcp("[::1]:80").at(guest_ip), tcp("[::1]:80"));
     }
 
     #[test]

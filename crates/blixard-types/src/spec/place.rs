@@ -30,13 +30,13 @@ impl Spec {
     /// The volume of a share that holds state.
     #[must_use]
     pub fn volume_of(&self, share: &Share) -> Option<&Volume> {
-        self.volumes.iter().find(|own| own.image.strip_suffix('/') == Some(&share.source))
+        self.volumes.iter().find(|volume| volume.image.strip_suffix('/') == Some(&share.source))
     }
 
     /// The paths of the host that the VM's local volumes use in place.
     pub fn places(&self) -> impl Iterator<Item = &str> {
         self.volumes_of(VolumeKind::Local)
-            .map(|(_, own)| own.image.as_str())
+            .map(|(_, volume)| volume.image.as_str())
             .filter(|image| is_in_place(image))
     }
 
@@ -49,7 +49,8 @@ impl Spec {
     }
 
     pub(super) fn check_directories(&self) -> Result<(), SpecError> {
-        for (at, volume) in self.volumes.iter().enumerate().filter(|(_, own)| is_directory(&own.image)) {
+        for (at, volume) in self.volumes.iter().enumerate().filter(|(_, volume)| is_directory(&volume.image))
+        {
             match self.shares.iter().enumerate().find(|(_, share)| self.volume_of(share) == Some(volume)) {
                 None => {
                     rule_broken(
@@ -83,7 +84,7 @@ pub(super) fn with_share_volumes(json: &Value) -> Value {
         if (!is_in_place(source) || share.get("state") == Some(&Value::Bool(true)))
             && let Some(Value::Array(volumes)) =
                 with.as_object_mut().map(|keys| keys.entry("volumes").or_insert(json!([])))
-            && volumes.iter().all(|own| own.get("image") != Some(&image))
+            && volumes.iter().all(|volume| volume.get("image") != Some(&image))
         {
             // A directory has no size, so it counts as the smallest volume.
             volumes.push(json!({

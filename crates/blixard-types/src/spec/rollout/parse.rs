@@ -136,7 +136,7 @@ impl Rollout {
         let written =
             keys.get_mut("ports").and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
         for port in written.filter_map(Value::as_object_mut) {
-            port.retain(|key, _| !Route::KEYS.iter().chain(&HttpRoute::KEYS).any(|own| own == key));
+            port.retain(|key, _| !Route::KEYS.iter().chain(&HttpRoute::KEYS).any(|known| known == key));
         }
         let route = |WrittenPort { domains, allow_clients, prefer_local, .. }| Route {
             domains,
