@@ -113,8 +113,8 @@ impl Ceph {
         arguments: &[&str],
     ) -> Result<Option<Vec<u8>>, CopyError> {
         let pool = (program.name != CEPH.name).then(|| format!("--pool={}", self.access.pool));
-        let own = arguments.iter().map(|&argument| argument.to_owned());
-        let argv = [self.programs.find(program)?].into_iter().chain(pool).chain(own).collect();
+        let rest = arguments.iter().map(|&argument| argument.to_owned());
+        let argv = [self.programs.find(program)?].into_iter().chain(pool).chain(rest).collect();
         let (mut command, mut last) = (self.command(argv, Access::default()), String::new());
         command.limits.time_ms = if arguments.first() == Some(&"rm") { u64::MAX } else { TIME_LIMIT_MS };
         let ended = self.programs.run(program, command, &[], |line| line.clone_into(&mut last)).await;
@@ -195,8 +195,8 @@ impl Ceph {
         progress: impl Fn(u64) + Send,
     ) -> Result<(), CopyError> {
         let fixed = ["convert", "-p", "-t", "writeback", "-f", "raw", "-O", "raw"];
-        let own = fixed.iter().chain(arguments).map(|&argument| argument.to_owned());
-        let argv = [self.programs.find(qemu::IMG)?].into_iter().chain(own).collect();
+        let rest = fixed.iter().chain(arguments).map(|&argument| argument.to_owned());
+        let argv = [self.programs.find(qemu::IMG)?].into_iter().chain(rest).collect();
         qemu::run(&self.programs, qemu::IMG, self.command(argv, qemu::access(dir)), progress).await
     }
 }

@@ -181,7 +181,7 @@ impl DiskCopies {
             self.volumes.claim(&job.vm, name, &volume.image, Purpose::Use).await?;
         }
         let files = job.order.volumes.keys().map(crate::import::import_name);
-        for file in files.filter(|file| job.order.volumes.values().all(|own| own.image != *file)) {
+        for file in files.filter(|file| job.order.volumes.values().all(|ordered| ordered.image != *file)) {
             let path = format!("{}/{file}", self.guest(&job.vm).directory);
             if tokio::fs::symlink_metadata(&path).await.is_ok() {
                 return Err(CopyError::PendingImport { path });
@@ -211,8 +211,11 @@ impl DiskCopies {
             }
             Some(Step::CopyExport(Export { vm, key, snapshot })) => {
                 let work = || self.dir_of(vm).join("work").join(key.to_string());
-                self.copy_images(&job, snapshot.as_ref().map_or_else(work, |own| self.snapshot_dir(vm, own)))
-                    .await?;
+                self.copy_images(
+                    &job,
+                    snapshot.as_ref().map_or_else(work, |name| self.snapshot_dir(vm, name)),
+                )
+                .await?;
             }
             Some(Step::Download(id)) => return self.download(&job, id).await,
             Some(Step::Undo(snapshot)) => return self.undo_restore(&job, snapshot).await,

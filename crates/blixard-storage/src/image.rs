@@ -31,7 +31,7 @@ pub(crate) struct Owner {
     pub(crate) user: u32,
     pub(crate) group: u32,
     /// Set if the disk image belongs to an account that is dedicated to one VM.
-    pub(crate) own: Option<OwnNumber>,
+    pub(crate) own_number: Option<OwnNumber>,
 }
 
 /// A VM's state directory.
@@ -96,7 +96,7 @@ impl VmDir {
     /// Opens the image's parent directory, if it exists, and returns it with the file name.
     fn place<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
         if Backing::decode(image).is_in_place() {
-            return self.around(image).map(|(own, name)| (Some(own.dir), name));
+            return self.around(image).map(|(parent, name)| (Some(parent.dir), name));
         }
         let (dirs, name) = image.rsplit_once('/').unwrap_or(("", image));
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');

@@ -181,7 +181,7 @@ impl Work {
         images
             .iter()
             .filter(|volume| volume.backing().is_directory())
-            .try_for_each(|own| self.vm_dir.remove(&import_name(&own.name)))
+            .try_for_each(|volume| self.vm_dir.remove(&import_name(&volume.name)))
     }
 
     /// Makes one imported disk the image of its volume. The rename is the last step, so that the next start repeats an

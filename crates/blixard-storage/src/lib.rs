@@ -103,7 +103,11 @@ impl DiskVolumes {
     fn inventory(&self) -> Vec<FoundVolume> {
         let found = |(volume, image): (VolumeId, Image)| {
             let register = Register::read(&self.state_dir, &volume.vm).ok();
-            FoundVolume { identity: register.and_then(|own| own.identity(&volume.name)), volume, image }
+            FoundVolume {
+                identity: register.and_then(|register| register.identity(&volume.name)),
+                volume,
+                image,
+            }
         };
         self.local_volumes().into_iter().filter(|(_, image)| image.size_mib > 0).map(found).collect()
     }
@@ -454,5 +458,5 @@ fn ids(account: &Account) -> Result<Owner, VolumeError> {
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
     let (user, group) = account.numbers(&users, &groups)?;
-    Ok(Owner { user, group, own: OwnNumber::of(account) })
+    Ok(Owner { user, group, own_number: OwnNumber::of(account) })
 }

@@ -307,7 +307,7 @@ impl NewBackup<'_> {
             return Ok(format!("reused:{}", self.reused.len()));
         }
         let others = names(self.dir)?.len().saturating_sub(self.shares.len()) as u64;
-        Ok(format!("files:{}", self.shares.iter().map(|own| own.files).sum::<u64>() + others))
+        Ok(format!("files:{}", self.shares.iter().map(|share| share.files).sum::<u64>() + others))
     }
 
     /// Whether restic has stored every file, and has read exactly those that are no placeholders.

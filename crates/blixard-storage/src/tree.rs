@@ -123,8 +123,8 @@ pub(crate) trait Tree {
             [(path.rsplit('/').next().unwrap_or_default().into(), node)].into()
         };
         listed.into_iter().try_for_each(|(name, node)| {
-            let own @ Status { mode, owner: [uid, gid], size, modified_s } = self.status(&node)?;
-            let link = if own.kind().is_symlink() { self.target(&node)? } else { Vec::new() };
+            let status @ Status { mode, owner: [uid, gid], size, modified_s } = self.status(&node)?;
+            let link = if status.kind().is_symlink() { self.target(&node)? } else { Vec::new() };
             let [name, link] = [name, link].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
             let [mode, uid, gid] = [mode, uid, gid].map(|number| u32::try_from(number).unwrap_or_default());
             sink(FilesPart::Entry(FileEntry {
@@ -206,17 +206,19 @@ impl Tree for Directory {
     type Node = PathBuf;
 
     fn status(&self, path: &PathBuf) -> io::Result<Status> {
-        let own = path.symlink_metadata()?;
+        let metadata = path.symlink_metadata()?;
         Ok(Status {
-            mode: own.mode().into(),
-            owner: [own.uid(), own.gid()].map(u64::from),
-            size: own.len(),
-            modified_s: own.mtime(),
+            mode: metadata.mode().into(),
+            owner: [metadata.uid(), metadata.gid()].map(u64::from),
+            size: metadata.len(),
+            modified_s: metadata.mtime(),
         })
     }
 
     fn children(&self, path: &PathBuf) -> io::Result<BTreeMap<Vec<u8>, PathBuf>> {
-        fs::read_dir(path)?.map(|entry| entry.map(|own| (own.file_name().into_vec(), own.path()))).collect()
+        fs::read_dir(path)?
+            .map(|entry| entry.map(|entry| (entry.file_name().into_vec(), entry.path())))
+            .collect()
     }
 
     fn target(&self, path: &PathBuf) -> io::Result<Vec<u8>> {

@@ -252,15 +252,15 @@ async fn shared_file_is_chowned_to_per_vm_account() {
     let origin = ImageOrigin::Shared { path: media.to_str().unwrap().to_owned() };
     let wanted =
         || vec![VolumeImage { origin: origin.clone(), ..local("disks/data.img", Creation::Reserved) }];
-    let (own, owner) = (OwnNumber::after(6), |path: &Path| path.metadata().unwrap().uid());
+    let (number, owner) = (OwnNumber::after(6), |path: &Path| path.metadata().unwrap().uid());
     let named = Account { user: "daemon".to_owned(), group: "daemon".to_owned() };
     scene.volumes.prepare(scene.vm.clone(), Some(named), wanted()).await.unwrap();
     assert_eq!(owner(&media), 0, "the operator sets the owner for a named account");
-    scene.volumes.prepare(scene.vm.clone(), Some(own.account()), wanted()).await.unwrap();
-    assert_eq!(owner(&media), own.uid());
+    scene.volumes.prepare(scene.vm.clone(), Some(number.account()), wanted()).await.unwrap();
+    assert_eq!(owner(&media), number.uid());
     fs::set_permissions(&media, fs::Permissions::from_mode(0o666)).unwrap();
-    scene.volumes.prepare(scene.vm.clone(), Some(own.next().account()), wanted()).await.unwrap();
-    assert_eq!(owner(&media), own.uid(), "a world-writable file keeps its owner");
+    scene.volumes.prepare(scene.vm.clone(), Some(number.next().account()), wanted()).await.unwrap();
+    assert_eq!(owner(&media), number.uid(), "a world-writable file keeps its owner");
 }
 
 fn formatted(fs_type: FileSystem) -> VolumeImage {

@@ -30,12 +30,12 @@ impl Ceph {
     }
 
     /// Fails if the list has a later epoch than `own`.
-    async fn clients(&self, image: &str, own: Option<Epoch>) -> Result<Vec<Client>, CopyError> {
+    async fn clients(&self, image: &str, local_epoch: Option<Epoch>) -> Result<Vec<Client>, CopyError> {
         let listed = self.run(image, RADOS, &["listomapkeys", &list_of(image)]).await?;
         let client =
             |key: &str| Some(Client { key: key.to_owned(), epoch: key.split(' ').next()?.parse().ok()? });
         let clients: Vec<Client> = String::from_utf8_lossy(&listed).lines().filter_map(client).collect();
-        match clients.iter().find(|client| own.is_some_and(|own| client.epoch > own.0)) {
+        match clients.iter().find(|client| local_epoch.is_some_and(|epoch| client.epoch > epoch.0)) {
             Some(later) => {
                 Err(unusable(image, format!("the VM has used it in the later epoch {}", later.epoch)))
             }
@@ -47,12 +47,12 @@ impl Ceph {
     pub(super) async fn block_clients(
         &self,
         image: &str,
-        own: Option<Epoch>,
+        local_epoch: Option<Epoch>,
     ) -> Result<Vec<String>, CopyError> {
-        let announced = own.map_or(0, |epoch| epoch.0).to_string();
+        let announced = local_epoch.map_or(0, |epoch| epoch.0).to_string();
         self.add_key(image, &announced).await?;
         let keys: Vec<String> =
-            self.clients(image, own).await?.into_iter().map(|client| client.key).collect();
+            self.clients(image, local_epoch).await?.into_iter().map(|client| client.key).collect();
         for (_, address) in keys.iter().filter_map(|key| key.split_once(' ')) {
             self.run(image, CEPH, &["osd", "blocklist", "add", address, BLOCKED_SECONDS]).await?;
         }
@@ -63,7 +63,7 @@ impl Ceph {
     pub(super) async fn record_client(
         &self,
         image: &str,
-        own: Epoch,
+        epoch: Epoch,
         blocked: &[String],
     ) -> Result<(), CopyError> {
         #[derive(Deserialize)]
@@ -84,12 +84,12 @@ impl Ceph {
             return Err(unusable(image, "Ceph does not list its client"));
         }
         for Watcher { address } in new {
-            self.add_key(image, &format!("{} {address}", own.0)).await?;
+            self.add_key(image, &format!("{} {address}", epoch.0)).await?;
         }
         let list = list_of(image);
         let removals: Vec<_> = blocked.iter().map(|key| ["rmomapkey", &list, key]).collect();
         let removals: Vec<_> = removals.iter().map(|arguments| self.run(image, RADOS, arguments)).collect();
-        tokio::try_join!(self.clients(image, Some(own)), try_join_all(removals)).map(drop)
+        tokio::try_join!(self.clients(image, Some(epoch)), try_join_all(removals)).map(drop)
     }
 
     pub(super) async fn forget_clients(&self, image: &str) -> Result<(), CopyError> {

@@ -108,7 +108,7 @@ impl DiskCopies {
             .filter(|last| last.url == url)
             .and_then(|last| {
                 let id = &last.result.as_ref()?.uploaded.as_ref()?.id;
-                Some((listed.iter().find(|own| own.has_had_id(id))?.id.clone(), last))
+                Some((listed.iter().find(|backup| backup.has_had_id(id))?.id.clone(), last))
             })
             .unzip();
         let scanned =
@@ -177,13 +177,13 @@ impl DiskCopies {
             .ok_or_else(|| failed("read", &work.join(RECORD))(io::ErrorKind::InvalidData.into()))?;
         if record.result.is_none() {
             let mut shares = Vec::new();
-            for (name, own) in &record.manifest.shares {
+            for (name, share) in &record.manifest.shares {
                 let from = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
                 shares.push(MountedShare {
                     from,
                     name: files_in(Path::new(""), name),
-                    files: own.files,
-                    excluded: &own.devices,
+                    files: share.files,
+                    excluded: &share.devices,
                 });
             }
             let earlier = record.manifest.volumes.values().flat_map(|chain| chain.files.iter().rev().skip(1));

@@ -273,8 +273,8 @@ pub(super) async fn in_steps(
     for pair in pairs {
         let mut offset = 0;
         while offset < pair.size {
-            let own = Arc::clone(pair);
-            offset = blocking(move || step(&own, offset)).await?;
+            let pair = Arc::clone(pair);
+            offset = blocking(move || step(&pair, offset)).await?;
             progress(done + offset, total);
         }
         done += pair.size;

@@ -61,7 +61,7 @@ impl<F: ReadAt> ReadAt for Stack<F> {
                 .ok_or_else(|| io::Error::other("its file system is larger than the volume"))?;
             let following = sources.iter().skip(within / BLOCK).zip((0..).step_by(BLOCK));
             let adjacent = following
-                .take_while(|(own, skipped)| **own == first.map(|(layer, at)| (layer, at + skipped)))
+                .take_while(|(source, skipped)| **source == first.map(|(layer, at)| (layer, at + skipped)))
                 .count();
             let part =
                 bytes.split_off_mut(..bytes.len().min(adjacent * BLOCK - within % BLOCK)).unwrap_or_default();
@@ -172,7 +172,7 @@ impl VolumeFiles for DiskCopies {
             if query.is_share {
                 return self.read_share(query, repository, sink).await;
             }
-            let (own, other) = UnixStream::pair().map_err(unreadable(&query))?;
+            let (server_end, other) = UnixStream::pair().map_err(unreadable(&query))?;
             // Not an argument, which every user of the host could read.
             let path = [("BLIXARD_PATH_FILE", query.path.clone().into())];
             let argv =
@@ -183,7 +183,8 @@ impl VolumeFiles for DiskCopies {
             let reader = self.programs.run(READER, command, &path, |line| {
                 line.trim_start_matches("blixardd: error: ").clone_into(&mut reason);
             });
-            let (served, ended) = tokio::join!(self.serve_image(&query, repository, own, sink), reader);
+            let (served, ended) =
+                tokio::join!(self.serve_image(&query, repository, server_end, sink), reader);
             match served.and(ended)? {
                 (0, _) => Ok(()),
                 _ => Err(CopyError::Files { volume: query.volume, reason }),

@@ -186,13 +186,13 @@ impl DiskCopies {
             (self.root(), self.work_dir(job), job.order.volumes.clone(), vm.clone());
         volumes.retain(|name, _| !job.order.rbd.contains_key(name));
         let kept = kept.map(|kept| (self.snapshot_dir(vm, &kept.snapshot), kept.clone()));
-        for (name, own) in &volumes {
+        for (name, volume) in &volumes {
             let dir =
                 kept.as_ref().filter(|(_, kept)| kept.volumes.contains(name)).map(|(dir, _)| dir.as_path());
-            if own.backing().is_directory() {
-                self.install_share(job, vm, (name, own), dir).await?;
+            if volume.backing().is_directory() {
+                self.install_share(job, vm, (name, volume), dir).await?;
             } else {
-                self.claim_image(job, vm, (name, own), dir).await?;
+                self.claim_image(job, vm, (name, volume), dir).await?;
             }
         }
         let names: Vec<VolumeName> = volumes.keys().cloned().collect();

@@ -217,11 +217,13 @@ impl DiskCopies {
         }
         let broken = failed("snapshot a share for", &self.root());
         let (mut socket, other) = UnixStream::pair().map_err(&broken)?;
-        let other =
-            other.into_std().and_then(|own| own.set_nonblocking(false).map(|()| own)).map_err(&broken)?;
+        let other = other
+            .into_std()
+            .and_then(|stream| stream.set_nonblocking(false).map(|()| stream))
+            .map_err(&broken)?;
         let mut words = vec!["freeze"];
-        for (_, own) in &pending {
-            words.extend([&own.mount, &own.subvolume, &own.id].map(String::as_str));
+        for (_, frozen) in &pending {
+            words.extend([&frozen.mount, &frozen.subvolume, &frozen.id].map(String::as_str));
         }
         let control = async {
             socket.read_u8().await.map_err(&broken)?;
@@ -235,8 +237,9 @@ impl DiskCopies {
             tokio::join!(self.volumes.script.with_input(&words, Some(other.into())), control);
         let window: Vec<i64> = times?.iter().filter_map(|line| line.parse().ok()).collect();
         sealed?;
-        pending.into_iter().try_for_each(|(record, own)| {
-            write_json(&record, &Frozen { window: window.clone(), ..own }).map_err(failed("write", &record))
+        pending.into_iter().try_for_each(|(record, frozen)| {
+            write_json(&record, &Frozen { window: window.clone(), ..frozen })
+                .map_err(failed("write", &record))
         })
     }
 
@@ -254,7 +257,7 @@ impl DiskCopies {
         }
         let missing = || CopyError::Missing { volume: name.clone(), path: dir.display().to_string() };
         Some(Opened { path: files_in(dir, name), mount: None })
-            .filter(|own| own.path.exists())
+            .filter(|opened| opened.path.exists())
             .ok_or_else(missing)
     }
 
@@ -313,7 +316,7 @@ impl DiskCopies {
         &self,
         job: &Job,
         vm: &VmId,
-        (name, own): (&VolumeName, &Image),
+        (name, share): (&VolumeName, &Image),
         kept: Option<&Path>,
     ) -> Result<(), CopyError> {
         let (work, script) = (self.work_dir(job), &self.volumes.script);
@@ -321,13 +324,13 @@ impl DiskCopies {
         if is_done.exists() {
             return Ok(());
         }
-        let live = self.volumes.share_path(vm, name, &own.image, own.instance);
+        let live = self.volumes.share_path(vm, name, &share.image, share.instance);
         let home = make_home(&self.volumes.state_dir, vm)?;
-        let claimed = if own.backing().is_in_place() {
+        let claimed = if share.backing().is_in_place() {
             if *vm != job.vm {
-                return Err(refused(&own.image, "it belongs to another VM").into());
+                return Err(refused(&share.image, "it belongs to another VM").into());
             }
-            self.volumes.claim(vm, name, &own.image, Purpose::Restore { had_data: kept.is_some() }).await?
+            self.volumes.claim(vm, name, &share.image, Purpose::Restore { had_data: kept.is_some() }).await?
         } else {
             let is_recognized =
                 live.exists() && !Register::read(&self.volumes.state_dir, vm)?.is_replaced(name, &live);
@@ -339,7 +342,7 @@ impl DiskCopies {
                 write_json(&lost_marker(dir, name), &()).map_err(failed("write to", dir))?;
             }
         }
-        if !own.backing().is_in_place() && !live.exists() {
+        if !share.backing().is_in_place() && !live.exists() {
             script.on_path("create", &live).await?;
         }
         let layout = script.layout(&live).await?;

@@ -311,6 +311,6 @@ async fn inventory_has_the_identity_of_a_restored_volume() {
     let mut job = install();
     job.order.identities.insert(VOLUMES[0].parse().unwrap(), "2a".parse().unwrap());
     disk.copies.run(job).await.unwrap();
-    let found: Vec<_> = disk.copies.inventory().await.iter().map(|own| own.identity).collect();
+    let found: Vec<_> = disk.copies.inventory().await.iter().map(|volume| volume.identity).collect();
     assert_eq!(found, ["2a".parse().ok(), None]);
 }

@@ -61,10 +61,10 @@ impl VmDir {
 /// accessed through group membership instead. A file is not taken from a VM that may be running, because its hypervisor
 /// could not reopen it.
 fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -> Result<(), Error> {
-    let Some(own) = owner.and_then(|owner| owner.own) else { return Ok(()) };
+    let Some(number) = owner.and_then(|owner| owner.own_number) else { return Ok(()) };
     let found = metadata(path)?;
     let open_to_all = |access: u32| found.mode() & access == access;
-    if !found.is_file() || open_to_all(0o006) || found.uid() == own.uid() {
+    if !found.is_file() || open_to_all(0o006) || found.uid() == number.uid() {
         return Ok(());
     }
     if OwnNumber::of_uid(found.uid()).is_some_and(may_run) {
@@ -81,7 +81,7 @@ fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -
         Errno::LOOP => Error::other("the path is a symlink; list its target in `shared_volumes`"),
         error => error.into(),
     })?;
-    fchown(&file, Some(Uid::from_raw(own.uid())), None).map_err(|error| chown_error(path, error))
+    fchown(&file, Some(Uid::from_raw(number.uid())), None).map_err(|error| chown_error(path, error))
 }
 
 /// Explains a failure to chown a shared volume's file. A file that was created after the daemon started is read-only to
@@ -125,7 +125,7 @@ mod tests {
         let uid = || file.metadata().unwrap().uid();
         let (first, second) = (OwnNumber::after(6), OwnNumber::after(7));
         let lend = |path: &Path, to: OwnNumber, runs: bool| {
-            let owner = Owner { user: to.uid(), group: to.uid(), own: Some(to) };
+            let owner = Owner { user: to.uid(), group: to.uid(), own_number: Some(to) };
             lend(path.to_str().unwrap(), Some(owner), |_| runs).map_err(|error| error.to_string())
         };
         set_permissions(&file, Permissions::from_mode(0o600)).unwrap();

@@ -178,12 +178,12 @@ async fn check(session: &ResticSession<'_>, part: u32, parts: u32) -> Result<(),
 
 /// Applies `keep` to each named series.
 pub(super) async fn expire(session: &ResticSession<'_>, all: &[(String, &Upload)]) -> Result<(), CopyError> {
-    let Some((_, upload)) = all.iter().find(|(_, own)| own.keep.rules().next().is_some()) else {
+    let Some((_, upload)) = all.iter().find(|(_, upload)| upload.keep.rules().next().is_some()) else {
         return Ok(());
     };
     let mut ids = Vec::new();
-    for (host, own) in all {
-        ids.extend(expired(session, host, own).await?);
+    for (host, upload) in all {
+        ids.extend(expired(session, host, upload).await?);
     }
     for some in ids.chunks(500) {
         let mut call = Call::of(&["forget", "--quiet", "--"]);
@@ -216,7 +216,8 @@ async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Re
         let mut groups = apply_rules(session, host, upload, grouping, 0).await?;
         // An incomplete backup may have taken the place of a good one, so the others wait for the next round.
         let listed = groups.iter().flat_map(Group::all);
-        let incomplete: Vec<_> = listed.filter(|own| own.is_incomplete()).map(|own| own.id.clone()).collect();
+        let incomplete: Vec<_> =
+            listed.filter(|backup| backup.is_incomplete()).map(|backup| backup.id.clone()).collect();
         if !incomplete.is_empty() {
             return Ok(incomplete);
         }
@@ -229,8 +230,11 @@ async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Re
         if future > 0 {
             groups = apply_rules(session, host, upload, grouping, future as u64).await?;
         }
-        expired =
-            groups.iter().flat_map(|group| group.remove.iter().flatten()).map(|own| own.id.clone()).collect();
+        expired = groups
+            .iter()
+            .flat_map(|group| group.remove.iter().flatten())
+            .map(|backup| backup.id.clone())
+            .collect();
         all = backups_of(
             groups.into_iter().flat_map(|group| [group.keep, group.remove]).flatten().flatten().collect(),
         );
@@ -240,7 +244,7 @@ async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Re
     }
     Ok(backups::removable(&all, series, upload.taken, |backup| expired.contains(&backup.id))
         .into_iter()
-        .map(|own| own.id.clone())
+        .map(|backup| backup.id.clone())
         .collect())
 }
 

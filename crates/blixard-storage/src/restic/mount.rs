@@ -98,9 +98,9 @@ pub(crate) struct Connection(UnixDatagram);
 impl Connection {
     /// Also returns the socket for [`Restic::mount`].
     pub(crate) fn new() -> io::Result<(Self, OwnedFd)> {
-        let (own, other) =
+        let (local_end, other) =
             rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-        Ok((Self(own.into()), other))
+        Ok((Self(local_end.into()), other))
     }
 
     fn call(&self, opcode: u32, node: [u8; 8], body: &[u8]) -> io::Result<Vec<u8>> {

@@ -118,11 +118,11 @@ impl Attempt<'_> {
     async fn plan(&self) -> Result<Vec<Volume>, CopyError> {
         let Self { copies, job, .. } = *self;
         let (guest, mut volumes) = (copies.guest(&job.vm), Vec::new());
-        for (name, own) in &job.order.volumes {
+        for (name, ordered) in &job.order.volumes {
             let (image, size_bytes) = match (self.attached, job.order.rbd.get(name)) {
-                (None, _) => sized(file::open(&copies.work_dir(job), name)?, &own.image)?,
+                (None, _) => sized(file::open(&copies.work_dir(job), name)?, &ordered.image)?,
                 (Some(_), None) => {
-                    sized(open_image(&copies.volumes.state_dir, &job.vm, name, own)?, &own.image)?
+                    sized(open_image(&copies.volumes.state_dir, &job.vm, name, ordered)?, &ordered.image)?
                 }
                 (Some(_), Some(image)) => (None, copies.rbd_size(image).await?),
             };
@@ -134,13 +134,13 @@ impl Attempt<'_> {
                 .get(name)
                 .filter(|last| last.room_bytes().is_some() && last.size_bytes <= size_bytes);
             let (files, checksum) = last.map(|last| (last.files.clone(), last.checksum)).unwrap_or_default();
-            let path = if image.is_some() { own.image.clone() } else { rbd::disk_of(name) };
+            let path = if image.is_some() { ordered.image.clone() } else { rbd::disk_of(name) };
             let disk =
                 self.attached.is_some_and(|all| all.contains(name)).then(|| (path, SCAN_MARK.to_owned()));
-            let chain = Chain { image: own.image.clone(), size_bytes, files, checksum };
+            let chain = Chain { image: ordered.image.clone(), size_bytes, files, checksum };
             volumes.push(Volume { name: name.clone(), chain, image, disk, changed_bytes: 0 });
         }
-        let images: Vec<String> = volumes.iter().filter_map(|own| Some(own.disk.clone()?.0)).collect();
+        let images: Vec<String> = volumes.iter().filter_map(|volume| Some(volume.disk.clone()?.0)).collect();
         if !images.is_empty() {
             copies.mirrors.mark(guest.clone(), images, SCAN_MARK.to_owned(), self.mark.clone()).await?;
         }
@@ -163,7 +163,9 @@ impl Attempt<'_> {
         let (mut job, root, work) = (self.job.clone(), self.copies.root(), self.copies.work_dir(self.job));
         if let Some(attached) = self.attached {
             job.order.volumes.retain(|name, _| {
-                volumes.iter().any(|own| own.name == *name && own.image.is_none() && own.needs_scan())
+                volumes
+                    .iter()
+                    .any(|volume| volume.name == *name && volume.image.is_none() && volume.needs_scan())
             });
             self.copies.capture(&job, attached).await?;
         }
@@ -208,7 +210,7 @@ impl Attempt<'_> {
                     .read(true)
                     .write(true)
                     .open(copy)
-                    .and_then(|own| delta.scan(&own, true, pulse)),
+                    .and_then(|file| delta.scan(&file, true, pulse)),
             };
             scanned.map(|()| delta).map_err(unwritable)
         })

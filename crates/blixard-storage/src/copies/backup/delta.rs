@@ -114,9 +114,9 @@ impl Delta {
                 let length = range.len().next_multiple_of(BLOCK);
                 bytes += range.len() as u64;
                 if let Some((source, blocks)) = source.zip(data.get_mut(range.start..range.start + length)) {
-                    let (own, rest) = blocks.split_at_mut(range.len());
+                    let (payload, rest) = blocks.split_at_mut(range.len());
                     rest.fill(0);
-                    layer.file.read_exact_at(own, source)?;
+                    layer.file.read_exact_at(payload, source)?;
                     drop(file::punch(&layer.file, source, length as u64));
                 }
             }

@@ -148,7 +148,7 @@ impl DiskCopies {
                 .volumes
                 .get(job.order.stored_name(&name))
                 .filter(|chain| chain.size_bytes <= image.size_mib << 20);
-            let (chain, own) = (
+            let (chain, work_dir) = (
                 chain
                     .cloned()
                     .ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?,
@@ -156,7 +156,7 @@ impl DiskCopies {
             );
             file::within_space(
                 &work,
-                cancellable(&job.progress, move |pulse| assemble(&chain, &own, &name, pulse)),
+                cancellable(&job.progress, move |pulse| assemble(&chain, &work_dir, &name, pulse)),
             )
             .await?;
         }

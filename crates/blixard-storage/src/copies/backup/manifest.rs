@@ -114,10 +114,10 @@ impl Manifest {
             size_mib: chain.size_bytes.div_ceil(1 << 20),
             instance: Epoch(0),
         };
-        let shares = self.shares.iter().map(|(name, own)| {
+        let shares = self.shares.iter().map(|(name, share)| {
             (
                 name.clone(),
-                Image { image: own.image.clone(), size_mib: DIRECTORY_SIZE_MIB, instance: Epoch(0) },
+                Image { image: share.image.clone(), size_mib: DIRECTORY_SIZE_MIB, instance: Epoch(0) },
             )
         });
         self.volumes.iter().map(|(name, chain)| (name.clone(), image(chain))).chain(shares).collect()

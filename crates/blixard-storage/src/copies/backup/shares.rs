@@ -66,9 +66,9 @@ impl DiskCopies {
         last: &BTreeMap<VolumeName, StoredShare>,
     ) -> Result<(BTreeMap<VolumeName, StoredShare>, bool), CopyError> {
         let (work, mut shares, mut rereads) = (self.work_dir(job), BTreeMap::new(), false);
-        for (name, own) in shares_of(job) {
+        for (name, share) in shares_of(job) {
             let root = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
-            let before = last.get(name).map(|own| own.window.clone()).unwrap_or_default();
+            let before = last.get(name).map(|previous| previous.window.clone()).unwrap_or_default();
             let volume = name.clone();
             let Census { files, bytes, devices, attributes, is_in_doubt } =
                 cancellable(&job.progress, move |pulse| {
@@ -77,12 +77,12 @@ impl DiskCopies {
                 })
                 .await?;
             let window =
-                read_json::<Frozen>(&record_in(&work, name)).map(|own| own.window).unwrap_or_default();
+                read_json::<Frozen>(&record_in(&work, name)).map(|frozen| frozen.window).unwrap_or_default();
             let devices = devices.iter().map(|path| path.display().to_string()).collect();
             shares.insert(
                 name.clone(),
                 StoredShare {
-                    image: own.image.clone(),
+                    image: share.image.clone(),
                     files,
                     bytes,
                     devices,
@@ -111,7 +111,7 @@ impl DiskCopies {
             files_in(&work, name)
         };
         let (expected, reason) = (
-            manifest.shares.get(stored).map(|own| own.files),
+            manifest.shares.get(stored).map(|previous| previous.files),
             format!("files of the share {name} are missing"),
         );
         cancellable(&job.progress, move |pulse| {

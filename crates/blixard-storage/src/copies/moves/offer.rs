@@ -49,9 +49,9 @@ impl MoveTarget for Offer {
                 _ => return Err(failure("the export has no such volume")),
             };
             let image = Reader::new(file::open(&self.dir, name)?, image_in(&self.dir, name))?;
-            let (own, other) = tokio::net::UnixStream::pair().map_err(failed("send", &self.dir))?;
+            let (sender_end, other) = tokio::net::UnixStream::pair().map_err(failed("send", &self.dir))?;
             self.senders.lock().unwrap_or_else(PoisonError::into_inner).spawn(async {
-                if let Err(error) = send(image, BufWriter::new(own)).await {
+                if let Err(error) = send(image, BufWriter::new(sender_end)).await {
                     tracing::warn!(%error, "cannot send an image");
                 }
             });

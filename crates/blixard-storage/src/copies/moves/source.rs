@@ -114,11 +114,11 @@ impl SendingHost {
             sizes.insert(name.clone(), size);
             allocated_bytes += allocated;
         }
-        let own = cpu_limits(&self.copies, &self.job).await?;
+        let limits = cpu_limits(&self.copies, &self.job).await?;
         let theirs =
             self.target.call(MoveCall::Begin { sizes: sizes.clone(), allocated_bytes }, Vec::new()).await?;
         // QEMU only warns about a missing feature, and the guest would crash when it uses that.
-        if theirs.iter().any(|limit| !own.contains(limit)) {
+        if theirs.iter().any(|limit| !limits.contains(limit)) {
             return Err(failure(format!(
                 "{}; choose an older `microvm.cpu`, or move it with `--restart`",
                 MoveFailure::CpuDiffers.encode()
@@ -191,13 +191,13 @@ impl SendingHost {
     async fn differing(&self, name: &VolumeName, chunks: &[u64]) -> Result<Vec<u64>, CopyError> {
         let mut differing = Vec::new();
         for batch in chunks.chunks(BATCH) {
-            let (own, call) =
+            let (owned_batch, call) =
                 (batch.to_vec(), MoveCall::Digests { volume: name.clone(), chunks: batch.to_vec() });
-            let (own, theirs) = tokio::try_join!(
-                self.image(name)?.with("read", move |image| image.digests(&own)),
+            let (ours, theirs) = tokio::try_join!(
+                self.image(name)?.with("read", move |image| image.digests(&owned_batch)),
                 self.target.call(call, Vec::new())
             )?;
-            let differs = |(index, _): &(usize, &u64)| own.get(*index) != theirs.get(*index);
+            let differs = |(index, _): &(usize, &u64)| ours.get(*index) != theirs.get(*index);
             differing.extend(batch.iter().enumerate().filter(differs).map(|(_, chunk)| chunk));
         }
         Ok(differing)

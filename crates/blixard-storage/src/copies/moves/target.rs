@@ -75,9 +75,10 @@ impl MoveTarget for Target {
     fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>> {
         Box::pin(async move {
             let MoveStream::Volume(volume) = stream else {
-                let (own, hypervisor) = UnixStream::pair().map_err(|error| failure(error.to_string()))?;
+                let (local_end, hypervisor) =
+                    UnixStream::pair().map_err(|error| failure(error.to_string()))?;
                 self.copies.migrations.receive(self.copies.guest(&self.job.vm), hypervisor.into()).await?;
-                return Ok(own.into());
+                return Ok(local_end.into());
             };
             self.serve(&volume).await
         })
