@@ -124,9 +124,9 @@ impl ClusterNetwork {
         };
         let limit = OutboundLimit::of(spec);
         let covers = |applied: &Applied| {
-            let own =
+            let entry =
                 applied.map.vms.get(vm).filter(|vm| vm.address == address && vm.node == Some(shared.node));
-            own.is_some_and(|vm| limit.as_ref().is_none_or(|limit| vm.limits.contains(limit)))
+            entry.is_some_and(|vm| limit.as_ref().is_none_or(|limit| vm.limits.contains(limit)))
         };
         let mut applied = shared.applied.subscribe();
         match timeout(READY_TIMEOUT, applied.wait_for(covers)).await {
@@ -194,7 +194,7 @@ impl Shared {
         let mut serving = self.serving.subscribe();
         // The proxy follows each map, so its state is known only after that.
         while if self.proxy.is_some() { serving.changed().await } else { applied.changed().await }.is_ok() {
-            let known = applied.borrow_and_update().map.nodes.get(&self.node).map(|own| own.report.clone());
+            let known = applied.borrow_and_update().map.nodes.get(&self.node).map(|node| node.report.clone());
             let Some(known) = known else { continue };
             let proxy = serving.borrow_and_update().as_ref().map(|serving| serving.report.clone());
             let report = NodeReport { proxy, ..self.kernel.report().await.unwrap_or_else(|| known.clone()) };
@@ -278,14 +278,18 @@ impl HostNetworkService for ClusterNetwork {
         let wait = async {
             // `shared` owns the senders, so neither wait fails.
             drop(
-                shared.applied.subscribe().wait_for(|own| own.error.is_none() && is_current(&own.map)).await,
+                shared
+                    .applied
+                    .subscribe()
+                    .wait_for(|applied| applied.error.is_none() && is_current(&applied.map))
+                    .await,
             );
             if shared.proxy.is_some() {
                 drop(
                     shared
                         .serving
                         .subscribe()
-                        .wait_for(|own| own.as_ref().is_some_and(|own| is_current(&own.map)))
+                        .wait_for(|serving| serving.as_ref().is_some_and(|serving| is_current(&serving.map)))
                         .await,
                 );
             }
@@ -320,8 +324,8 @@ impl HostNetworkService for ClusterNetwork {
             routes: found.routes,
             problems: error.map(|error| error.0).into_iter().chain(found.problems).chain(of_proxy).collect(),
             proxy_revision: serving
-                .filter(|own| own.report.ports.contains(&80))
-                .map(|own| own.map.proxy.revision.0),
+                .filter(|serving| serving.report.ports.contains(&80))
+                .map(|serving| serving.map.proxy.revision.0),
             peers: peers.collect(),
             active: map.active_range().is_some(),
         }))

@@ -194,10 +194,10 @@ impl Runner {
         }
         let turn =
             before.inspect(|task| task.handle.abort()).map(|task| Arc::clone(&task.turn)).unwrap_or_default();
-        let (worker, id, Wanted { operation, keeps_backup }, own) =
+        let (worker, id, Wanted { operation, keeps_backup }, task_turn) =
             (self.worker.clone(), vm.clone(), wanted.clone(), Arc::clone(&turn));
         let handle = self.tasks.spawn(async move {
-            let _turn = own.lock().await;
+            let _turn = task_turn.lock().await;
             if let Err(error) =
                 worker.copies.tidy(id.clone(), operation.as_ref().map(|order| order.key), keeps_backup).await
             {

@@ -28,17 +28,18 @@ impl Flows {
     pub(crate) async fn apply(
         &mut self,
         ports: PortTable,
-        own: BTreeSet<Ipv4Addr>,
+        local_addresses: BTreeSet<Ipv4Addr>,
     ) -> Result<(), HostNetworkError> {
         let ports = ports.udp();
         let is_unused = ports.is_empty();
-        let current = (ports, if is_unused { BTreeSet::new() } else { own });
+        let current = (ports, if is_unused { BTreeSet::new() } else { local_addresses });
         if self.0.as_ref() == Some(&current) {
             return Ok(());
         }
-        let (ports, own) = current.clone();
+        let (ports, local_addresses) = current.clone();
         let action = "delete outdated UDP flows, which needs the kernel module nf_conntrack_netlink";
-        let work = move |netlink: &mut Netlink| delete(netlink, |flow| ports.is_stale(flow, &own));
+        let work =
+            move |netlink: &mut Netlink| delete(netlink, |flow| ports.is_stale(flow, &local_addresses));
         let deleted = netlink::with_socket(NETFILTER, action, work).await;
         // A host that publishes no UDP port works without the module.
         let deleted = deleted.or_else(|error| if is_unused { Ok(()) } else { Err(error) });

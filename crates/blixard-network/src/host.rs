@@ -126,9 +126,10 @@ impl LinuxNetwork {
         // Isolation must not wait for `ss`, so the previous listeners count if it fails.
         let listed = listeners::conflicts(map, &interfaces).await.map(|found| applied.conflicts = found);
         listeners::reserve_own(map, self.settings.proxy, &mut applied.conflicts);
-        let own = interfaces::addresses(&interfaces);
-        let all =
-            interfaces::own_addresses()?.into_iter().filter(|own| own.is_ipv4() || map.proxy.records_ipv6);
+        let local_addresses = interfaces::addresses(&interfaces);
+        let all = interfaces::own_addresses()?
+            .into_iter()
+            .filter(|address| address.is_ipv4() || map.proxy.records_ipv6);
         applied.report = Some(NodeReport::new(range, all, &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
         let script = rules::table(map, node, &underlay, &ports);
@@ -151,7 +152,7 @@ impl LinuxNetwork {
         let routes = routes::apply(map, node, range, applied.probe.has_links()).await;
         applied.test_forwarding().await;
         applied.tunnel.greet_new_peers();
-        let flows = applied.flows.apply(ports, own).await;
+        let flows = applied.flows.apply(ports, local_addresses).await;
         let dns = self.services.ensure(self.dns_service(range)).await;
         let firewall = applied.blocked.clone().map_or(Ok(()), Err);
         let steps = [

@@ -93,9 +93,10 @@ fn explain_blocked(ruleset: &str) -> String {
     )
 }
 
-pub(crate) async fn peers(map: &NetworkMap, own: NodeId) -> Vec<PeerProbe> {
+pub(crate) async fn peers(map: &NetworkMap, local_node: NodeId) -> Vec<PeerProbe> {
     let has_tunnel = run(&format!("wg show {TUNNEL_LINK} listen-port"), "").await.is_ok();
-    let others: Vec<_> = map.nodes.iter().filter(|(id, _)| **id != own).map(|(_, node)| node).collect();
+    let others: Vec<_> =
+        map.nodes.iter().filter(|(id, _)| **id != local_node).map(|(_, node)| node).collect();
     let probes: Vec<_> = others.into_iter().map(|node| probe(node, has_tunnel)).collect();
     futures_util::future::join_all(probes).await
 }

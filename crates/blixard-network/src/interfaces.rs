@@ -30,8 +30,11 @@ pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
 
 /// The addresses of this machine.
 pub fn own_addresses() -> Result<BTreeSet<IpAddr>, HostNetworkError> {
-    let ip = |own: SockaddrStorage| {
-        own.as_sockaddr_in().map(|own| own.ip().into()).or_else(|| Some(own.as_sockaddr_in6()?.ip().into()))
+    let ip = |address: SockaddrStorage| {
+        address
+            .as_sockaddr_in()
+            .map(|ipv4| ipv4.ip().into())
+            .or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     };
     Ok(entries()?.filter_map(|entry| ip(entry.address?)).collect())
 }

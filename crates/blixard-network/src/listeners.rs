@@ -40,11 +40,11 @@ pub(crate) fn reserve_own(
     conflicts: &mut BTreeSet<PortConflict>,
 ) {
     let (names, published) = (SocketAddrV4::new(Ipv4Addr::LOCALHOST, DNS_PORT), map.published_ports());
-    for (protocol, own) in [(Protocol::Udp, names), (Protocol::Tcp, names)]
+    for (protocol, socket) in [(Protocol::Udp, names), (Protocol::Tcp, names)]
         .into_iter()
-        .chain(proxy.map(|own| (Protocol::Tcp, own)))
+        .chain(proxy.map(|socket| (Protocol::Tcp, socket)))
     {
-        let (port, address) = (own.port(), *own.ip());
+        let (port, address) = (socket.port(), *socket.ip());
         if published.contains(&(protocol, port)) {
             conflicts
                 .retain(|other| (other.protocol, other.port, other.address) != (protocol, port, address));

@@ -48,9 +48,9 @@ pub(crate) async fn apply(
         may_be_starting: !vm.healthy,
         ipv6: if vm.has_ipv6() { ipv6::link_commands(vm.address).join("\n") + "\n" } else { String::new() },
     });
-    let tunnel = map.tunnel_of(node).map(|own| LinkRoutes {
+    let tunnel = map.tunnel_of(node).map(|tunnel| LinkRoutes {
         name: TUNNEL_LINK.to_owned(),
-        address: own.address,
+        address: tunnel.address,
         route: range.to_string(),
         may_be_starting: false,
         ipv6: String::new(),
@@ -111,17 +111,17 @@ fn link_commands(links: &[LinkRoutes], interfaces: &interfaces::Interfaces, rout
 /// Puts a rule for the range between the rule for local addresses and the next one, which may be a VPN's.
 fn rule_commands(rules: &[Value], range: AddressRange) -> String {
     let priority = |rule: &Value| rule.get("priority").and_then(Value::as_u64).unwrap_or_default();
-    let (own, others): (Vec<_>, Vec<_>) =
+    let (managed, others): (Vec<_>, Vec<_>) =
         rules.iter().partition(|rule| text(rule, "protocol") == RULE_PROTOCOL);
     let is_local = |rule: &&&Value| matches!(text(rule, "table"), "255" | "local");
     let local = others.iter().filter(is_local).map(|rule| priority(rule)).max().unwrap_or_default();
     let next = others.iter().map(|rule| priority(rule)).filter(|&priority| priority > local).min();
     let wanted = next.map_or(RULE_PRIORITY, |next| RULE_PRIORITY.min(next - 1)).max(local + 1);
     let mut commands = String::new();
-    if !own.iter().any(|rule| priority(rule) == wanted) {
+    if !managed.iter().any(|rule| priority(rule) == wanted) {
         commands += &format!("rule add priority {wanted} to {range} lookup main protocol {RULE_PROTOCOL}\n");
     }
-    for outdated in own.into_iter().map(priority).filter(|&priority| priority != wanted) {
+    for outdated in managed.into_iter().map(priority).filter(|&priority| priority != wanted) {
         commands += &format!("rule delete priority {outdated} protocol {RULE_PROTOCOL}\n");
     }
     commands

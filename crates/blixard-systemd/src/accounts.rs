@@ -68,11 +68,11 @@ impl UserRecords {
         &self,
         work: impl FnOnce(&Self) -> Result<T, AccountError> + Send + 'static,
     ) -> Result<T, AccountError> {
-        let own = self.clone();
+        let accounts = self.clone();
         let done = tokio::task::spawn_blocking(move || {
             // The lock guards no data, so poisoning is harmless.
-            let _guard = own.alone.lock().unwrap_or_else(PoisonError::into_inner);
-            work(&own)
+            let _guard = accounts.alone.lock().unwrap_or_else(PoisonError::into_inner);
+            work(&accounts)
         });
         done.await.unwrap_or_else(|panic| Err(refused("update", &self.records)(Error::other(panic))))
     }
@@ -95,9 +95,9 @@ impl UserRecords {
     /// so a VM usually has the same UID on every host.
     fn number(&self, vm: &VmId, state_dir: &Path) -> Result<OwnNumber, AccountError> {
         let taken = self.uids_of_other_vms(state_dir)?;
-        let own = owner(state_dir).map_err(refused("inspect", state_dir))?;
-        if let Some(own) = own.filter(|own| !taken.contains(own)) {
-            return Ok(own);
+        let current = owner(state_dir).map_err(refused("inspect", state_dir))?;
+        if let Some(number) = current.filter(|number| !taken.contains(number)) {
+            return Ok(number);
         }
         let Sha256Hash([high, low, ..]) = Sha256Hash::of(vm.to_string().as_bytes());
         let first = OwnNumber::after(u16::from_be_bytes([high, low]));
@@ -156,8 +156,8 @@ impl UserRecords {
 
     fn close_now(&self, vm: &VmId) -> Result<(), AccountError> {
         let state_dir = self.state_dir(vm);
-        let Some(own) = owner(&state_dir).map_err(refused("inspect", &state_dir))? else { return Ok(()) };
-        let (name, uid) = (own.account().user, own.uid().to_string());
+        let Some(number) = owner(&state_dir).map_err(refused("inspect", &state_dir))? else { return Ok(()) };
+        let (name, uid) = (number.account().user, number.uid().to_string());
         for name in [uid, name] {
             for kind in ["user", "group"] {
                 let path = self.records.join(format!("{name}.{kind}"));
@@ -175,11 +175,11 @@ impl UserRecords {
 
 impl Accounts for UserRecords {
     fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>> {
-        Box::pin(self.run(move |own| own.open_now(&vm)))
+        Box::pin(self.run(move |accounts| accounts.open_now(&vm)))
     }
 
     fn close(&self, vm: VmId) -> BoxFuture<'_, Result<(), AccountError>> {
-        Box::pin(self.run(move |own| own.close_now(&vm)))
+        Box::pin(self.run(move |accounts| accounts.close_now(&vm)))
     }
 }
 

@@ -51,8 +51,8 @@ fn closed_above(path: &Path) -> Option<&Path> {
 
 /// The daemon's UID and GID.
 fn own_ids() -> Result<(u32, u32), Error> {
-    let own = fs::metadata("/proc/self")?;
-    Ok((own.uid(), own.gid()))
+    let metadata = fs::metadata("/proc/self")?;
+    Ok((metadata.uid(), metadata.gid()))
 }
 
 /// Creates a directory for a VM. Modes are set explicitly, because the daemon's umask may clear bits.
@@ -161,8 +161,8 @@ mod tests {
             let found = fs::symlink_metadata(path).unwrap();
             (found.uid(), found.gid())
         };
-        for own in ["", "deep", "deep/disk.img", "link"] {
-            assert_eq!(owner(&state_dir.join(own)), (4321, 1234), "{own}");
+        for path in ["", "deep", "deep/disk.img", "link"] {
+            assert_eq!(owner(&state_dir.join(path)), (4321, 1234), "{path}");
         }
         assert_eq!(owner(&base.path().join("outside")), own_ids().unwrap());
     }

@@ -114,8 +114,8 @@ pub(crate) fn execution(
     // Disable variable expansion, because systemd would otherwise replace `$NAME` in the command's arguments.
     let flags = vec!["no-env-expand".to_owned()];
     // If an environment variable is set twice, the last value wins, so the unit can override `PATH`.
-    let own = environment.iter().map(|(name, value)| format!("{name}={value}"));
-    let environment: Vec<String> = std::iter::once(format!("PATH={PATH}")).chain(own).collect();
+    let variables = environment.iter().map(|(name, value)| format!("{name}={value}"));
+    let environment: Vec<String> = std::iter::once(format!("PATH={PATH}")).chain(variables).collect();
     vec![
         ("Description", description.into()),
         ("Slice", slice.into()),

@@ -78,8 +78,8 @@ pub(crate) async fn stop_run(link: &BusLink, unit: &RunUnitName) -> Result<(), U
 /// How long stopping this unit may take. systemd sends two rounds of kill signals, and waits for the unit's stop
 /// timeout after each.
 fn limit(unit: &UnitProperties) -> Duration {
-    let own = Duration::from_micros(unit.stop_timeout_us().unwrap_or_default());
-    own.saturating_mul(2).saturating_add(JOB_MARGIN)
+    let stop_timeout = Duration::from_micros(unit.stop_timeout_us().unwrap_or_default());
+    stop_timeout.saturating_mul(2).saturating_add(JOB_MARGIN)
 }
 
 /// Creates the systemd job that stops the unit, and waits for its result.

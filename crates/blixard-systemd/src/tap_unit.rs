@@ -31,7 +31,8 @@ pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     if !is_needed(unit) {
         return Vec::new();
     }
-    let namespace = unit.namespace.iter().map(|own| ("NetworkNamespacePath", own.path.clone().into()));
+    let namespace =
+        unit.namespace.iter().map(|namespace| ("NetworkNamespacePath", namespace.path.clone().into()));
     ["Requires", "After"]
         .map(|word| (word, vec![unit.name.net_unit()].into()))
         .into_iter()

@@ -35,9 +35,9 @@ impl Agent {
                 Some(Intent::Kill) => slot.cancel(Task::Shutdown),
                 // A guest that is about to be replaced keeps its own expectations.
                 Some(Intent::Run(run))
-                    if unit
-                        .and_then(|unit| unit.generation)
-                        .is_some_and(|own| own == run.generation || Some(own) == run.continues) =>
+                    if unit.and_then(|unit| unit.generation).is_some_and(|generation| {
+                        generation == run.generation || Some(generation) == run.continues
+                    }) =>
                 {
                     slot.expectations.send_replace(run.expectations.clone());
                 }

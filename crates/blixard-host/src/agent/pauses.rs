@@ -80,9 +80,11 @@ impl Agent {
         let guest =
             RunningGuest { vm: unit.vm.clone(), directory: unit.environment.get(ENV_STATE_DIR)?.clone() };
         let assigned = self.gate.assignments().and_then(|set| set.assignments.get(&unit.vm));
-        let own =
-            assigned.filter(|own| Some(own.epoch) == unit.epoch && unit.environment.contains_key(ENV_RBD));
-        let in_ceph = own.map(|own| (own.clone(), unit.environment.contains_key(ENV_LEASE)));
+        let current = assigned.filter(|assignment| {
+            Some(assignment.epoch) == unit.epoch && unit.environment.contains_key(ENV_RBD)
+        });
+        let in_ceph =
+            current.map(|assignment| (assignment.clone(), unit.environment.contains_key(ENV_LEASE)));
         Some(Suspect { guest, pid: unit.main_pid, in_ceph })
     }
 

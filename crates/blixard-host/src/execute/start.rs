@@ -106,7 +106,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     }
     unit = with_shares(unit, vm, run, &host.layout).map_err(HostFailure::of_policy)?;
     unit.devices.extend(devices::prepare(host, vm, &run.spec).await?);
-    let shares = run.spec.shares.iter().filter(|own| !own.is_store()).map(|own| &own.source);
+    let shares = run.spec.shares.iter().filter(|share| !share.is_store()).map(|share| &share.source);
     let paths: BTreeSet<_> =
         shares.chain(&unit.writable).filter(|path| path.starts_with('/')).cloned().collect();
     tokio::select! {

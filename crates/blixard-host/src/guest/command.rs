@@ -32,7 +32,7 @@ impl Guests {
         let client = tokio::time::timeout(CONNECT_TIMEOUT, connected).await.ok().flatten();
         let result = execute(client.ok_or(LinkError::NotConnected)?, argv).await;
         result
-            .and_then(|own| own.ok_or_else(|| io::Error::other("it refused a command")))
+            .and_then(|output| output.ok_or_else(|| io::Error::other("it refused a command")))
             .map_err(LinkError::Broken)
     }
 }

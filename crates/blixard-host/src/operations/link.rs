@@ -95,8 +95,9 @@ impl MoveLinks {
         let (id, mut expected) = (OperationId(operation), self.expected.subscribe());
         let found = timeout(MEETING_TIMEOUT, expected.wait_for(|all| all.contains_key(&id))).await;
         let found = found.ok().and_then(|all| all.ok()?.get(&id)?.upgrade());
-        let own = found.filter(|reception| Some(reception.source) == caller);
-        own.ok_or_else(|| Status::permission_denied(format!("it does not expect move {id} from this host")))
+        let reception = found.filter(|reception| Some(reception.source) == caller);
+        reception
+            .ok_or_else(|| Status::permission_denied(format!("it does not expect move {id} from this host")))
     }
 }
 
@@ -201,11 +202,11 @@ impl MoveTarget for TargetLink {
             };
             let frames = futures_util::stream::iter([first]).chain(ReceiverStream::new(frames));
             let incoming = self.client.clone().connect(frames).await?.into_inner();
-            let (own, hypervisor) = std::os::unix::net::UnixStream::pair()?;
+            let (relay_end, hypervisor) = std::os::unix::net::UnixStream::pair()?;
             spawn(
                 &self.relays,
                 relay(
-                    own.into(),
+                    relay_end.into(),
                     incoming,
                     outgoing,
                     |frame| frame,

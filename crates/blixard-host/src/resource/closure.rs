@@ -51,10 +51,10 @@ pub(crate) async fn prepare(
 /// proposed until it is forgotten.
 async fn builder_roots(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootName>, HostFailure> {
     let roots = host.store.roots().await?;
-    let own = roots
+    let matching = roots
         .into_iter()
         .filter(|(root, target)| target == path && build_of(root).is_some_and(|(_, of)| of == *vm));
-    Ok(own.map(|(root, _)| root).collect())
+    Ok(matching.map(|(root, _)| root).collect())
 }
 
 /// Removes the GC root of a generation. The next sweep finds a root that could not be removed.

@@ -75,11 +75,11 @@ async fn vfio_devices_pass_contract() {
 #[ignore = "needs root"]
 async fn restarted_daemon_releases_group() {
     let dir = tempfile::tempdir().unwrap();
-    let (vm, own): (VmId, _) = ("web".parse().unwrap(), OwnNumber::after(6));
+    let (vm, number): (VmId, _) = ("web".parse().unwrap(), OwnNumber::after(6));
     let devices = machine(dir.path());
-    devices.prepare(vm.clone(), Some(own.account()), vec![DISK.to_owned()]).await.unwrap();
+    devices.prepare(vm.clone(), Some(number.account()), vec![DISK.to_owned()]).await.unwrap();
     let owner = || fs::metadata(dir.path().join("dev/vfio/7")).unwrap().uid();
-    assert_eq!(owner(), own.uid());
+    assert_eq!(owner(), number.uid());
     daemon(dir.path()).release(vm).await.unwrap();
     assert_eq!(owner(), 0);
 }

@@ -104,17 +104,17 @@ async fn tap_has_settings_that_runner_expects() {
     {
         assert!(shown.contains(words), "no {words}: {shown}");
     }
-    let own = blixard_types::spec::OwnNumber::after(6);
+    let number = blixard_types::spec::OwnNumber::after(6);
     let tap = Tap {
         id: "vm-own".to_owned(),
-        account: Some(own.account()),
+        account: Some(number.account()),
         multi_queue: false,
         bridge: None,
         macvtap: None,
     };
     IpNetworks::new(&namespace.ip).prepare("db".parse().unwrap(), vec![tap]).await.unwrap();
     let shown = namespace.ip("-details link show dev vm-own");
-    assert!(shown.contains(&format!("user {}", own.uid())), "the UID should need no lookup: {shown}");
+    assert!(shown.contains(&format!("user {}", number.uid())), "the UID should need no lookup: {shown}");
 }
 
 #[tokio::test]

@@ -81,9 +81,11 @@ async fn run(bus: Arc<Bus>, mut names: mpsc::UnboundedReceiver<String>) {
 /// process's PID.
 async fn left_behind(bus: &Bus) -> Vec<String> {
     let Ok(link) = bus.link() else { return Vec::new() };
-    let own = format!("-{}-", std::process::id());
+    let pid_infix = format!("-{}-", std::process::id());
     match link.units(&format!("{PREFIX}*.service")).await {
-        Ok(units) => units.into_iter().map(|(name, _)| name).filter(|name| !name.contains(&own)).collect(),
+        Ok(units) => {
+            units.into_iter().map(|(name, _)| name).filter(|name| !name.contains(&pid_infix)).collect()
+        }
         Err(error) => {
             tracing::warn!(?error, "cannot list the sandbox units of a previous daemon");
             Vec::new()

@@ -133,10 +133,10 @@ fn non_root_account_gets_extra_restrictions() {
         let account = Some(Account { user: user.to_owned(), group: user.to_owned() });
         text(&settings(&TransientUnit { account, ..unit() }).unwrap())
     };
-    let (own, root) = (under("blixard-vm-7"), under("root"));
+    let (dedicated, root) = (under("blixard-vm-7"), under("root"));
     // Root's settings are a prefix: a runner that switches users needs its privileges.
-    assert!(own.starts_with(root.replace("\"root\"", "\"blixard-vm-7\"").as_str()), "{root}");
-    let (_, closed) = own.split_once("UMask = uint32 63\n").unwrap();
+    assert!(dedicated.starts_with(root.replace("\"root\"", "\"blixard-vm-7\"").as_str()), "{root}");
+    let (_, closed) = dedicated.split_once("UMask = uint32 63\n").unwrap();
     insta::assert_snapshot!(closed, @r#"
     CapabilityBoundingSet = uint64 0
     RestrictNamespaces = uint64 0

@@ -56,7 +56,11 @@ impl ChangedBlocks for QmpMirrors {
         Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| {
             let disks: Vec<Disk> = session.execute("query-block").await?;
             let (_, node) = find(&disks, &directory, &image)?;
-            Ok(node.dirty_bitmaps.iter().find(|own| own.name == name && own.recording).map(|own| own.count))
+            Ok(node
+                .dirty_bitmaps
+                .iter()
+                .find(|bitmap| bitmap.name == name && bitmap.recording)
+                .map(|bitmap| bitmap.count))
         }))
     }
 
