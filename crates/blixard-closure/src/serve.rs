@@ -129,16 +129,19 @@ impl ClosureServer {
     /// Waits for an upload slot. The per-node slot is taken first, so that one node cannot starve others.
     async fn turn(&self, caller: Option<NodeId>) -> Result<UploadSlot, Status> {
         let over = |_| Status::unavailable("this node is shutting down");
-        let own = caller.map(|node| {
+        let node_slots = caller.map(|node| {
             let mut nodes = self.of_nodes.lock().unwrap_or_else(PoisonError::into_inner);
             let room = || Arc::new(Semaphore::new(self.limits.uploads_per_node.max(1)));
             Arc::clone(nodes.entry(node).or_insert_with(room))
         });
-        let own = match own {
-            Some(own) => Some(own.acquire_owned().await.map_err(over)?),
+        let node_permit = match node_slots {
+            Some(slots) => Some(slots.acquire_owned().await.map_err(over)?),
             None => None,
         };
-        Ok(UploadSlot { _own: own, _all: Arc::clone(&self.uploads).acquire_owned().await.map_err(over)? })
+        Ok(UploadSlot {
+            _own: node_permit,
+            _all: Arc::clone(&self.uploads).acquire_owned().await.map_err(over)?,
+        })
     }
 
     async fn opened(&self, requests: &mut Streaming<FetchRequest>) -> Result<Arc<Manifest>, Status> {

@@ -205,21 +205,22 @@ pub fn backup_status_view(
     now: UnixMillis,
 ) -> Option<v1::BackupStatus> {
     let Some(vm) = vm else {
-        let own = state.data.policy.cluster.as_ref()?;
+        let cluster_backup = state.data.policy.cluster.as_ref()?;
         let view = status_view(
-            Some(&own.schedule),
+            Some(&cluster_backup.schedule),
             &state.data.cluster_backup,
             backups::cluster_health(state, now)?,
             now,
         );
-        return Some(v1::BackupStatus { repository: own.repository.url.clone(), ..view });
+        return Some(v1::BackupStatus { repository: cluster_backup.repository.url.clone(), ..view });
     };
-    let own = state.data.protected.get(vm)?;
-    let backup = own.settings.backup.as_ref()?;
-    let view = status_view(backup.schedule.as_ref(), &own.backups, backups::health_of(state, vm, now)?, now);
+    let protected = state.data.protected.get(vm)?;
+    let backup = protected.settings.backup.as_ref()?;
+    let view =
+        status_view(backup.schedule.as_ref(), &protected.backups, backups::health_of(state, vm, now)?, now);
     let error = upkeep::status_of(state, vm).and_then(|found| found.retention.as_ref()?.error.clone());
     let reason = error.filter(|_| view.reason.is_empty()).unwrap_or(view.reason);
-    let checks = Some(checks_view(state, vm, &own.backups));
+    let checks = Some(checks_view(state, vm, &protected.backups));
     Some(v1::BackupStatus { reason, checks, vm: vm.to_string(), repository: backup.to.to_string(), ..view })
 }
 

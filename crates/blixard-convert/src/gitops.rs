@@ -16,7 +16,7 @@ pub fn gitops_view(
 ) -> v1::GitopsRepository {
     let Condition { status, outcome, error, hint, deployment, build } =
         condition(state, name, tracker, awaits_promotion);
-    let own = tracker.attempt.as_ref().map(|attempt| v1::GitopsRepository {
+    let attempted = tracker.attempt.as_ref().map(|attempt| v1::GitopsRepository {
         commit: attempt.commit.to_string(),
         subject: attempt.subject.clone(),
         builder: state.name_of(attempt.builder),
@@ -38,7 +38,7 @@ pub fn gitops_view(
         last_request: tracker.requests.last,
         served_request: tracker.requests.served,
         revision: tracker.revision.0,
-        ..own.unwrap_or_default()
+        ..attempted.unwrap_or_default()
     }
 }
 

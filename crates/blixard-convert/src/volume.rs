@@ -41,17 +41,17 @@ pub(crate) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, C
 #[must_use]
 pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::Volume {
     let is_same_instance =
-        |(name, own): (&VolumeName, &Volume)| *name == id.name && own.instance == volume.instance;
-    let own = state.volumes_of(&id.vm).any(is_same_instance);
+        |(name, record): (&VolumeName, &Volume)| *name == id.name && record.instance == volume.instance;
+    let is_current = state.volumes_of(&id.vm).any(is_same_instance);
     let shown = match (volume.disposition, volume.made) {
         (VolumeDisposition::Delete, _) => v1::VolumeState::Deleting,
-        _ if !own => v1::VolumeState::GivenUp,
+        _ if !is_current => v1::VolumeState::GivenUp,
         (_, Creation::Reserved | Creation::Begun) => v1::VolumeState::Promised,
         (_, Creation::Created) => v1::VolumeState::Made,
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
     let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
-    let in_use = own && state.uses(&id.vm, &id.name);
+    let in_use = is_current && state.uses(&id.vm, &id.name);
     let host = state.nodes.get(&volume.node).filter(|_| in_use || volume.rbd.is_none());
     v1::Volume {
         volume: id.to_string(),
@@ -59,7 +59,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         state: shown.into(),
         size_mib: volume.size_mib,
         image: volume.image.clone(),
-        wanted: own && wanted,
+        wanted: is_current && wanted,
         in_use,
         rbd_image: volume.rbd.clone().unwrap_or_default(),
         host_lost: volume.rbd.is_none() && host.is_none_or(|host| host.presence != Presence::Present),

@@ -92,14 +92,14 @@ impl Launcher {
 }
 
 /// `own` looks up a variable of this process.
-fn inherited(network: Network, own: impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
+fn inherited(network: Network, lookup: impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
     if network == Network::None {
         return BTreeMap::new();
     }
     let proxies = PROXY_VARIABLES.into_iter().flat_map(|name| [name.to_owned(), name.to_uppercase()]);
-    let plain = proxies.chain(["SSL_CERT_DIR".to_owned()]).map(|name| (own(&name), name));
+    let plain = proxies.chain(["SSL_CERT_DIR".to_owned()]).map(|name| (lookup(&name), name));
     let authorities = CA_VARIABLES
-        .map(|name| (own(name).or_else(|| CA_VARIABLES.into_iter().find_map(&own)), name.to_owned()));
+        .map(|name| (lookup(name).or_else(|| CA_VARIABLES.into_iter().find_map(&lookup)), name.to_owned()));
     plain.chain(authorities).filter_map(|(value, name)| Some((name, value?))).collect()
 }
 
@@ -133,10 +133,10 @@ mod tests {
 
     #[test]
     fn proxy_and_authorities_are_inherited_only_with_a_network() {
-        let own = |name: &str| {
+        let lookup = |name: &str| {
             ["https_proxy", "NO_PROXY", "NIX_SSL_CERT_FILE", "SECRET"].contains(&name).then(String::new)
         };
-        let names = |network| inherited(network, own).into_keys().collect::<Vec<_>>().join(" ");
+        let names = |network| inherited(network, lookup).into_keys().collect::<Vec<_>>().join(" ");
         assert_eq!(names(Network::None), "");
         assert_eq!(names(Network::Host), "NIX_SSL_CERT_FILE NO_PROXY SSL_CERT_FILE https_proxy");
     }

@@ -164,7 +164,7 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
         out.gauge("cluster_backup_status", "The status of the cluster's scheduled backup.")
             .add(&[("status", &label(health))], 1);
     }
-    for (id, own) in &state.data.protected {
+    for (id, protected) in &state.data.protected {
         let (Some(health), labels @ [tenant, name]) = (backups::health_of(state, id, now), vm_labels(id))
         else {
             continue;
@@ -172,7 +172,7 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
         out.gauge("vm_backup_status", "The status of the VM's backups.")
             .add(&[tenant, name, ("status", &label(health))], 1);
         out.gauge("vm_backup_last_timestamp_seconds", "The time of the data in the VM's newest backup.")
-            .add(&labels, own.backups.last);
+            .add(&labels, protected.backups.last);
     }
     for (id, snapshots) in &state.data.snapshots {
         let volumes = snapshots.values().flat_map(|snapshot| snapshot.volumes.values());

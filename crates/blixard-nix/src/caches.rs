@@ -60,7 +60,8 @@ impl Caches {
     /// The warning for a flake whose `nixConfig` lists the binary caches in `requested`, separated by spaces. `None` if
     /// this machine already uses all of them.
     pub(crate) fn warning(&self, requested: &str) -> Option<String> {
-        let is_used = |url: &str| self.substituters.iter().any(|own| address(own) == address(url));
+        let is_used =
+            |url: &str| self.substituters.iter().any(|substituter| address(substituter) == address(url));
         let ignored: Vec<&str> = requested.split_whitespace().filter(|url| !is_used(url)).collect();
         (!ignored.is_empty()).then(|| {
             format!(

@@ -32,8 +32,8 @@ fn manifest(records: &BTreeMap<StorePath, PathRecord>, root: StorePath) -> Resul
             open.extend(&record.references);
         }
     }
-    let own = needed.into_iter().filter_map(|path| records.get(path)).cloned().collect();
-    Manifest::new(root.clone(), own).map_err(|cause| ClosureError::Manifest { root, cause })
+    let closure = needed.into_iter().filter_map(|path| records.get(path)).cloned().collect();
+    Manifest::new(root.clone(), closure).map_err(|cause| ClosureError::Manifest { root, cause })
 }
 
 async fn records(queries: StoreQueries<'_>, roots: &[StorePath]) -> Result<Vec<PathRecord>, NixCommandError> {

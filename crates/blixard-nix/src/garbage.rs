@@ -67,9 +67,10 @@ pub(crate) async fn own_dead(
 ) -> Result<(Vec<StorePath>, Garbage), NixCommandError> {
     let (dead, targets) = dead_paths(queries, dir, without).await?;
     released.extend(targets);
-    let own = own_garbage(queries, released, &dead).await?;
-    let garbage = Garbage { paths: own.len() as u64, bytes: bytes(queries, own.clone()).await? };
-    Ok((own, garbage))
+    let dead_paths = own_garbage(queries, released, &dead).await?;
+    let garbage =
+        Garbage { paths: dead_paths.len() as u64, bytes: bytes(queries, dead_paths.clone()).await? };
+    Ok((dead_paths, garbage))
 }
 
 /// The store paths that would be garbage without the given GC roots, and the targets of those roots.

@@ -62,13 +62,13 @@ pub(crate) async fn own_garbage(
     released: Vec<StorePath>,
     dead: &BTreeSet<StorePath>,
 ) -> Result<Vec<StorePath>, NixCommandError> {
-    let mut own = queries.closure_of_present(released).await?;
-    let is_own: BTreeSet<&StorePath> = own.iter().collect();
+    let mut paths = queries.closure_of_present(released).await?;
+    let is_own: BTreeSet<&StorePath> = paths.iter().collect();
     let foreign = dead.iter().filter(|path| !is_own.contains(path)).cloned().collect();
     let needed: BTreeSet<StorePath> = queries.closure_of_present(foreign).await?.into_iter().collect();
-    own.retain(|path| dead.contains(path) && !needed.contains(path));
-    own.reverse();
-    Ok(own)
+    paths.retain(|path| dead.contains(path) && !needed.contains(path));
+    paths.reverse();
+    Ok(paths)
 }
 
 #[cfg(test)]

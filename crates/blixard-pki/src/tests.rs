@@ -213,8 +213,9 @@ fn credentials_require_matching_node_certificate() {
     let other = Credentials::new(&NodeKey::generate().unwrap(), &certificate, authority.root());
     assert!(matches!(other, Err(CredentialsError::Mismatch(_))));
     // The CA certificate names no node.
-    let own = Credentials::new(&NodeKey::generate().unwrap(), authority.root().der(), authority.root());
-    assert!(matches!(own, Err(CredentialsError::Certificate(PeerCertificateError::Name))));
+    let credentials =
+        Credentials::new(&NodeKey::generate().unwrap(), authority.root().der(), authority.root());
+    assert!(matches!(credentials, Err(CredentialsError::Certificate(PeerCertificateError::Name))));
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn in_order<'a>(
     mut rest: Vec<&'a X509Certificate<'a>>,
 ) -> impl Iterator<Item = &'a X509Certificate<'a>> {
     std::iter::successors(Some(leaf), move |last| {
-        let issuer = rest.iter().position(|own| own.subject() == last.issuer());
+        let issuer = rest.iter().position(|certificate| certificate.subject() == last.issuer());
         (!rest.is_empty()).then(|| rest.remove(issuer.unwrap_or(0)))
     })
 }
@@ -146,7 +146,7 @@ impl WebCertificate {
         let has_key = |der: &CertificateDer<'static>| {
             CertifiedKey::new(vec![der.clone()], Arc::clone(&signer)).keys_match().is_ok()
         };
-        let mut rest: Vec<_> = parsed.iter().map(|(_, own)| own).collect();
+        let mut rest: Vec<_> = parsed.iter().map(|(_, certificate)| certificate).collect();
         let leaf = rest.remove(chain.iter().position(has_key).ok_or(Error::OtherKey)?);
         let names = leaf
             .subject_alternative_name()
@@ -154,14 +154,16 @@ impl WebCertificate {
             .flatten()
             .into_iter()
             .flat_map(|names| &names.value.general_names);
-        let mut names =
-            names.filter_map(|own| if let GeneralName::DNSName(own) = own { own.parse().ok() } else { None });
-        if !names.any(|own: Domain| own == *name || own == name.wildcard()) {
+        let mut names = names.filter_map(|entry| {
+            if let GeneralName::DNSName(dns_name) = entry { dns_name.parse().ok() } else { None }
+        });
+        if !names.any(|domain: Domain| domain == *name || domain == name.wildcard()) {
             return Err(Error::OtherName(name.clone()));
         }
         let [not_before, not_after] = [leaf.validity().not_before, leaf.validity().not_after]
             .map(|time| UnixMillis(u64::try_from(time.timestamp()).unwrap_or_default().saturating_mul(1000)));
-        let chain = in_order(leaf, rest).map(|own| pem("CERTIFICATE", own.as_raw())).collect();
+        let chain =
+            in_order(leaf, rest).map(|certificate| pem("CERTIFICATE", certificate.as_raw())).collect();
         Ok(Self { id: Sha256Hash::of(given.as_bytes()), chain, key: key_pem(&key), not_before, not_after })
     }
 
@@ -225,14 +227,14 @@ mod tests {
 
     #[test]
     fn unusable_bundle_is_refused_with_its_cause() {
-        let (chain, own, other) = (certificate(), key(1).to_pem(), key(2).to_pem());
-        assert_eq!(parse("x.a.test", &own), Err(WebCertificateError::NoCertificate));
+        let (chain, leaf_key, other) = (certificate(), key(1).to_pem(), key(2).to_pem());
+        assert_eq!(parse("x.a.test", &leaf_key), Err(WebCertificateError::NoCertificate));
         assert_eq!(parse("x.a.test", &chain), Err(WebCertificateError::NoKey));
         assert_eq!(parse("x.a.test", &format!("{chain}{other}")), Err(WebCertificateError::OtherKey));
-        assert_eq!(parse("x.a.test", &(chain.repeat(40) + &own)), Err(WebCertificateError::TooLarge));
+        assert_eq!(parse("x.a.test", &(chain.repeat(40) + &leaf_key)), Err(WebCertificateError::TooLarge));
         for name in ["a.test", "x.y.a.test"] {
             assert_eq!(
-                parse(name, &format!("{chain}{own}")),
+                parse(name, &format!("{chain}{leaf_key}")),
                 Err(WebCertificateError::OtherName(name.parse().unwrap()))
             );
         }

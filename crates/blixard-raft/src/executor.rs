@@ -35,7 +35,7 @@ impl RaftRuntime {
     pub(crate) fn open(place: Place) -> io::Result<Self> {
         match place {
             Place::Caller => Ok(Self(None)),
-            Place::OwnThread => own_thread().map(|own| Self(Some(own))),
+            Place::OwnThread => own_thread().map(|thread| Self(Some(thread))),
         }
     }
 
@@ -46,13 +46,13 @@ impl RaftRuntime {
     {
         match &self.0 {
             None => Ok(work.await),
-            Some(own) => own.handle.spawn(work).await,
+            Some(thread) => thread.handle.spawn(work).await,
         }
     }
 
     /// Starts a task that ends by itself when the Raft node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.as_ref().map_or_else(Handle::current, |own| own.handle.clone()).spawn(task);
+        self.0.as_ref().map_or_else(Handle::current, |thread| thread.handle.clone()).spawn(task);
     }
 
     /// Stops the Raft node's thread and drops its remaining tasks.

@@ -182,8 +182,8 @@ mod tests {
             _ = next(&listener, &permits, |_| false) => panic!("accepted a connection over the limit"),
             count = closed => assert_eq!(count, 0),
         }
-        let own = UnixStream::connect(&path).await.unwrap();
-        drop((own, next(&listener, &permits, is_own).await));
+        let client = UnixStream::connect(&path).await.unwrap();
+        drop((client, next(&listener, &permits, is_own).await));
         drop((one, first));
         drop(three.await.unwrap());
         next(&listener, &permits, |_| false).await;

@@ -106,8 +106,8 @@ impl Relay {
         let mut attributes = PosixSpawnAttr::init()?;
         attributes.set_sigmask(&handled_signals().thread_swap_mask(SigmaskHow::SIG_BLOCK)?)?;
         attributes.set_flags(PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK)?;
-        let own = self.reports.has_exit_status.then(|| guest_reports::ENVIRONMENT.to_owned());
-        let environment: Vec<CString> = environment.iter().cloned().chain(own).collect();
+        let variable = self.reports.has_exit_status.then(|| guest_reports::ENVIRONMENT.to_owned());
+        let environment: Vec<CString> = environment.iter().cloned().chain(variable).collect();
         posix_spawn(path.as_c_str(), &files, &attributes, arguments, &environment)
     }
 

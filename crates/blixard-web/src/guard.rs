@@ -51,9 +51,10 @@ const OTHER_PATH: Refusal = (
 /// Checks `Host` and `Origin`, and removes the path of `url` from the request's.
 pub(crate) fn admit(url: &PublicUrl, request: &mut Request) -> Result<(), Refusal> {
     let headers = request.headers();
-    let own = headers.get(HOST).and_then(|host| url.origin_for(host.to_str().ok()?)).ok_or(FOREIGN_HOST)?;
+    let expected =
+        headers.get(HOST).and_then(|host| url.origin_for(host.to_str().ok()?)).ok_or(FOREIGN_HOST)?;
     let is_allowed = match headers.get(ORIGIN) {
-        Some(origin) => origin.to_str().ok().and_then(|origin| origin.parse().ok()) == Some(own),
+        Some(origin) => origin.to_str().ok().and_then(|origin| origin.parse().ok()) == Some(expected),
         None => matches!(*request.method(), Method::GET | Method::HEAD) && !headers.contains_key(UPGRADE),
     };
     if !is_allowed {

@@ -105,8 +105,8 @@ impl Sessions {
         let (id, csrf) = (Secret::generate()?, Secret::generate()?);
         let session = BrowserSession { id, api, csrf, expires: Instant::now() + lifetime, alive };
         let mut entries = self.current();
-        let mut own = entries.iter().enumerate().filter(|(_, entry)| entry.user == user);
-        if let Some((oldest, _)) = own.nth_back(SESSIONS_PER_USER - 1) {
+        let mut sessions = entries.iter().enumerate().filter(|(_, entry)| entry.user == user);
+        if let Some((oldest, _)) = sessions.nth_back(SESSIONS_PER_USER - 1) {
             entries.remove(oldest);
         }
         entries.push(Entry { user, session: session.clone(), _alive: sender });

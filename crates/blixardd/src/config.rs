@@ -322,7 +322,7 @@ impl Config {
             "needs the role `host`, which has the cluster network",
         )?;
         ensure(
-            self.ingress.behind_proxy.is_none_or(|own| own.ip().is_loopback() && own.port() != 0),
+            self.ingress.behind_proxy.is_none_or(|address| address.ip().is_loopback() && address.port() != 0),
             "ingress.behind_proxy",
             "must be a loopback address such as 127.0.0.1:8480, because its clients are trusted",
         )?;

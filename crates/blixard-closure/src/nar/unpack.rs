@@ -127,10 +127,10 @@ impl<'a> Unpacker<'a> {
         if self.dirs.len() + 1 >= DEPTH_MAX {
             return Err(bad(&format!("the NAR is more than {DEPTH_MAX} directories deep")));
         }
-        let (parent, own) = self.place(name);
-        rustix::fs::mkdirat(parent, own, Mode::RWXU).map_err(write)?;
+        let (parent, file_name) = self.place(name);
+        rustix::fs::mkdirat(parent, file_name, Mode::RWXU).map_err(write)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(parent, own, flags, Mode::empty()).map_err(write)?;
+        let fd = rustix::fs::openat(parent, file_name, flags, Mode::empty()).map_err(write)?;
         self.hasher.start_directory(some(name));
         self.dirs.push(Dir { fd, last: Vec::new() });
         Ok(())
@@ -154,11 +154,11 @@ impl<'a> Unpacker<'a> {
                 self.size_max
             )));
         }
-        let (parent, own) = self.place(name);
+        let (parent, file_name) = self.place(name);
         // The umask is 0, so the file has its final mode from the start.
         let mode = Mode::from_raw_mode(if executable { 0o555 } else { 0o444 });
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(parent, own, flags, mode).map_err(write)?;
+        let fd = rustix::fs::openat(parent, file_name, flags, mode).map_err(write)?;
         self.hasher.start_file(some(name), executable, size);
         self.file = Some(OpenFile { file: File::from(fd), size, left: size });
         self.end_file_if_full()
@@ -188,9 +188,10 @@ impl<'a> Unpacker<'a> {
         if target.is_empty() || target.len() > TARGET_MAX || target.contains(&0) {
             return Err(bad(&format!("invalid symlink target {:?}", shown(target))));
         }
-        let (parent, own) = self.place(name);
-        rustix::fs::symlinkat(target, parent, own).map_err(write)?;
-        rustix::fs::utimensat(parent, own, &stored_times(), AtFlags::SYMLINK_NOFOLLOW).map_err(write)?;
+        let (parent, file_name) = self.place(name);
+        rustix::fs::symlinkat(target, parent, file_name).map_err(write)?;
+        rustix::fs::utimensat(parent, file_name, &stored_times(), AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(write)?;
         self.hasher.symlink(some(name), target);
         self.complete = self.dirs.is_empty();
         Ok(())

@@ -290,7 +290,7 @@ fn commands() -> Vec<Command> {
 
 fn version_10_commands(others: &[Command]) -> Vec<Command> {
     let deploys =
-        others.iter().filter_map(|one| if let Command::Deploy(own) = one { Some(own) } else { None });
+        others.iter().filter_map(|one| if let Command::Deploy(deploy) = one { Some(deploy) } else { None });
     let failed = blixard_core::model::command::DataCommand::EndClusterBackup(Err("full".to_owned()));
     let renew = blixard_core::model::command::IngressCommand::Renew { domain: "a.test".parse().unwrap() };
     let stale = blixard_core::model::StaleEvaluation {

@@ -174,8 +174,8 @@ mod tests {
         };
         assert_eq!(group(0o755), None);
         assert_eq!(group(0o700), None);
-        let own = dir.path().metadata().unwrap().gid();
-        assert_eq!(group(0o770), Some(own).filter(|&group| group != 0));
+        let gid = dir.path().metadata().unwrap().gid();
+        assert_eq!(group(0o770), Some(gid).filter(|&group| group != 0));
         assert_eq!(daemon_group(Path::new("/nowhere")), None);
     }
 }

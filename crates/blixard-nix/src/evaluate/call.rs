@@ -101,10 +101,11 @@ impl FlakeCall {
             ("submodules", json!(git.as_ref().map(|git| git.submodules))),
         ];
         let present = attributes.into_iter().filter(|(_, value)| !value.is_null());
-        let own: Map<String, Value> = present.map(|(key, value)| (key.to_owned(), value)).collect();
+        let self_attributes: Map<String, Value> =
+            present.map(|(key, value)| (key.to_owned(), value)).collect();
         let is_content_addressed = StorePath::of_source(*nar_hash).as_ref() == Ok(path);
         json!({
-            "self": own,
+            "self": self_attributes,
             "otherPath": (!is_content_addressed).then_some(path.as_str()),
             "lockHash": self.lock_hash.map(|hash| hash.to_string()),
             "standIn": self.stand_in.map(|hash| hash.to_string()),

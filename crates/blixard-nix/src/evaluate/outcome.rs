@@ -90,11 +90,11 @@ fn restriction(fault: &Fault) -> Option<Restriction> {
 /// error inside nixpkgs is usually caused by its caller's arguments.
 fn position_in(fault: &Fault, source: &LockedSource) -> Option<SourcePosition> {
     let dir = format!("{}/", source.path);
-    let own = fault.positions.iter().rev().find_map(|position| {
+    let in_flake = fault.positions.iter().rev().find_map(|position| {
         let file = position.file.strip_prefix(&dir)?.to_owned();
         Some(SourcePosition { file, ..position.clone() })
     });
-    own.or_else(|| fault.positions.last().cloned())
+    in_flake.or_else(|| fault.positions.last().cloned())
 }
 
 /// Detects a stack overflow in Nix's standard error, and reports it as an error in the flake. Nix prints it from a

@@ -61,7 +61,7 @@ fn valid_leaf<'a>(
 ) -> Result<(X509Certificate<'a>, bool), Error> {
     let mut parsed = chain.iter().filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1));
     let (leaf, now) = (parsed.next().ok_or(Error::NoCertificate)?, (now.0 / 1000).cast_signed());
-    let check_dates = |own: &X509Certificate<'_>| match own.validity() {
+    let check_dates = |certificate: &X509Certificate<'_>| match certificate.validity() {
         dates if dates.not_after.timestamp() <= now => Err(Error::Expired),
         dates if dates.not_before.timestamp() > now + SKEW_SECONDS => Err(Error::Early),
         _ => Ok(()),
@@ -80,8 +80,9 @@ fn valid_leaf<'a>(
     {
         return Err(Error::WeakSignature);
     }
-    let issuers = parsed.filter(|own| own.subject() == leaf.issuer() && !is_self_signed(own));
-    let has_issuer = issuers.map(|own| check_dates(&own)).reduce(Result::or).transpose()?.is_some();
+    let issuers =
+        parsed.filter(|certificate| certificate.subject() == leaf.issuer() && !is_self_signed(certificate));
+    let has_issuer = issuers.map(|issuer| check_dates(&issuer)).reduce(Result::or).transpose()?.is_some();
     Ok((leaf, has_issuer))
 }
 
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn rejected_certificate_replaces_no_accepted_one() {
-        let expire: fn(&mut CertificateParams) = |own| own.not_after = date_time_ymd(2026, 1, 1);
+        let expire: fn(&mut CertificateParams) = |params| params.not_after = date_time_ymd(2026, 1, 1);
         let (root, other) = (issue("root", None, |_| {}), issue("staging", None, |_| {}));
         let (middle, stale) = (issue("middle", Some(&root), |_| {}), issue("stale", Some(&root), expire));
         let chain = |issuer: &Signed, change| issue("a.test", Some(issuer), change).pem() + &issuer.pem();
@@ -145,9 +146,11 @@ mod tests {
             (chain(&middle, |_| {}), Ok(())),
             (expired.clone(), Err(Error::Expired)),
             (chain(&stale, |_| {}), Err(Error::Expired)),
-            (chain(&middle, |own| own.not_before = date_time_ymd(2028, 1, 1)), Err(Error::Early)),
+            (chain(&middle, |params| params.not_before = date_time_ymd(2028, 1, 1)), Err(Error::Early)),
             (
-                chain(&middle, |own| own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+                chain(&middle, |params| {
+                    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+                }),
                 Err(Error::Purpose),
             ),
             (issue("a.test", Some(&middle), |_| {}).pem(), Err(Error::Incomplete)),

@@ -46,18 +46,18 @@ async fn foreign_host_is_refused_also_on_loopback() {
 #[tokio::test]
 async fn action_needs_own_origin_and_form() {
     let mut client = Client::admin().await;
-    let (own, foreign) = (client.own_form().await, Client::signed_in().await.own_form().await);
+    let (valid_form, foreign) = (client.own_form().await, Client::signed_in().await.own_form().await);
     for form in ["", "csrf=", &foreign] {
         assert_eq!(client.post("/actions/stop/web", form).await.status(), 403);
         assert_eq!(client.post("/logout", form).await.status(), 403);
     }
     for origin in ["https://other.test", "https://blixard.test:8080", "http://blixard.test", "null"] {
         client.headers.insert("origin", origin.to_owned());
-        assert_eq!(client.post("/actions/stop/web", &own).await.status(), 403, "{origin}");
+        assert_eq!(client.post("/actions/stop/web", &valid_form).await.status(), 403, "{origin}");
     }
     client.headers.remove("origin");
-    assert_eq!(client.post("/actions/stop/web", &own).await.status(), 403);
-    assert_eq!(client.get(&format!("/actions/stop/web?{own}")).await.status(), 200);
+    assert_eq!(client.post("/actions/stop/web", &valid_form).await.status(), 403);
+    assert_eq!(client.get(&format!("/actions/stop/web?{valid_form}")).await.status(), 200);
     assert_eq!(client.api.received::<SetDesiredRequest>("VmService/SetDesired"), None);
     client.headers.insert("upgrade", "websocket".to_owned());
     assert_eq!(client.get("/vms/a/b/socket").await.status(), 403);

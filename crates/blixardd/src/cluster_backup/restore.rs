@@ -175,15 +175,15 @@ fn check_machine(config: &Config) -> Result<(), RestoreError> {
         return Err(RestoreError::Running);
     }
     let node: NodeId = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
-    let own = StateStore::default();
-    match RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &own, || None) {
+    let state_store = StateStore::default();
+    match RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &state_store, || None) {
         Ok(()) | Err(ForceSingleVoterError::NoLog(_) | ForceSingleVoterError::NoMember) => {}
         Err(ForceSingleVoterError::Open(blixard_raft::OpenError::InUse { .. })) => {
             return Err(RestoreError::Running);
         }
         Err(error) => return Err(RestoreError::Log(data_dir.clone(), Box::new(error))),
     }
-    let is_empty = own.read(|state| {
+    let is_empty = state_store.read(|state| {
         state.vms.is_empty()
             && state.volumes.is_empty()
             && state.abandoned.is_empty()

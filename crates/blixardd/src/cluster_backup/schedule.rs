@@ -32,12 +32,9 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
     let server = &api.server;
     loop {
         let due = |state: &ClusterState| {
-            state
-                .data
-                .policy
-                .cluster
-                .as_ref()
-                .is_some_and(|own| is_due(&own.schedule, &state.data.cluster_backup, server.clock.wall()))
+            state.data.policy.cluster.as_ref().is_some_and(|backup| {
+                is_due(&backup.schedule, &state.data.cluster_backup, server.clock.wall())
+            })
         };
         if server.state.read(due) {
             let result = back_up(&api, &restic).await;
@@ -62,16 +59,19 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
 async fn check_if_due(BackupApi { server, .. }: &BackupApi, restic: &Restic) -> Result<(), Status> {
     let at = server.clock.wall();
     let due = server.state.read(|state| {
-        let ((tenant, own), backups) = (state.data.policy.own()?, &state.data.cluster_backup);
-        let status = state.data.upkeep.get(&own.url);
+        let ((tenant, repository), backups) = (state.data.policy.own()?, &state.data.cluster_backup);
+        let status = state.data.upkeep.get(&repository.url);
         let is_due = state.has(Feature::Upkeep)
             && backups.last.is_some()
-            && upkeep::is_check_due(own, status, backups.since, at);
+            && upkeep::is_check_due(repository, status, backups.since, at);
         is_due.then(|| {
             (
                 tenant,
-                own.clone(),
-                BackupQuery::Check { part: upkeep::next_part(own, status), parts: own.check.parts },
+                repository.clone(),
+                BackupQuery::Check {
+                    part: upkeep::next_part(repository, status),
+                    parts: repository.check.parts,
+                },
             )
         })
     });

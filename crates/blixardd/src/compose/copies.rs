@@ -37,7 +37,11 @@ pub(super) fn restic(config: &Config, systemd: &Systemd) -> Restic {
 
 pub(super) fn volumes(config: &Config, systemd: &Systemd) -> DiskVolumes {
     let host = &config.host;
-    let shares = host.shared_directories.iter().filter(|(_, own)| own.writable).map(|(path, _)| path.clone());
+    let shares = host
+        .shared_directories
+        .iter()
+        .filter(|(_, directory)| directory.writable)
+        .map(|(path, _)| path.clone());
     let listed = ListedPaths {
         images: host.image_directories.clone(),
         written: shares.chain(host.shared_paths().into_values()).collect(),

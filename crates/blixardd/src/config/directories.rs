@@ -53,9 +53,9 @@ pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: 
             mounted.filter(|(at, _)| Path::new(path).starts_with(at)).max_by_key(|(at, _)| at.len());
         nearest.is_some_and(|(_, kind)| NETWORK_TYPES.contains(&kind))
     };
-    let found = directories
-        .iter()
-        .filter(|(path, own)| own.writable && own.same_on_all_hosts.unwrap_or_else(|| is_on_network(path)));
+    let found = directories.iter().filter(|(path, directory)| {
+        directory.writable && directory.same_on_all_hosts.unwrap_or_else(|| is_on_network(path))
+    });
     found.map(|(path, _)| path.clone()).collect()
 }
 
@@ -76,13 +76,13 @@ pub(crate) fn uses(host: &Host) -> BTreeMap<String, DirectoryUse> {
 pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
     let host = &config.host;
     ensure_absolute("host.virtiofsd_command", host.virtiofsd_command.as_deref())?;
-    let own = [&config.storage.data_dir, &host.state_dir, &host.credentials_dir, &host.runtime_dir];
+    let reserved = [&config.storage.data_dir, &host.state_dir, &host.credentials_dir, &host.runtime_dir];
     let wrong = |path: &String| {
         if !is_plain_directory(path) {
             return Some(format!("{path:?} {SPELLING}"));
         }
-        if let Some(own) = own.iter().find(|own| overlap(own, Path::new(path))) {
-            return Some(format!("{path} overlaps Blixard's own directory {}", own.display()));
+        if let Some(directory) = reserved.iter().find(|directory| overlap(directory, Path::new(path))) {
+            return Some(format!("{path} overlaps Blixard's own directory {}", directory.display()));
         }
         // Reject a shared directory below a writable one, because a VM could replace it with a symlink.
         let above = |(other, shared): &(&String, &SharedDirectory)| {
@@ -121,8 +121,8 @@ fn volume_problem(host: &Host) -> Option<String> {
     })
 }
 
-fn overlap(own: &Path, path: &Path) -> bool {
-    own.starts_with(path) || path.starts_with(own)
+fn overlap(directory: &Path, path: &Path) -> bool {
+    directory.starts_with(path) || path.starts_with(directory)
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ struct Shared {
 impl Shared {
     async fn next_call(&self, node: NodeId) -> Option<Call> {
         let keeps_up = |times: &BTreeMap<NodeId, Duration>| {
-            times.get(&node).is_none_or(|&own| times.values().all(|&other| own <= other * SLOWNESS_MAX))
+            times.get(&node).is_none_or(|&time| times.values().all(|&other| time <= other * SLOWNESS_MAX))
         };
         drop(self.response_times.subscribe().wait_for(keeps_up).await);
         self.queue.lock().await.recv().await

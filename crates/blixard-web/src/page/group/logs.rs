@@ -55,7 +55,7 @@ pub(crate) async fn show(
     let (mut lines, mut failures) = (Vec::new(), Vec::new());
     for (vm, result) in replicas.into_iter().zip(results) {
         match result {
-            Ok(own) => lines.extend(own.into_iter().map(|(at_ms, text)| (at_ms, vm, text))),
+            Ok(vm_lines) => lines.extend(vm_lines.into_iter().map(|(at_ms, text)| (at_ms, vm, text))),
             Err(status) => failures.push((vm, status)),
         }
     }

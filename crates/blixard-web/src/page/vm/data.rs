@@ -25,7 +25,8 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         .await?
         .into_inner()
         .volumes;
-    let volumes: Vec<_> = volumes.iter().filter(|own| own.volume.split(':').next() == Some(vm)).collect();
+    let volumes: Vec<_> =
+        volumes.iter().filter(|volume| volume.volume.split(':').next() == Some(vm)).collect();
     let snapshots = api
         .snapshots()
         .list(ListSnapshotsRequest { vm: vm.clone(), stale: true })
@@ -47,7 +48,7 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
             h2 { "Operations" } (operation_table(&operations.iter().take(OPERATIONS_SHOWN).collect::<Vec<_>>()))
         }
         header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
-        @if let Some(status) = statuses.iter().find(|own| own.vm == *vm) {
+        @if let Some(status) = statuses.iter().find(|status| status.vm == *vm) {
             (backup_table(&[status]))
         } @else {
             (widget::empty("No scheduled backups", "Set `blixard.vm.backup.to` in your flake."))

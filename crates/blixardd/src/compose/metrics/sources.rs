@@ -29,7 +29,7 @@ impl SampleSource for DaemonSource {
         let keyring = Arc::clone(&self.0);
         Box::pin(blocking(move || {
             let certificate_expiry =
-                keyring.credentials().borrow().as_ref().map(|own| own.identity().not_after);
+                keyring.credentials().borrow().as_ref().map(|credentials| credentials.identity().not_after);
             let ca_expiry = keyring.files().root().ok().flatten().map(|root| root.not_after());
             DaemonStatus { version: env!("CARGO_PKG_VERSION"), certificate_expiry, ca_expiry }.samples()
         }))
