@@ -112,13 +112,13 @@ impl ServerAccess for Leader {
     }
 
     fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
-        let own = self.channels.to(self.log.raft_status().node);
-        Box::pin(std::future::ready(Ok(SecretPeerServiceClient::new(own))))
+        let channel = self.channels.to(self.log.raft_status().node);
+        Box::pin(std::future::ready(Ok(SecretPeerServiceClient::new(channel))))
     }
 
     fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, tonic::Status>> {
-        let own = self.channels.to(self.log.raft_status().node);
-        Box::pin(std::future::ready(Ok(OperationPeerServiceClient::new(own))))
+        let channel = self.channels.to(self.log.raft_status().node);
+        Box::pin(std::future::ready(Ok(OperationPeerServiceClient::new(channel))))
     }
 
     fn moved(&self) -> BoxFuture<'_, ()> {

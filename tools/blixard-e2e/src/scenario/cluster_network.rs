@@ -109,10 +109,10 @@ fn install(test_cluster: &TestCluster, binaries: &Binaries) -> anyhow::Result<()
     test_cluster.on_the_bridge(&["ip", "link", "set", "br0", "address", "02:00:00:00:81:01"])?;
     let first = test_cluster.host(0)?;
     for (number, host) in (1..).zip(test_cluster.hosts()) {
-        let (router, own) = (format!("10.81.{number}.1"), format!("10.81.{number}.2"));
+        let (router, address) = (format!("10.81.{number}.1"), format!("10.81.{number}.2"));
         test_cluster.on_the_bridge(&["ip", "address", "add", &format!("{router}/24"), "dev", "br0"])?;
         host.shell(&format!(
-            "ip address add {own}/24 dev host0; ip route replace default via {router} src {own}"
+            "ip address add {address}/24 dev host0; ip route replace default via {router} src {address}"
         ))?;
         let text = match number {
             1 => bootstrap_config(host, Kind::AllRoles),
@@ -123,7 +123,7 @@ fn install(test_cluster: &TestCluster, binaries: &Binaries) -> anyhow::Result<()
             let roles: &[&str] = if number == 3 { &["--role", "host"] } else { &[] };
             host.write("/etc/blixard/join", token(first, roles)?, 0o600)?;
         }
-        host.install_blixard_with(binaries, &text.replace(host.address(), &own))?;
+        host.install_blixard_with(binaries, &text.replace(host.address(), &address))?;
         if number == 1 {
             host.run_ok(&["blixard", "cluster", "init"])?;
         }
@@ -153,8 +153,8 @@ fn forged_source_is_dropped(
 }
 
 fn guest_reaches_outside_but_no_host(test_cluster: &TestCluster, web: &Shell<'_>) -> anyhow::Result<()> {
-    let (own, other) = (test_cluster.host(0)?, test_cluster.host(1)?);
-    for host in [own, other] {
+    let (local, other) = (test_cluster.host(0)?, test_cluster.host(1)?);
+    for host in [local, other] {
         host.shell("mkdir /run/mock; echo page of host > /run/mock/index.html")?;
         host.shell("systemd-run --quiet busybox httpd -f -p 8000 -h /run/mock")?;
         host.await_success("curl -sS localhost:8000")?;
@@ -164,13 +164,13 @@ fn guest_reaches_outside_but_no_host(test_cluster: &TestCluster, web: &Shell<'_>
          ip -n outside address add 10.77.0.200/24 dev wire; ip -n outside link set wire up; \
          systemd-run --quiet ip netns exec outside busybox httpd -f -p 8000 -h /run/mock",
     )?;
-    own.await_success("curl -sS --max-time 2 10.77.0.200:8000")?;
+    local.await_success("curl -sS --max-time 2 10.77.0.200:8000")?;
     ensure!(web.fetches("10.77.0.200:8000")?, "the guest has no outbound access");
     other.shell("ip address add 169.254.77.2/24 dev host0")?;
-    own.shell("ip address add 169.254.77.1/24 dev host0")?;
+    local.shell("ip address add 169.254.77.1/24 dev host0")?;
     for address in ["10.213.0.1", "10.81.1.2", "10.81.2.2", "169.254.77.2"] {
         let target = format!("{address}:8000");
-        own.run_ok(&["curl", "-sS", "--max-time", "5", &target])?;
+        local.run_ok(&["curl", "-sS", "--max-time", "5", &target])?;
         ensure!(!web.fetches(&target)?, "the guest reached {target}");
     }
     Ok(())

@@ -9,14 +9,14 @@ use blixard_types::spec::OwnNumber;
 pub async fn keeps(accounts: &dyn Accounts) -> anyhow::Result<()> {
     let (web, db): (VmId, VmId) = ("shop/web".parse()?, "shop/db".parse()?);
     accounts.close(web.clone()).await?;
-    let own = accounts.open(web.clone()).await?;
-    OwnNumber::of(&own).with_context(|| format!("{own:?} is not a per-VM account"))?;
-    ensure!(accounts.open(web.clone()).await? == own, "opening twice returned different accounts");
-    ensure!(accounts.open(db.clone()).await? != own, "two VMs have the same account");
+    let account = accounts.open(web.clone()).await?;
+    OwnNumber::of(&account).with_context(|| format!("{account:?} is not a per-VM account"))?;
+    ensure!(accounts.open(web.clone()).await? == account, "opening twice returned different accounts");
+    ensure!(accounts.open(db.clone()).await? != account, "two VMs have the same account");
     accounts.close(web.clone()).await?;
     accounts.close(web.clone()).await?;
     ensure!(
-        accounts.open(web.clone()).await? == own,
+        accounts.open(web.clone()).await? == account,
         "the account changed although its directory still exists"
     );
     accounts.close(web).await?;

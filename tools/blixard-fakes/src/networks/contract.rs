@@ -28,9 +28,9 @@ pub async fn keeps(networks: &dyn Networks, fixture: &Fixture) -> anyhow::Result
     ensure!(networks.vms().await?.is_empty(), "VMs are listed before any tap was created");
     networks.remove(web.clone()).await?;
 
-    let own = vec![tap("bx-web-0", Some(&fixture.bridge)), tap("bx-web-1", None)];
-    networks.prepare(web.clone(), own.clone()).await?;
-    networks.prepare(web.clone(), own).await?;
+    let taps = vec![tap("bx-web-0", Some(&fixture.bridge)), tap("bx-web-1", None)];
+    networks.prepare(web.clone(), taps.clone()).await?;
+    networks.prepare(web.clone(), taps).await?;
     ensure!(networks.vms().await? == [web.clone()].into(), "the taps are not attributed to their VM");
 
     refuses(networks, &db, &fixture.bridge, &fixture.foreign, &web).await?;

@@ -192,11 +192,11 @@ impl Source {
         }
         let is_mirrored = !is_last || machine.state().broken != Some(BrokenRule::SealsStaleCopy);
         for image in self.job.order.volumes.values().filter(|_| is_mirrored) {
-            let [Some(own), Some(_)] = [machine, target].map(|host| host.volumes().read(vm, &image.image))
+            let [Some(source), Some(_)] = [machine, target].map(|host| host.volumes().read(vm, &image.image))
             else {
                 return failure("an image is missing");
             };
-            target.volumes().write(vm, &image.image, &own.text);
+            target.volumes().write(vm, &image.image, &source.text);
         }
         Ok(())
     }

@@ -72,10 +72,10 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
     };
     let finding = |reason| Finding { file: text.path.clone(), rule: "modules", reason };
     let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
-    let own = path.split('/').next().unwrap_or_default();
-    let Some(own_layer) = layer_of(own) else {
+    let top_module = path.split('/').next().unwrap_or_default();
+    let Some(own_layer) = layer_of(top_module) else {
         return vec![finding(format!(
-            "{own} is in no layer; add it to the table in xtask's tidy/modules.rs"
+            "{top_module} is in no layer; add it to the table in xtask's tidy/modules.rs"
         ))];
     };
     let lines = text.content.lines().take_while(|line| !line.starts_with("mod tests {"));
@@ -83,14 +83,16 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
         lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
     let upward = imports(&code, path.split('/').count())
         // Only the top layer may use the root's re-exports, which hide their module.
-        .filter(|module| *module != own && layer_of(module).unwrap_or(layers.len() - 2) >= own_layer)
-        .map(|module| finding(format!("{own} imports {module}, which is not a module of a lower layer")));
-    let extends_state = code.contains("\nimpl ClusterState {") && !STATE_MODULES.contains(&own);
-    let extension =
-        extends_state.then(|| finding(format!("{own} adds methods to ClusterState; write a function")));
+        .filter(|module| *module != top_module && layer_of(module).unwrap_or(layers.len() - 2) >= own_layer)
+        .map(|module| {
+            finding(format!("{top_module} imports {module}, which is not a module of a lower layer"))
+        });
+    let extends_state = code.contains("\nimpl ClusterState {") && !STATE_MODULES.contains(&top_module);
+    let extension = extends_state
+        .then(|| finding(format!("{top_module} adds methods to ClusterState; write a function")));
     let mut blocks = code.split("\nimpl Server {").skip(1).filter_map(|rest| rest.split("\n}").next());
-    let exports =
-        own == "service" && blocks.any(|block| block.contains("pub(crate) ") || block.contains("pub "));
+    let exports = top_module == "service"
+        && blocks.any(|block| block.contains("pub(crate) ") || block.contains("pub "));
     let export =
         exports.then(|| finding("lower layers could call this method of Server; move it down".to_owned()));
     upward.chain(extension).chain(export).collect()

@@ -81,8 +81,8 @@ pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
     }
     let mut failures = Vec::new();
     for linter in LINTERS {
-        let own = files.iter().filter(|(_, kind)| linter.kinds.contains(kind));
-        let paths: Vec<&str> = own.map(|(path, _)| path.as_str()).collect();
+        let matching = files.iter().filter(|(_, kind)| linter.kinds.contains(kind));
+        let paths: Vec<&str> = matching.map(|(path, _)| path.as_str()).collect();
         println!("{}: {} to check", linter.program, paths.len());
         if !paths.is_empty() {
             let result = run(workspace, linter.program, &[linter.arguments, &paths].concat());

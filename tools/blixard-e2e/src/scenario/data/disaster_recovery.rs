@@ -26,7 +26,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     };
     let s3 = servers::s3(store)?;
     let repositories = json!({ "default": { "offsite": s3("data") } });
-    let own =
+    let cluster_backup =
         json!({ "repository": s3("cluster"), "schedule": { "cron": "* * * * *" }, "keep": { "last": 2 } });
     let spec = json!({ "backup": { "to": "offsite", "schedule": null } });
     let secrets = |tenant: &str| {
@@ -38,7 +38,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     old.install_blixard_with(&binaries, &bootstrap_config(old, Kind::AllRoles))?;
     let flake = ledger::write(
         old,
-        &json!({ "cluster": { "backupRepositories": repositories, "backup": own }, "spec": spec }),
+        &json!({ "cluster": { "backupRepositories": repositories, "backup": cluster_backup }, "spec": spec }),
     )?;
     old.shell(&format!(
         "blixard cluster init; {}; {}; blixard cluster apply {flake}; blixard deploy {flake}",

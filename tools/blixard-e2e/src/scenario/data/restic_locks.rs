@@ -35,10 +35,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell("chown -R blixard-backup /srv/repository")?;
 
     // restic waits 200 ms after it has written its lock.
-    let own = "--uid blixard-backup -x restic";
+    let selector = "--uid blixard-backup -x restic";
     host.shell(&format!(
         "blixard backup restore db --confirm --no-wait
-        timeout 60 sh -c 'until [ $({LOCKS} | wc -l) = 2 ]; do sleep 0.005; done'; pkill -KILL {own}"
+        timeout 60 sh -c 'until [ $({LOCKS} | wc -l) = 2 ]; do sleep 0.005; done'; pkill -KILL {selector}"
     ))?;
     host.await_success(&format!("test \"$({LOCKS})\" = {}", foreign.trim()))?;
     host.await_success("! blixard operation list | grep -w copying")?;

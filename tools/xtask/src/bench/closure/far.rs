@@ -68,9 +68,9 @@ impl Far {
         let far = Self { process, round_trip_ms };
         BufReader::new(stdout).read_line(&mut printed)?;
         ensure!(printed.trim() == "ready", "the slow link did not come up");
-        for (host, own) in [(source, ADDRESS), (target, OTHER)] {
+        for (host, address) in [(source, ADDRESS), (target, OTHER)] {
             host.shell(&format!(
-                "ip address add {own}/30 dev far0; ip link set far0 mtu 1500 txqueuelen 20000 up"
+                "ip address add {address}/30 dev far0; ip link set far0 mtu 1500 txqueuelen 20000 up"
             ))?;
         }
         Ok(far)
