@@ -60,7 +60,7 @@ let
         // {
           tenants = lib.mapAttrs (_: tenantOf) cluster.tenants;
           backupRepositories = lib.mapAttrs (_: lib.mapAttrs (_: repositoryOf)) cluster.backupRepositories;
-          backup = lib.mapNullable (own: own // { repository = repositoryOf own.repository; }) cluster.backup;
+          backup = lib.mapNullable (backup: backup // { repository = repositoryOf backup.repository; }) cluster.backup;
           gitops = lib.mapAttrs (_: withoutUnused { credentialForInputs = false; }) cluster.gitops;
           users = lib.mapAttrs (_: withoutUnused { tokenRenewalLimitMs = null; }) cluster.users;
         }

@@ -18,7 +18,7 @@ let
 
   # Which items of each list no option of `blixard.vm` explains, and a host must provide.
   isAdopted = {
-    interfaces = { type, id, ... }@own: type != "user" && !(own ? isBlixards) && !lib.elem id (lib.catAttrs "id" cfg.interfaces);
+    interfaces = { type, id, ... }@interface: type != "user" && !(interface ? isBlixards) && !lib.elem id (lib.catAttrs "id" cfg.interfaces);
     volumes = { image, ... }: !lib.elem image ([ ".identity.tar" ] ++ map (import ./image.nix) cfg.volumes);
     shares =
       share: !lib.elem share.tag (lib.catAttrs "tag" cfg.shares) && (share.proto != "9p" || share.source != builtins.storeDir);
@@ -31,7 +31,7 @@ let
 
   # The files of such a guest belong to the account under which microvm.nix has run it.
   opensHostFiles =
-    lib.any (own: lib.hasPrefix "/" own.image) adopted.volumes || lib.any (own: own.protocol == "9p") adopted.shares;
+    lib.any (volume: lib.hasPrefix "/" volume.image) adopted.volumes || lib.any (share: share.protocol == "9p") adopted.shares;
 
   # Each setting has two options, and the one that the user leaves alone follows the other.
   isSet = option: option.highestPrio < (lib.mkOptionDefault null).priority;

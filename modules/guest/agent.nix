@@ -58,7 +58,7 @@ in
       };
     };
     # A definition cannot depend on the other definitions of its option, but `apply` can.
-    microvm.cloud-hypervisor.extraArgs = lib.mkOption { apply = own: own ++ vsockArguments ++ cfg.drives.arguments; };
+    microvm.cloud-hypervisor.extraArgs = lib.mkOption { apply = arguments: arguments ++ vsockArguments ++ cfg.drives.arguments; };
   };
 
   config = {

@@ -221,14 +221,14 @@ let
   # The rollout settings that differ from their defaults. They stay out of the runner, so changing them restarts nothing.
   isSet = declared: name: value: value != declared.${name}.default;
   withoutUnset = keys: lib.filterAttrs (key: value: lib.elem key keys -> value != null && value != false);
-  withKey = key: lib.zipListsWith (item: own: item // withoutUnset [ key ] (only [ key ] own));
+  withKey = key: lib.zipListsWith (item: declared: item // withoutUnset [ key ] (only [ key ] declared));
   shareKeys = [ "disposable" "state" "renamedFrom" ];
   withState =
     share:
     share
     // lib.optionalAttrs (share ? state || lib.elem share.tag cfg.stateShares || !lib.hasPrefix "/" share.source) {
       state = true;
-      mountPoint = toString (lib.findFirst (own: own.tag == share.tag) { mountPoint = null; } config.microvm.shares).mountPoint;
+      mountPoint = toString (lib.findFirst (candidate: candidate.tag == share.tag) { mountPoint = null; } config.microvm.shares).mountPoint;
     };
   rollout =
     withoutNull {
@@ -333,7 +333,7 @@ in
   config = {
     blixard.vm = {
       spec = spec // rollout;
-      mountPoints = lib.listToAttrs (map (own: lib.nameValuePair own.name (toString own.mountPoint)) cfg.volumes);
+      mountPoints = lib.listToAttrs (map (volume: lib.nameValuePair volume.name (toString volume.mountPoint)) cfg.volumes);
       kind = lib.mkIf cfg.task "task";
       secrets = lib.mkIf (cfg.generatedSecrets != { }) (lib.attrNames cfg.generatedSecrets);
       resources.memoryMib = lib.mkDefault (if avoidsHang then 2047 else cfg.memory);

@@ -54,6 +54,6 @@ in
       arguments = internal (lib.concatLists (lib.imap0 forCloudHypervisor drives)) "The arguments of cloud-hypervisor.";
     };
     # Unlike a definition, `apply` survives an override.
-    microvm.qemu.extraArgs = lib.mkOption { apply = own: own ++ lib.concatMap forQemu drives; };
+    microvm.qemu.extraArgs = lib.mkOption { apply = arguments: arguments ++ lib.concatMap forQemu drives; };
   };
 }

@@ -36,17 +36,17 @@ let
   hasOddVcpus = microvm.vcpu > 1 && lib.mod microvm.vcpu 2 == 1;
 
   withFirecrackerDefaults =
-    own:
-    own
+    settings:
+    settings
     // {
-      drives = map withFlush (own.drives or drives) ++ lib.mapAttrsToList (id: path: drive id path true) cfg.drives.files;
+      drives = map withFlush (settings.drives or drives) ++ lib.mapAttrsToList (id: path: drive id path true) cfg.drives.files;
       boot-source = {
         boot_args = bootArguments;
       }
-      // own.boot-source or { };
+      // settings.boot-source or { };
       # Firecracker logs to the guest's console, where its messages would hide the last lines of a task.
-      logger = own.logger or { level = "Error"; };
-      machine-config = lib.optionalAttrs hasOddVcpus { smt = false; } // own.machine-config or { };
+      logger = settings.logger or { level = "Error"; };
+      machine-config = lib.optionalAttrs hasOddVcpus { smt = false; } // settings.machine-config or { };
     };
 in
 {

@@ -10,11 +10,11 @@ let
   isSupported = cfg.hypervisor == "qemu" && config.microvm.socket != null;
 
   withHostArguments =
-    own:
+    script:
     toString (
       pkgs.writeShellScript "blixard-qemu-arguments" ''
         set -o errexit
-        ${lib.optionalString (own != null) own}
+        ${lib.optionalString (script != null) script}
         echo " ''${BLIXARD_QEMU_ARGS-}"
       ''
     );
@@ -29,7 +29,7 @@ in
     };
     # Unlike a definition, `apply` can extend the user's own script.
     microvm.extraArgsScript = lib.mkOption {
-      apply = own: if cfg.liveMigration then withHostArguments own else own;
+      apply = script: if cfg.liveMigration then withHostArguments script else script;
     };
   };
 

@@ -48,8 +48,8 @@ let
     }
   ];
   # In the VM's namespace, the host joins a tap to a macvlan.
-  asTap = own: own // lib.optionalAttrs (own.type == "macvtap") { type = "tap"; declaredType = own.type; };
-  withTaps = own: map asTap own ++ map (one: one // { isBlixards = true; }) tap.mergedValue;
+  asTap = interface: interface // lib.optionalAttrs (interface.type == "macvtap") { type = "tap"; declaredType = interface.type; };
+  withTaps = declared: map asTap declared ++ map (one: one // { isBlixards = true; }) tap.mergedValue;
   hasOtherLinks = cfg.network.lans != { } || lib.concatLists interfaces.definitions != [ ];
   mayHaveRoutes = hasOtherLinks || mayHaveCard;
 
@@ -133,7 +133,7 @@ in
       };
     };
     # A definition cannot depend on the other definitions of its option, but `apply` can.
-    microvm.interfaces = lib.mkOption { apply = own: if hasTap then withTaps own else own; };
+    microvm.interfaces = lib.mkOption { apply = declared: if hasTap then withTaps declared else declared; };
   };
 
   config = lib.mkMerge [

@@ -39,7 +39,7 @@ let
 
   # Each has its own `storage`, or leads to a `source`. The deepest comes first.
   entries = lib.sortOn (entry: -lib.stringLength (normalize entry.path)) (
-    lib.mapAttrsToList (_: own: mount own.mountPoint own.fsType own.device own.options) config.fileSystems
+    lib.mapAttrsToList (_: fileSystem: mount fileSystem.mountPoint fileSystem.fsType fileSystem.device fileSystem.options) config.fileSystems
     ++ map (unit: mount unit.where unit.type unit.what (lib.splitString "," unit.options)) config.systemd.mounts
     ++ lib.concatLists (lib.mapAttrsToList preserved locations)
     ++ map (link: {

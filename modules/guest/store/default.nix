@@ -106,7 +106,7 @@ in
       description = "Whether the guest's store is split into three images where that is possible: one that guests share, one with its packages, and a small one with the rest. With `false`, it has one image.";
     };
     microvm.storeDiskErofsFlags = lib.mkOption { apply = flags: flags ++ reproducibleFlags flags; };
-    microvm.storeDisk = lib.mkOption { apply = own: if isSplit then top else own; };
+    microvm.storeDisk = lib.mkOption { apply = disk: if isSplit then top else disk; };
   };
 
   config = lib.mkMerge [
