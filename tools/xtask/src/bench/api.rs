@@ -1,6 +1,6 @@
 //! `api`: the time that the middleware adds to a call, and the effect of a flood on leases and on other callers.
 //!
-//! docs/reference/benchmarks.md describes the method.
+//! docs/dev/benchmarks.md describes the method.
 
 mod flood;
 

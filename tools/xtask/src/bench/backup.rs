@@ -1,6 +1,6 @@
 //! `backup`: the size and the CPU time of a delta backup, and what a snapshot costs a guest that keeps writing.
 //!
-//! One host keeps its volumes on ext4, and another on XFS. docs/reference/benchmarks.md describes the method.
+//! One host keeps its volumes on ext4, and another on XFS. docs/dev/benchmarks.md describes the method.
 
 mod cost;
 

@@ -1,4 +1,4 @@
-//! `gitops`: what polling and notifications cost. docs/reference/benchmarks.md describes the method.
+//! `gitops`: what polling and notifications cost. docs/dev/benchmarks.md describes the method.
 
 use std::cell::Cell;
 

@@ -1,7 +1,7 @@
 //! `guest-access`: `vm exec` and `vm cp` compared with OpenSSH, and the cost of the agent and of its health checks.
 //!
 //! Both sides run on the VM's host and reach the same guest: Blixard over virtio-serial, and OpenSSH over the guest's
-//! tap. docs/reference/benchmarks.md describes the method.
+//! tap. docs/dev/benchmarks.md describes the method.
 
 mod checks;
 

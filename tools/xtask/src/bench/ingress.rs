@@ -1,6 +1,6 @@
 //! `ingress`: failed requests in maintenance and in a host's death, the proxy's CPU time, and a URL's outage in a failover.
 //!
-//! docs/reference/benchmarks.md describes the method.
+//! docs/dev/benchmarks.md describes the method.
 
 use anyhow::ensure;
 use blixard_e2e::Workspace;

@@ -1,4 +1,4 @@
-//! `move`: what a move costs a guest that keeps writing. docs/reference/benchmarks.md describes the method.
+//! `move`: what a move costs a guest that keeps writing. docs/dev/benchmarks.md describes the method.
 
 use anyhow::Context as _;
 use blixard_e2e::Workspace;

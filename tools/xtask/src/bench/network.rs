@@ -1,6 +1,6 @@
 //! `network`: throughput between guests, the removal of an unhealthy VM, and the cost of distributing the network map.
 //!
-//! Network namespaces stand in for guests. docs/reference/benchmarks.md describes the method.
+//! Network namespaces stand in for guests. docs/dev/benchmarks.md describes the method.
 
 mod map;
 mod setup;

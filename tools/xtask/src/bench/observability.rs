@@ -1,6 +1,6 @@
 //! `observability`: the time of a scrape and of the dashboard's overview, and the memory that monitoring adds.
 //!
-//! docs/reference/benchmarks.md describes the method.
+//! docs/dev/benchmarks.md describes the method.
 
 mod daemon;
 mod http;

@@ -1,7 +1,7 @@
 //! `rollout`: failed requests during rolling updates and daemon restarts, and the time that an update and `plan` take.
 //!
 //! One host runs three replicas of a web server without a hypervisor. A second one joins for the drains.
-//! docs/reference/benchmarks.md describes the method.
+//! docs/dev/benchmarks.md describes the method.
 
 mod changes;
 

@@ -34,17 +34,18 @@ const STAND_IN: &str = r#"{
 const POLICY: &str = r#"tenants.shop.allow.domains = [ "shop.example.org" ]; users.ci.roles.shop = "deployer";
     tenants.previews.allow.domains = [ "*.preview.example.org" ]; users.previewer.roles.previews = "deployer";"#;
 
-/// The code blocks of one kind in a page of the manual.
-fn blocks(page: &str, kind: &str) -> anyhow::Result<Vec<String>> {
-    let text = std::fs::read_to_string(Workspace::here()?.root().join(format!("docs/manual/{page}.md")))?;
+/// The code blocks of one kind in a section of docs/manual/ci.md.
+fn blocks(heading: &str, kind: &str) -> anyhow::Result<Vec<String>> {
+    let page = std::fs::read_to_string(Workspace::here()?.root().join("docs/manual/ci.md"))?;
+    let text = page.split("\n## ").find(|section| section.starts_with(heading)).context("no such section")?;
     let blocks =
         text.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix(kind)?.strip_prefix('\n'));
     Ok(blocks.map(str::to_owned).collect())
 }
 
-/// The commands that a page's workflow runs for an event.
-fn workflow(page: &str, event: &str) -> anyhow::Result<String> {
-    let yaml = blocks(page, "yaml")?.pop().context("no workflow")?;
+/// The commands that a section's workflow runs for an event.
+fn workflow(heading: &str, event: &str) -> anyhow::Result<String> {
+    let yaml = blocks(heading, "yaml")?.pop().context("no workflow")?;
     let applies = |step: &&str| !step.starts_with("if:") || step.contains(&format!("== '{event}'"));
     let scripts =
         yaml.split("\n      - ").skip(1).filter(applies).filter_map(|step| Some(step.split_once("run: ")?.1));
@@ -57,14 +58,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let config = format!("[node]\nname = \"n1\"\n[api]\nlisten = \"{}:7443\"\n", server.address());
     server.install_blixard_with(&binaries, &config)?;
     apply(server, POLICY)?;
-    let [create] = &blocks("github-actions", "sh")?[..] else { anyhow::bail!("expected one block") };
+    let [create] = &blocks("GitHub Actions", "sh")?[..] else { anyhow::bail!("expected one block") };
     let token = server.shell(&format!("cd /root; {create}\ncat ci.token"))?;
     runner.copy_in(&binaries.blixard, "/opt/blixard", 0o755)?;
     runner.write("/root/stand-in/flake.nix", STAND_IN.replace("RUNNER", runners::FUNCTION), 0o644)?;
     let inputs = r#"inputs.blixard.url = "path:/root/stand-in"; inputs.nixpkgs.follows = "blixard";"#;
     runner.write(
         "/root/shop/flake.nix",
-        format!("{{ {inputs}\n{} }}", blocks("previews", "nix flake")?.concat()),
+        format!("{{ {inputs}\n{} }}", blocks("Preview each branch", "nix flake")?.concat()),
         0o644,
     )?;
     runner.shell("cd /root/shop; git init -q; git add .; nix flake lock; git add .; git -c user.name=T -c user.email=t@a.test commit -qm one")?;
@@ -83,15 +84,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     };
 
     let of_main = format!("BLIXARD_TOKEN={}", token.trim());
-    job(&of_main, &workflow("github-actions", "pull_request")?, "shop/web-main")?;
+    job(&of_main, &workflow("GitHub Actions", "pull_request")?, "shop/web-main")?;
     ensure!(server.shell("blixard vm list -q")?.is_empty(), "a pull request was deployed");
-    job(&of_main, &workflow("github-actions", "push")?, "deployed 1 VM")?;
+    job(&of_main, &workflow("GitHub Actions", "push")?, "deployed 1 VM")?;
 
     let previewer = server.shell("blixard token create previewer")?;
     let preview = |branch: &str, event, text| {
         job(
             &format!("BLIXARD_TOKEN={} BRANCH='{branch}'", previewer.trim()),
-            &workflow("previews", event)?,
+            &workflow("Preview each branch", event)?,
             text,
         )
     };
@@ -101,7 +102,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let left = server.shell("blixard vm list -q | cut -d - -f 1,2 | xargs")?;
     ensure!(left.trim() == "previews/web-beboot shop/web-main", "{left}");
 
-    let [keys, push] = &blocks("binary-cache", "sh")?[..] else { anyhow::bail!("expected two blocks") };
+    let [keys, push] = &blocks("Build the closures in CI", "sh")?[..] else {
+        anyhow::bail!("expected two blocks")
+    };
     trust_cache(server, runner, keys)?;
     let edit = "nix profile install --inputs-from . blixard#blixard-client; cp /root/cache.key .; sed -i 's/web-/api-/; /http.domains/d' flake.nix";
     job(&format!("{of_main} CACHE=file:///srv/cache"), &format!("{edit}\n{push}"), "deployed 1 VM")?;
