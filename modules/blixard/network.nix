@@ -77,7 +77,7 @@ in
       script = ''
         for tables in iptables ip6tables; do
           $tables --wait --list-rules DOCKER-USER >/dev/null 2>&1 || continue
-          for match in "-i bx+" "-o bx+" "-o blixard-wg"; do
+          for match in "-i bx+" "-o bx+" "-i blixard-wg" "-o blixard-wg"; do
             # shellcheck disable=SC2086
             $tables --wait --check DOCKER-USER $match -j ACCEPT 2>/dev/null ||
               $tables --wait --insert DOCKER-USER $match -j ACCEPT

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::names::Resolved;
+use blixard_core::network::plan::probe_addresses;
 use blixard_types::VmId;
 use blixard_types::network::DNS_PORT;
 use futures_util::{StreamExt as _, stream};
@@ -107,7 +108,9 @@ impl Resolver {
 
     fn answer(&mut self, from: IpAddr, bytes: &[u8], transport: Transport) -> Option<Answer> {
         let guests = self.guests.get();
-        let caller = if from.is_loopback() { None } else { Some(guests.by_address.get(&from)?) };
+        let is_probe =
+            guests.map.range.is_some_and(|range| probe_addresses(range).map(IpAddr::V4).contains(&from));
+        let caller = if from.is_loopback() || is_probe { None } else { Some(guests.by_address.get(&from)?) };
         let request = Request::parse(bytes, transport)?;
         if let Some(code) = request.refusal() {
             return request.error(code).map(Answer::Ready);

@@ -1,4 +1,4 @@
-//! Tests whether the host forwards its guests' packets. Any other program's rules can prevent that.
+//! Tests whether the host forwards its guests' packets, and receives their DNS queries. Any other program's rules can prevent that.
 //!
 //! Two sockets stand in for guests, each in a network namespace that lasts only as long as the socket.
 
@@ -20,6 +20,10 @@ use crate::command::run;
 const PORT: u16 = 7449;
 /// How long no packet may arrive before that counts.
 const BLOCKED_AFTER: Duration = Duration::from_millis(1500);
+/// The DNS server may still be starting.
+const DNS_BLOCKED_AFTER: Duration = Duration::from_secs(10);
+/// Asks for the address of the root, which the server refuses.
+const DNS_QUERY: [u8; 17] = [0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1];
 /// The kernel needs a moment to remove the links of the previous daemon.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -38,12 +42,14 @@ pub(crate) struct ForwardingProbe {
     sockets: Option<Sockets>,
     attempted: Option<Instant>,
     unanswered_since: Option<Instant>,
+    dns_unanswered_since: Option<Instant>,
 }
 
 struct Sockets {
     sender: UdpSocket,
     receiver: UdpSocket,
     addresses: [Ipv4Addr; 2],
+    gateway: Ipv4Addr,
 }
 
 impl ForwardingProbe {
@@ -54,6 +60,7 @@ impl ForwardingProbe {
         }
         self.attempted = Some(Instant::now());
         self.unanswered_since = None;
+        self.dns_unanswered_since = None;
         let sockets = Sockets::open(range).await;
         self.sockets = sockets.inspect_err(|error| tracing::debug!(%error, "cannot test the firewall")).ok();
     }
@@ -78,6 +85,15 @@ impl ForwardingProbe {
             Forwarding::Blocked
         }
     }
+
+    /// Sends a DNS query, and judges by the replies to earlier ones. It never waits.
+    pub(crate) fn is_dns_blocked(&mut self) -> bool {
+        if self.sockets.as_ref().is_none_or(Sockets::query_dns) {
+            self.dns_unanswered_since = None;
+            return false;
+        }
+        self.dns_unanswered_since.get_or_insert_with(Instant::now).elapsed() >= DNS_BLOCKED_AFTER
+    }
 }
 
 impl Sockets {
@@ -86,7 +102,7 @@ impl Sockets {
         let [sending_link, receiving_link] = PROBE_LINKS;
         let sender = open_behind(sending_link, source, range.gateway()).await?;
         let receiver = open_behind(receiving_link, destination, range.gateway()).await?;
-        Ok(Self { sender, receiver, addresses: [source, destination] })
+        Ok(Self { sender, receiver, addresses: [source, destination], gateway: range.gateway() })
     }
 
     /// Fails if a link is gone.
@@ -99,6 +115,13 @@ impl Sockets {
             _ => {}
         }
         Ok(std::iter::from_fn(|| self.receiver.recv(&mut [0]).ok()).count() > 0)
+    }
+
+    /// Returns whether a reply has arrived.
+    fn query_dns(&self) -> bool {
+        // `exchange` notices a missing link.
+        let _ = self.sender.send_to(&DNS_QUERY, (self.gateway, 53));
+        std::iter::from_fn(|| self.sender.recv(&mut [0]).ok()).count() > 0
     }
 }
 

@@ -20,7 +20,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
 };
-use blixard_types::network::AddressRange;
+use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::{NodeAddress, NodeId, NodeName, chain};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -85,12 +85,14 @@ struct Applied {
 impl Applied {
     async fn test_forwarding(&mut self) -> Forwarding {
         let forwarding = self.probe.poll();
-        if forwarding != Forwarding::Blocked {
-            self.problems.retain(|problem| self.blocked.as_ref().is_none_or(|blocked| blocked.0 != *problem));
-            self.blocked = None;
-        } else if self.blocked.is_none() {
-            self.blocked = Some(inspect::blocked_forwarding().await);
+        let blocked =
+            if forwarding == Forwarding::Blocked { Some(inspect::blocked_forwarding().await) } else { None };
+        if let Some(earlier) = self.blocked.take()
+            && blocked.as_ref().is_none_or(|blocked| blocked.0 != earlier.0)
+        {
+            self.problems.retain(|problem| *problem != earlier.0);
         }
+        self.blocked = blocked;
         forwarding
     }
 }
@@ -154,16 +156,15 @@ impl LinuxNetwork {
         applied.tunnel.greet_new_peers();
         let flows = applied.flows.apply(ports, local_addresses).await;
         let dns = self.services.ensure(self.dns_service(range)).await;
+        let dns = match dns {
+            Ok(()) if applied.probe.is_dns_blocked() => Err(HostNetworkError(format!(
+                "guests get no reply from this host's DNS server: in its firewall, accept TCP and UDP port {DNS_PORT} \
+                 from the interfaces {LINK_PREFIX}*"
+            ))),
+            started => started.map_err(|error| HostNetworkError(chain(&error))),
+        };
         let firewall = applied.blocked.clone().map_or(Ok(()), Err);
-        let steps = [
-            listed,
-            forwards,
-            tunnel,
-            routes,
-            firewall,
-            flows,
-            dns.map_err(|error| HostNetworkError(chain(&error))),
-        ];
+        let steps = [listed, forwards, tunnel, routes, firewall, flows, dns];
         let problems: Vec<_> = steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect();
         for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
             tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");

@@ -73,23 +73,34 @@ fn explain_blocked(ruleset: &str) -> String {
     let ruleset: Value = serde_json::from_str(ruleset).unwrap_or_default();
     let objects = ruleset.get("nftables").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let chains: Vec<_> = objects.iter().filter_map(|object| object.get("chain")).collect();
-    let drops = |chain: &&&Value| {
+    let drops = |chain: &&Value| {
         text(chain, "hook") == "forward" && text(chain, "policy") == "drop" && text(chain, "family") != "ip6"
     };
-    let culprit = chains.iter().find(drops).map_or_else(
-        || "the firewall".to_owned(),
-        |chain| format!("the firewall's chain {} in table {}", text(chain, "name"), text(chain, "table")),
-    );
-    let fix = if chains.iter().any(|chain| text(chain, "name") == "DOCKER-USER") {
-        format!(
-            "run `iptables -I DOCKER-USER -i {LINK_PREFIX}+ -j ACCEPT` after each start of Docker, and the same with \
-             `-o {LINK_PREFIX}+` and `-o {TUNNEL_LINK}`"
-        )
+    let suspects: Vec<_> = chains.iter().copied().filter(drops).collect();
+    let names: Vec<_> = suspects
+        .iter()
+        .map(|chain| format!("chain {} in table {}", text(chain, "name"), text(chain, "table")))
+        .collect();
+    let culprit = if names.is_empty() {
+        "the firewall".to_owned()
     } else {
-        format!("accept those from and to the interfaces {LINK_PREFIX}* and {TUNNEL_LINK} there")
+        format!("the firewall's {}", names.join(" or "))
     };
+    let has_docker = chains.iter().any(|chain| text(chain, "name") == "DOCKER-USER");
+    let is_dockers = |chain: &&Value| has_docker && text(chain, "name") == "FORWARD";
+    let mut fixes = Vec::new();
+    if suspects.is_empty() || !suspects.iter().all(is_dockers) {
+        fixes.push(format!("accept those from and to the interfaces {LINK_PREFIX}* and {TUNNEL_LINK} there"));
+    }
+    if suspects.iter().any(is_dockers) {
+        fixes.push(format!(
+            "after each start of Docker, run `for way in -i -o; do for link in {LINK_PREFIX}+ {TUNNEL_LINK}; do \
+             iptables -I DOCKER-USER $way $link -j ACCEPT; done; done`"
+        ));
+    }
     format!(
-        "{culprit} drops forwarded packets, so other machines and VMs cannot reach this host's VMs: {fix}"
+        "{culprit} drops forwarded packets, so other machines and VMs cannot reach this host's VMs: {}",
+        fixes.join("; ")
     )
 }
 
@@ -161,6 +172,18 @@ mod tests {
             "{problem}"
         );
         assert!(explain_blocked("").starts_with("the firewall drops forwarded packets"));
+    }
+
+    #[test]
+    fn second_firewall_beside_docker_is_named_too() {
+        let both = r#"{"nftables":[{"chain":{"table":"filter","name":"DOCKER-USER"}},
+            {"chain":{"family":"ip","table":"filter","name":"FORWARD","hook":"forward","policy":"drop"}},
+            {"chain":{"family":"inet","table":"mine","name":"pass","hook":"forward","policy":"drop"}}]}"#;
+        let problem = explain_blocked(both);
+        assert!(
+            problem.contains("or chain pass in table mine") && problem.contains("accept those"),
+            "{problem}"
+        );
     }
 
     #[test]

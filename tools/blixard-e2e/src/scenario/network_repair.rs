@@ -154,6 +154,10 @@ fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
     home.await_success("{ blixard status || true; } | grep 'the firewall drops forwarded packets'")?;
     home.shell("nft insert rule ip other c oifname 'bx*' accept")?;
     home.await_success("blixard network check")?;
+    home.shell("nft 'table ip other { chain i { type filter hook input priority 5; iifname bx* drop; }; }'")?;
+    home.await_success("{ blixard network check || true; } | grep 'accept TCP and UDP port 7453'")?;
+    home.shell("nft insert rule ip other i udp dport 7453 accept")?;
+    home.await_success("blixard network check")?;
     home.shell("nft delete table ip other").map(drop)
 }
 
