@@ -65,7 +65,10 @@ impl ValidationError {
                 "docs/manual/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
             }
             ValidationProblem::SameVm { .. } => "rename one of them, or give it another tenant",
-            ValidationProblem::Claimed { .. } => "change it in one of the two VMs",
+            ValidationProblem::Claimed { .. } => {
+                "change it in one of the two VMs; docs/manual/plain-microvm-nix.md says when VMs on different hosts may \
+                 have equal taps, CIDs and MAC addresses"
+            }
             _ => "docs/reference/spec-v1.schema.json describes every key of `blixard`",
         }
     }

@@ -1,9 +1,10 @@
 //! Problems of the quorum, the nodes, the ingress and the receivers.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::NodeId;
+use blixard_types::spec::Claim;
 use blixard_types::text::one_line;
 
 use super::{
@@ -23,6 +24,7 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         );
     }
     found.open.extend(failover(view));
+    bridged_twins(view, found);
     if view.grants.admin {
         duties(view, found);
     }
@@ -182,5 +184,28 @@ fn duties(view: &ClusterView<'_>, found: &mut Problems) {
         let summary = format!("the leader's duty {duty} keeps failing: {error}");
         let problem = Problem::new(Kind::Duty, Subject::Cluster, summary, "cluster status");
         found.add(problem.about(duty).held(LASTING_MS));
+    }
+}
+
+/// VMs may share a MAC address only while no host has a default bridge, but a host can get one later.
+fn bridged_twins(view: &ClusterView<'_>, found: &mut Problems) {
+    let state = view.state;
+    let has_bridge =
+        |node: &&Node| node.session.as_ref().is_some_and(|session| session.facts.settings().bridge.is_some());
+    let mut owners = BTreeMap::new();
+    for (id, node) in state.nodes.iter().filter(|(_, node)| has_bridge(node)) {
+        for (name, vm) in state.vms.on(*id) {
+            for claim in state.host_claims_of(vm).into_iter().filter(|claim| matches!(claim, Claim::Mac(_))) {
+                let Some(twin) = owners.insert(claim.clone(), name) else { continue };
+                let summary = format!(
+                    "has VM {name} on its bridge, and VM {twin} has {claim} too; change one, or remove `host.bridge`"
+                );
+                let subject = Subject::Node(node.name.to_string());
+                found.add(
+                    Problem::new(Kind::Network, subject, summary, &format!("node show {}", node.name))
+                        .held(LASTING_MS),
+                );
+            }
+        }
     }
 }

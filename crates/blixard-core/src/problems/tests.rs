@@ -275,3 +275,29 @@ fn paused_failover_is_a_problem() {
         Command::Fence(FenceCommand::ResumeFailover { server: None }),
     );
 }
+
+#[test]
+fn equal_mac_addresses_are_a_problem_once_they_are_on_bridges() {
+    use crate::fixture::{facts, place, session};
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    for (name, node) in [("a", 1), ("b", 2)] {
+        let json = serde_json::json!({
+            "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "labels": { "blixard/declared-in": name },
+            "interfaces": [{ "kind": "tap", "id": name, "mac": "02:00:00:00:00:01" }],
+        });
+        cluster.deploy(name, "r1", Spec::from_json(&json).unwrap());
+        cluster.ok(place(name, node, 1));
+    }
+    assert_eq!(cluster.problems(Kind::Network), [""; 0]);
+    for node in [1, 2] {
+        let mut facts = facts(1000);
+        facts.policy.labels =
+            blixard_model::HostSettings { bridge: Some("br0".to_owned()), ..facts.settings() }.encode();
+        cluster.ok(session(node, 2, facts));
+    }
+    let problems = cluster.problems(Kind::Network);
+    assert!(
+        problems.concat().contains("VM default/a has the MAC address 02:00:00:00:00:01 too"),
+        "{problems:?}"
+    );
+}

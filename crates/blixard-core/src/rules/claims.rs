@@ -65,7 +65,15 @@ impl ClusterState {
                         self.future_workload(self.owner_of(owner)) == self.future_workload(id)
                             || self.passes_port(owner, id, &claim)
                     } else {
-                        is_per_host && !is_on_bridge && may_share(&claim, spec, other)
+                        // A VM that runs with an older spec keeps the claim only on its host, until it stops.
+                        let other = defined
+                            .get(owner)
+                            .filter(|next| next.claims().contains(&claim))
+                            .unwrap_or(&other);
+                        is_per_host
+                            && !is_on_bridge
+                            && may_share(&claim, spec, other)
+                            && !self.are_on_one_host(owner, id)
                     };
                     owner != id && !is_shared && !self.take_turns(owner, id)
                 };
@@ -81,6 +89,12 @@ impl ClusterState {
             }
         }
         found
+    }
+
+    /// One of them would have to give way, and it may be unable to leave.
+    fn are_on_one_host(&self, first: &VmId, second: &VmId) -> bool {
+        let host_of = |id| self.vms.get(id).and_then(|vm| vm.run.host());
+        host_of(first).is_some() && host_of(first) == host_of(second)
     }
 
     /// Whether any host attaches the taps that name no bridge to one of its own, which may lead to a LAN.

@@ -17,6 +17,7 @@ pub(crate) struct Pinning {
     pub(crate) new: Usage,
     /// The VM's previous host, if that host is cordoned but accepts the VM back.
     pub(crate) previous_host: Option<NodeId>,
+    pub(crate) last_host: Option<NodeId>,
 }
 
 impl Pinning {
@@ -27,7 +28,7 @@ impl Pinning {
         let Some(spec) =
             state.target_spec(vm).filter(|spec| !spec.volumes.is_empty() || !spec.shares.is_empty())
         else {
-            return Self { previous_host, ..Self::default() };
+            return Self { previous_host, last_host: vm.last_host, ..Self::default() };
         };
         let deleting = state.volume_being_deleted(id, spec);
         Self {
@@ -35,6 +36,7 @@ impl Pinning {
             deleting: deleting.map(|volume| RefusalReason::VolumeGoing { volume }),
             new: new(state, id, spec),
             previous_host,
+            last_host: vm.last_host,
         }
     }
 

@@ -200,9 +200,9 @@ impl Planner {
                 order.set(node, rank_of(&self.hosts, node));
             }
         });
+        let applicant = devices::Applicant { requirements: &requirements, last_host: vm.last_host };
         let good = |node| {
-            gate.lets(node)
-                && devices::are_free(state, &self.vms, &self.claim_index, node, &requirements).is_ok()
+            gate.lets(node) && devices::are_free(state, &self.vms, &self.claim_index, node, applicant).is_ok()
         };
         let room = |node| self.hosts.get(&node).filter(|_| good(node)).and_then(Host::room);
         let points = score::points(state, &self.affinity_index, &requirements, vm);
@@ -347,7 +347,7 @@ impl Planner {
             admitted => admitted?,
         }
         filter::meets(of, &requirements.requirement)?;
-        self.has_devices(state, node, requirements).map_err(RefusalReason::Device)?;
+        self.has_devices(state, node, requirements, pinning.last_host).map_err(RefusalReason::Device)?;
         gate.check(state, node)?;
         let facts = &of.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
         let used = self.hosts.get(&node).map(|host| host.used).unwrap_or_default();

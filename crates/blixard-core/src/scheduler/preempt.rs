@@ -101,7 +101,7 @@ fn make_room(
             pinning.admits(state, id).is_ok()
                 && host::admits(node).is_ok()
                 && filter::meets(node, &requirements.requirement).is_ok()
-                && planner.has_devices(state, id, &requirements).is_ok()
+                && planner.has_devices(state, id, &requirements, vm.last_host).is_ok()
                 && gate.check(state, id).is_ok()
         })
     };

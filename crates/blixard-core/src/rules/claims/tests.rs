@@ -199,3 +199,42 @@ fn constraints_contradict_if_no_value_meets_both() {
         assert_eq!(contradict(&first, &second), expected, "{first} and {second}");
     }
 }
+
+#[test]
+fn vm_cannot_take_a_claim_of_its_neighbour() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    cluster.deploy("a", "r1", declared_in("alpha"));
+    cluster.deploy("b", "r1", Spec { labels: declared_in("beta").labels, ..spec(10) });
+    cluster.ok(place("a", 1, 1));
+    cluster.ok(place("b", 1, 1));
+    refused(&mut cluster, "b", declared_in("beta"), &claimed("b", "the interface vm-a", "a"));
+}
+
+#[test]
+fn vm_keeps_its_claims_between_two_attempts() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    for name in ["a", "b"] {
+        cluster.deploy(name, "r1", declared_in(name));
+    }
+    cluster.state.vms.get_mut(&vm("b")).unwrap().last_host = Some(blixard_types::NodeId(1));
+    let plan = crate::scheduler::plan(&cluster.state, UnixMillis(0));
+    let placed: Vec<_> = plan.placements.into_iter().map(|placement| placement.vm).collect();
+    assert_eq!(placed, [vm("b")]);
+}
+
+#[test]
+fn vms_that_share_claims_can_swap_their_hosts() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    let both = |hosts: [&str; 2]| {
+        deploy(vec![
+            definition("a", hosts[0], declared_in(hosts[0])),
+            definition("b", hosts[1], declared_in(hosts[1])),
+        ])
+    };
+    cluster.ok(both(["alpha", "beta"]));
+    for (name, node) in [("a", 1), ("b", 2)] {
+        cluster.ok(place(name, node, 1));
+        cluster.ok(report(node, name, 1, starting(1)));
+    }
+    cluster.ok(both(["beta", "alpha"]));
+}

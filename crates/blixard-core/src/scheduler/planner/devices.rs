@@ -7,7 +7,7 @@ use blixard_types::spec::Claim;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner};
-use crate::model::{ClusterState, Feature, NoDevice};
+use crate::model::{ClusterState, Feature, NoDevice, Vm};
 use crate::scheduler::requirements::VmRequirements;
 
 /// The VMs that have each claim that concerns only a host. Most claims have one.
@@ -32,19 +32,30 @@ impl ClaimIndex {
     }
 }
 
+/// An unplaced VM that needs devices or claims on a host.
+#[derive(Clone, Copy)]
+pub(super) struct Applicant<'a> {
+    pub(super) requirements: &'a VmRequirements,
+    pub(super) last_host: Option<NodeId>,
+}
+
 /// Checks that no VM on the host holds a required device or claim. Few VMs need devices, so those have no index.
 pub(super) fn are_free(
     state: &ClusterState,
     vms: &BTreeMap<VmId, Known>,
     claims: &ClaimIndex,
     node: NodeId,
-    requirements: &VmRequirements,
+    Applicant { requirements, last_host }: Applicant<'_>,
 ) -> Result<(), NoDevice> {
-    let is_there = |known: &Known| known.host == Some(node);
+    // A VM keeps its claims between two attempts, so that its rollback finds them free.
+    let returns = |vm: &Vm| vm.wanted() && vm.last_host == Some(node) && last_host != Some(node);
+    let holds = |id: &&VmId| match vms.get(*id).and_then(|known| known.host) {
+        Some(host) => host == node,
+        None => state.vms.get(*id).is_some_and(returns),
+    };
     if state.has(Feature::HostClaims) {
         for claim in &requirements.claims {
-            let mut holders = claims.0.get(claim).into_iter().flatten();
-            if let Some(holder) = holders.find(|id| vms.get(*id).is_some_and(is_there)) {
+            if let Some(holder) = claims.0.get(claim).into_iter().flatten().find(holds) {
                 return Err(NoDevice::claimed(claim, holder));
             }
         }
@@ -53,7 +64,7 @@ pub(super) fn are_free(
     if wanted.is_empty() {
         return Ok(());
     }
-    let taken = vms.iter().filter(|(_, known)| is_there(known)).find_map(|(id, known)| {
+    let taken = vms.iter().filter(|(_, known)| known.host == Some(node)).find_map(|(id, known)| {
         let device = known.devices.intersection(wanted).next()?;
         Some(NoDevice::Taken { device: device.clone(), vm: id.clone() })
     });
@@ -67,7 +78,8 @@ impl Planner {
         state: &ClusterState,
         node: NodeId,
         requirements: &VmRequirements,
+        last_host: Option<NodeId>,
     ) -> Result<(), NoDevice> {
-        are_free(state, &self.vms, &self.claim_index, node, requirements)
+        are_free(state, &self.vms, &self.claim_index, node, Applicant { requirements, last_host })
     }
 }

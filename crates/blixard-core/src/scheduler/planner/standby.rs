@@ -187,7 +187,7 @@ impl Planner {
     fn could_host(&self, state: &ClusterState, node: NodeId, requirements: &VmRequirements) -> bool {
         let room = self.hosts.get(&node).and_then(super::Host::room);
         let fits = room.is_some_and(|room| room.has(requirements.takes))
-            && self.has_devices(state, node, requirements).is_ok();
+            && self.has_devices(state, node, requirements, Some(node)).is_ok();
         fits && state.nodes.get(&node).is_some_and(|of| filter::meets(of, &requirements.requirement).is_ok())
     }
 
