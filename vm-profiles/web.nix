@@ -53,7 +53,10 @@ in
         locations."= /healthz".return = "200 healthy";
       };
     };
-    networking.firewall.allowedTCPPorts = [ 80 ];
+    # The guest module opens a port with such a sign-in only on the cluster network.
+    networking.firewall.allowedTCPPorts = lib.mkIf (
+      !lib.any (port: port.port == 80 && port.auth.allowOtherInterfaces or false) (lib.attrValues config.blixard.vm.ports)
+    ) [ 80 ];
     # In addition to the DHCP address, which comes with the gateway and the DNS servers.
     systemd.network.networks."20-wired".address = lib.mkIf (cfg.address != null) [
       "${cfg.address}/24"

@@ -66,9 +66,15 @@ lib.runTests {
   testSignInBesideOtherInterfacesOpensItsPortOnlyOnTheClusterNetwork =
     let
       guest = runner { ports.http = lib.recursiveUpdate route { auth.allowOtherInterfaces = true; }; };
-      inherit ((guest.extendModules { }).config.networking) firewall;
+      inherit ((guest.extendModules { modules = [ blixard.vmProfiles.web ]; }).config.networking) firewall;
     in
     is [ [ ] [ 80 ] ] [ firewall.allowedTCPPorts firewall.interfaces.guest0.allowedTCPPorts ];
+  testOpenPortBesideOtherInterfacesIsReported =
+    let
+      guest = runner { ports.http = lib.recursiveUpdate route { auth.allowOtherInterfaces = true; }; };
+      inherit (guest.extendModules { modules = [ { networking.firewall.allowedTCPPorts = [ 80 ]; } ]; }) config;
+    in
+    is true (lib.any (lib.hasInfix "port 80 is open on the guest's other interfaces") config.warnings);
   testAllowPreflightReachesTheSpec =
     is true
       (runner { ports.http = lib.recursiveUpdate route { auth.allowPreflight = true; }; })

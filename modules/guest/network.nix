@@ -72,6 +72,10 @@ let
     lib.catAttrs "port" (lib.filter (port: port.protocol == protocol) (lib.attrValues cfg.ports));
   # On the guest's other interfaces, these would answer without their sign-in.
   signInPorts = lib.catAttrs "port" (lib.filter (port: port.auth.allowOtherInterfaces or false) (lib.attrValues cfg.ports));
+  isOpenEverywhere = port: !(config.networking.firewall.enable or true) || lib.elem port config.networking.firewall.allowedTCPPorts;
+  bypassWarning =
+    port:
+    "networking.firewall: port ${toString port} is open on the guest's other interfaces, where it needs no sign-in; enable the firewall, and remove the port from allowedTCPPorts.";
   hasOneTarget =
     one: one ? port -> (one.port == null) != (one.address == null);
 
@@ -213,7 +217,9 @@ in
     })
 
     (lib.mkIf isCluster {
-      warnings = map forwardWarning (lib.filter (forward: forward.from == "host") config.microvm.forwardPorts);
+      warnings =
+        map forwardWarning (lib.filter (forward: forward.from == "host") config.microvm.forwardPorts)
+        ++ map bypassWarning (lib.filter isOpenEverywhere signInPorts);
 
       networking.firewall = {
         allowedTCPPorts = lib.subtractLists signInPorts (portsOf "tcp" ++ checkedPorts);
