@@ -143,7 +143,9 @@ let
         (vms.${name}.autostart or true)
         || host ? guest
         || builtins.trace "microvm.vms.${name} is not deployed: it has `autostart = false`; name it, or use --include-stopped" false;
-      names = builtins.filter starts (builtins.attrNames vms);
+      others = builtins.filter (name: !(vms ? ${name})) (configurations.${host.name}.config.microvm.autostart or [ ]);
+      warn = rest: name: builtins.trace "warning: ${host.name}: microvm.autostart has ${name}, which is not in `microvm.vms`; deploy .#nixosConfigurations.${name} too" rest;
+      names = builtins.foldl' warn (builtins.filter starts (builtins.attrNames vms)) others;
     in
     if names == [ ] then
       throw "microvm.vms: every guest has `autostart = false`; name the guests to deploy, or use --include-stopped"
@@ -175,14 +177,15 @@ let
     else
       throw "no guest configuration; set its `config`, `evaluatedConfig` or `flake`";
 
-  # The host module of microvm.nix defines the guest's unit too. It is the one that declares the template.
+  # The host module of microvm.nix defines the guest's unit too. It is the one that has all the templates.
   withUnitWarning =
     host: name:
     let
       unit = "microvm@${name}";
       definitions = configurations.${host}.options.systemd.services.definitionsWithLocations or [ ];
-      filesWith = wanted: map (definition: definition.file) (builtins.filter (definition: definition.value ? ${wanted}) definitions);
-      isChanged = builtins.any (file: !builtins.elem file (filesWith "microvm-tap-interfaces@")) (filesWith unit);
+      isHostModule = services: services ? "microvm@" && services ? "microvm-virtiofsd@" && services ? "microvm-pci-devices@";
+      isActive = service: service._type or "" != "if" || service.condition;
+      isChanged = builtins.any ({ value, ... }: value ? ${unit} && !isHostModule value && isActive value.${unit}) definitions;
     in
     if (builtins.tryEval isChanged).value then
       builtins.trace "warning: ${name}: systemd.services.\"${unit}\" of ${host} has no effect on the VM; let the host's units depend on blixard-vm@${vmName name}.target"

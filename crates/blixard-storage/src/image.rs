@@ -41,6 +41,8 @@ pub(crate) struct VmDir {
     path: String,
 }
 
+pub(crate) const READ_ONLY: &str =
+    "it is read-only for blixardd; restart blixardd with the directory in its `ReadWritePaths=`";
 const DIR: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const IMAGE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 const PRIVATE_DIR: Mode = Mode::RWXU;
@@ -73,10 +75,7 @@ impl VmDir {
         let is_absolute = Backing::decode(image).is_in_place();
         move |cause| match cause {
             Errno::LOOP | Errno::NOTDIR | Errno::ISDIR => VolumeError::NotPlain { image: path.clone() },
-            Errno::ROFS if is_absolute => crate::places::refused(
-                &path,
-                "it is read-only for blixardd; restart blixardd with the directory in its `ReadWritePaths=`",
-            ),
+            Errno::ROFS if is_absolute => crate::places::refused(&path, READ_ONLY),
             cause => VolumeError::Disk { action, path: path.clone(), cause: cause.into() },
         }
     }

@@ -164,6 +164,14 @@ mod tests {
     }
 
     #[test]
+    fn paths_that_overlap_blixards_get_no_setting() {
+        for source in ["/etc", "/var/lib/blixard/x"] {
+            let text = suggestions(&[], json!({ "shares": [{ "source": source, "readOnly": true }] }));
+            assert!(text.ends_with("use another path."), "{text}");
+        }
+    }
+
+    #[test]
     fn listed_directories_conflict_in_both_directions() {
         for (listed, source) in [("/srv", "/srv/work"), ("/srv/work", "/srv"), ("/srv/work/", "/srv")] {
             let text =

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::codec::HasBacking;
+use blixard_model::codec::{HasBacking, SpecLabels as _};
 use blixard_model::definition::UpdateStrategy;
 use blixard_types::spec::{InterfaceKind, OnPartition, ShareProtocol};
 use blixard_types::text::one_line;
@@ -31,6 +31,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
     let mut found = Notes::default();
     for vm in vms {
         found.names(state, vm, data);
+        found.origin(state, vm);
         found.volumes(state, vm);
         found.shares(state, vm);
         found.interfaces(vm);
@@ -96,6 +97,21 @@ impl Notes {
             }
             _ => {}
         }
+    }
+
+    /// A host's guest may be a configuration too, so this is no refusal, unlike a change between two hosts.
+    fn origin(&mut self, state: &ClusterState, ValidatedVm { vm: id, definition, out, .. }: &ValidatedVm) {
+        let Some(before) = spec_of(state, id) else { return };
+        let deployed = state.vms.get(id).and_then(|vm| vm.target_generation());
+        if deployed.is_some_and(|generation| generation.closure.root == *out) {
+            return;
+        }
+        let change = match (before.runner_facts().declared_in, &definition.runner.declared_in) {
+            (Some(host), None) => format!("a definition of its own replaces the guest of the host {host}"),
+            (None, Some(host)) => format!("the guest of the host {host} replaces a definition of its own"),
+            _ => return,
+        };
+        self.warn(id, &format!("{change}, and takes its volumes; if they are different guests, rename one"));
     }
 
     fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {

@@ -194,7 +194,13 @@ impl Places for DiskVolumes {
             if backing.is_directory() && survey.has_directory {
                 return None;
             }
-            self.listed.check_usable(backing, &survey).err()
+            if let Err(obstacle) = self.listed.check_usable(backing, &survey) {
+                return Some(obstacle);
+            }
+            let directory = std::path::Path::new(&image).parent()?;
+            let is_read_only =
+                rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS);
+            (is_read_only && !backing.is_directory()).then(|| crate::image::READ_ONLY.to_owned())
         })
     }
 }

@@ -107,6 +107,7 @@ fn dry_run_makes_the_checks_of_a_start(host: &Host) -> anyhow::Result<()> {
     for obstacle in [
         "cannot write to /var/lib/old/tty.sock",
         "it leads to /srv/real.img",
+        "it is read-only for blixardd",
         "/srv/absent: the directory does not exist",
     ] {
         ensure!(printed.contains(obstacle), "no `{obstacle}` in {printed}");
@@ -167,6 +168,13 @@ fn guest_of_another_host_is_not_replaced(host: &Host) -> anyhow::Result<()> {
     let expected = Expected { code: 6, mentions: &["guest of the host server"], hint: "--take-over" };
     for command in ["plan", "deploy"] {
         refused(host, &[command, &second], &expected)?;
+    }
+    for (name, warning) in
+        [("moved", "replaces the guest of the host server"), ("server", "microvm.autostart has tiny")]
+    {
+        let printed =
+            host.shell(&format!("blixard deploy --dry-run --no-eval-cache {} 2>&1", configuration(name)))?;
+        ensure!(printed.contains(warning), "no `{warning}` in {printed}");
     }
     host.run_ok(&["blixard", "deploy", "--dry-run", "--take-over", &second]).map(drop)
 }

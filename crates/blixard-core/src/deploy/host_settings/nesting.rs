@@ -1,4 +1,5 @@
-//! Finds the suggested paths that the daemon would refuse: nothing may be listed inside a writable share.
+//! Finds the suggested paths that the daemon would refuse: nothing may be listed inside a writable share, or overlap
+//! Blixard's directories.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,6 +8,9 @@ use blixard_model::codec::host::decode_image_directory;
 
 use super::quoted;
 use crate::model::{DirectoryUse, NodeFacts};
+
+/// The defaults. A host may have others.
+const RESERVED: [&str; 3] = ["/var/lib/blixard", "/etc/blixard/credentials", "/run/blixard-vms"];
 
 #[derive(Default)]
 pub(super) struct Nesting<'a> {
@@ -35,6 +39,13 @@ impl<'a> Nesting<'a> {
 
     /// The comment that takes the place of the setting for `path`, if that setting would be invalid.
     pub(super) fn conflict(&self, path: &str) -> Option<String> {
+        let overlaps = |reserved: &&str| Path::new(path).starts_with(reserved) || is_inside(reserved, path);
+        if let Some(reserved) = RESERVED.into_iter().find(overlaps) {
+            return Some(format!(
+                "  # {} overlaps Blixard's own directory {reserved}; use another path.",
+                quoted(path)
+            ));
+        }
         if let Some(outer) = self.writable.iter().find(|outer| is_inside(path, outer)) {
             return Some(comment(path, outer));
         }
