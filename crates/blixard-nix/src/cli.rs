@@ -219,8 +219,7 @@ impl NixCli {
     /// starts.
     pub fn sweep_uploads(&self) {
         self.spool.sweep();
-        // `list` is called for its side effect: it drops the records of released store paths that no longer exist.
-        self.released.list();
+        self.released.prune();
     }
 
     pub(crate) fn queries(&self) -> StoreQueries<'_> {
@@ -232,7 +231,9 @@ impl NixCli {
             return Ok(Garbage::default());
         }
         let (paths, garbage) = garbage::own_dead(self.queries(), self.roots.path(), &[], released).await?;
-        self.queries().delete_all(&paths).await.map(|()| garbage)
+        self.queries().delete_all(&paths).await?;
+        self.released.prune();
+        Ok(garbage)
     }
 
     pub(crate) async fn flake_call(&self, source: LockedSource) -> Result<FlakeCall, NixCommandError> {
@@ -427,7 +428,11 @@ impl GarbageCollector for NixCli {
     }
 
     fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
-        Box::pin(self.queries().collect())
+        Box::pin(async move {
+            self.queries().collect().await?;
+            self.released.prune();
+            Ok(())
+        })
     }
 
     fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {

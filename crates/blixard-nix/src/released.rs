@@ -34,6 +34,11 @@ impl ReleasedPaths {
         self.list().into_iter().filter(|path| self.age(path) >= Some(STALE_AFTER)).collect()
     }
 
+    /// Drops the records of the store paths that no longer exist.
+    pub(crate) fn prune(&self) {
+        self.list();
+    }
+
     fn age(&self, path: &StorePath) -> Option<Duration> {
         self.0.as_ref()?.join(path.basename()).metadata().ok()?.modified().ok()?.elapsed().ok()
     }

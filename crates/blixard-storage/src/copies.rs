@@ -282,15 +282,17 @@ impl DiskCopies {
             }
         }
         blocking(move || {
-            // Each fails unless the directory is empty.
-            drop(
-                fs::remove_dir(dir.join("work"))
-                    .and(fs::remove_dir(dir.join("snapshots")))
-                    .and(fs::remove_dir(&dir)),
-            );
+            remove_if_empty(&dir);
             Ok(())
         })
         .await
+    }
+}
+
+fn remove_if_empty(vm_dir: &Path) {
+    for dir in [&vm_dir.join("work"), &vm_dir.join("snapshots"), vm_dir] {
+        // This fails unless the directory is empty.
+        let _ = fs::remove_dir(dir);
     }
 }
 
@@ -353,9 +355,18 @@ impl Copies for DiskCopies {
 
     fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
         let dir = self.snapshot_dir(&vm, &snapshot);
+        // Nothing else tidies the directory of a VM's former name.
+        let former = snapshot.origin.filter(|origin| *origin != vm).map(|origin| self.dir_of(&origin));
         Box::pin(async move {
             self.release(&dir).await?;
-            blocking(move || remove(&dir)).await
+            blocking(move || {
+                remove(&dir)?;
+                if let Some(former) = former {
+                    remove_if_empty(&former);
+                }
+                Ok(())
+            })
+            .await
         })
     }
 

@@ -281,6 +281,15 @@ async fn tidy_removes_other_work_but_no_snapshot() {
 }
 
 #[tokio::test]
+async fn last_snapshot_of_a_former_name_takes_its_directory_along() {
+    let disk = Disk::with_snapshot().await;
+    disk.copies.tidy(vm(), None, false).await.unwrap();
+    let inherited = SnapshotKey { origin: Some(vm()), ..key("one") };
+    disk.copies.delete_snapshot("renamed".parse().unwrap(), inherited).await.unwrap();
+    assert_eq!(disk.copies.vms().await, BTreeSet::new());
+}
+
+#[tokio::test]
 async fn missing_program_names_its_package() {
     let disk = Disk::with_snapshot().await;
     let attached = ["data".parse().unwrap()].into();
