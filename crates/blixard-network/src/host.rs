@@ -33,6 +33,8 @@ use crate::guard::Guard;
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
+/// While only the VMs of other hosts change, the links are checked this often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const DNS_UNIT: &str = "blixard-dns.service";
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the names of other hosts are looked up again.
@@ -80,9 +82,19 @@ struct Applied {
     tunnel: Tunnel,
     resolved: BTreeMap<String, (IpAddr, Instant)>,
     problems: Vec<String>,
+    /// When the links, the listeners and the DNS server were last checked.
+    checked_at: Option<Instant>,
 }
 
 impl Applied {
+    /// Whether the checks that start programs can be skipped. Every host gets each change of any VM, so their cost would
+    /// grow with the square of the cluster's size.
+    fn is_checked_for(&self, map: &NetworkMap, node: NodeId) -> bool {
+        self.problems.is_empty()
+            && self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
+            && self.map.as_ref().is_some_and(|last| last != map && routes::are_same(node, last, map))
+    }
+
     async fn test_forwarding(&mut self) -> Forwarding {
         let forwarding = self.probe.poll();
         let blocked =
@@ -117,6 +129,7 @@ impl LinuxNetwork {
             self.deactivate(applied).await?;
             inspect::check_range(range).await?;
         }
+        let is_checked = applied.is_checked_for(map, self.settings.node);
         // The file comes first, because it also records that there is something to remove.
         if applied.map.as_ref() != Some(map) {
             let text = serde_json::to_vec(map).unwrap_or_default();
@@ -126,7 +139,11 @@ impl LinuxNetwork {
         let underlay = self.underlay(map, &mut applied.resolved).await;
         let (node, interfaces) = (self.settings.node, interfaces::read()?);
         // Isolation must not wait for `ss`, so the previous listeners count if it fails.
-        let listed = listeners::conflicts(map, &interfaces).await.map(|found| applied.conflicts = found);
+        let listed = if is_checked {
+            Ok(())
+        } else {
+            listeners::conflicts(map, &interfaces).await.map(|found| applied.conflicts = found)
+        };
         listeners::reserve_own(map, self.settings.proxy, &mut applied.conflicts);
         let local_addresses = interfaces::addresses(&interfaces);
         let all = interfaces::own_addresses()?
@@ -150,27 +167,39 @@ impl LinuxNetwork {
         }
         applied.guard.ensure().await;
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
-        applied.probe.ensure(range).await;
-        let routes = routes::apply(map, node, range, applied.probe.has_links()).await;
-        applied.test_forwarding().await;
+        let mut steps = vec![listed, forwards, tunnel];
+        if !is_checked {
+            steps.extend(self.check_links(applied, map, range).await);
+        }
         applied.tunnel.greet_new_peers();
-        let flows = applied.flows.apply(ports, local_addresses).await;
-        let dns = self.services.ensure(self.dns_service(range)).await;
-        let dns = match dns {
-            Ok(()) if applied.probe.is_dns_blocked() => Err(HostNetworkError(format!(
-                "guests get no reply from this host's DNS server: in its firewall, accept TCP and UDP port {DNS_PORT} \
-                 from the interfaces {LINK_PREFIX}*"
-            ))),
-            started => started.map_err(|error| HostNetworkError(chain(&error))),
-        };
-        let firewall = applied.blocked.clone().map_or(Ok(()), Err);
-        let steps = [listed, forwards, tunnel, routes, firewall, flows, dns];
+        steps.push(applied.flows.apply(ports, local_addresses).await);
         let problems: Vec<_> = steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect();
         for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
             tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");
         }
         applied.problems = problems;
         Ok(())
+    }
+
+    /// Repairs the routes and the DNS server, and tests the firewall.
+    async fn check_links(
+        &self,
+        applied: &mut Applied,
+        map: &NetworkMap,
+        range: AddressRange,
+    ) -> [Result<(), HostNetworkError>; 3] {
+        applied.checked_at = Some(Instant::now());
+        applied.probe.ensure(range).await;
+        let routes = routes::apply(map, self.settings.node, range, applied.probe.has_links()).await;
+        applied.test_forwarding().await;
+        let dns = match self.services.ensure(self.dns_service(range)).await {
+            Ok(()) if applied.probe.is_dns_blocked() => Err(HostNetworkError(format!(
+                "guests get no reply from this host's DNS server: in its firewall, accept TCP and UDP port {DNS_PORT} \
+                 from the interfaces {LINK_PREFIX}*"
+            ))),
+            started => started.map_err(|error| HostNetworkError(chain(&error))),
+        };
+        [routes, applied.blocked.clone().map_or(Ok(()), Err), dns]
     }
 
     async fn forward_ipv6(&self) -> Result<(), HostNetworkError> {

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use blixard_core::network::ipv6;
-use blixard_core::network::map::NetworkMap;
+use blixard_core::network::map::{MapVm, NetworkMap};
 use blixard_core::network::plan::{PROBE_LINKS, TUNNEL_LINK, link_name, probe_addresses};
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_types::NodeId;
 use blixard_types::network::{AddressRange, GUEST_MTU};
+use blixard_types::{NodeId, VmId};
 use serde_json::Value;
 
 use crate::command::run;
@@ -72,6 +72,16 @@ pub(crate) async fn apply(
         run("ip -force -batch -", &commands).await?;
     }
     inspect::check_overlap(range, &inspect::foreign_targets(&routes))
+}
+
+/// Whether a host's own links, routes and published ports are the same in both maps.
+pub(crate) fn are_same(node: NodeId, first: &NetworkMap, second: &NetworkMap) -> bool {
+    let is_local = |(_, vm): &(&VmId, &MapVm)| vm.node == Some(node);
+    first.range == second.range
+        && first.needs_tunnel() == second.needs_tunnel()
+        && first.tunnel_of(node) == second.tunnel_of(node)
+        && first.vms.iter().filter(is_local).eq(second.vms.iter().filter(is_local))
+        && first.published_ports() == second.published_ports()
 }
 
 pub(crate) async fn remove() {

@@ -22,6 +22,9 @@ use crate::{Server, StateStore};
 
 /// State changes within this time are sent as one change of the map.
 const COALESCE: Duration = Duration::from_millis(20);
+/// Every host applies every change, so after one, a larger cluster collects the next ones for longer.
+const INTERVAL_PER_HOST: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A stream that is more than this many changes behind gets the whole map again.
 pub(super) const CHANGES_QUEUED: usize = 256;
 /// A change goes to this many streams at a time. Waking all of them at once would delay lease grants.
@@ -104,12 +107,18 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
             tokio::time::sleep(COALESCE).await;
             state_changes.mark_unchanged();
             let sends = locked(&map).update(&server.state);
+            let hosts: usize = sends.iter().map(|(group, _)| group.receiver_count()).sum();
             for (at, (group, change)) in sends.into_iter().enumerate() {
                 if at > 0 {
                     tokio::time::sleep(GROUP_PAUSE).await;
                 }
                 // Sending fails only if the group's last stream has just been dropped.
                 let _ = group.send(change);
+            }
+            let interval =
+                INTERVAL_PER_HOST.saturating_mul(hosts.try_into().unwrap_or(u32::MAX)).min(INTERVAL_MAX);
+            if interval > COALESCE {
+                tokio::time::sleep(interval.saturating_sub(COALESCE)).await;
             }
         }
     };

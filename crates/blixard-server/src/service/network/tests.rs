@@ -52,6 +52,21 @@ async fn watchers_get_whole_map_then_only_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_cluster_gets_its_first_change_at_once_and_the_next_later() {
+    let (bench, feed) = (Bench::elected(None), MapFeed::default());
+    let mut streams: Vec<_> = (0..30).map(|_| feed.watch(&bench.server)).collect();
+    for stream in &mut streams {
+        next(stream).await;
+    }
+    for (port, delays) in [(7441, 0..50), (7442, 250..350)] {
+        let announced = tokio::time::Instant::now();
+        announce(&bench, HOST, port);
+        streams[0].next().await.unwrap().unwrap();
+        assert!(delays.contains(&announced.elapsed().as_millis()), "{:?}", announced.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unrelated_command_sends_nothing() {
     let bench = Bench::elected(None);
     let mut stream = MapFeed::default().watch(&bench.server);
