@@ -42,8 +42,10 @@ const OLD_LEADER_DELAY: Duration = Duration::from_secs(5);
 /// How often a cluster that cannot record reports yet is asked again.
 const OLD_CLUSTER_DELAY: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a VM's start waits for the rules that cover it.
-const READY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a VM's start waits for a map that covers it.
+const MAP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long it then waits for the rules. The first map also starts the tunnel and the DNS server.
+const RULES_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long `AwaitRoutes` waits. The caller then repeats it with its current state.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -63,6 +65,7 @@ struct Shared {
     node: NodeId,
     lan: Option<String>,
     kernel: Arc<dyn HostNetwork>,
+    wanted: watch::Sender<Option<NetworkMap>>,
     applied: watch::Sender<Applied>,
     /// Set on an ingress host.
     proxy: Option<Arc<dyn Proxy>>,
@@ -80,19 +83,19 @@ impl ClusterNetwork {
         kernel: Arc<dyn HostNetwork>,
         proxy: Option<Arc<dyn Proxy>>,
     ) -> Self {
-        let (applied, serving, is_revoked) = Default::default();
-        Self(Some(Arc::new(Shared { node, lan, kernel, applied, proxy, serving, is_revoked })))
+        let (wanted, applied, serving, is_revoked) = Default::default();
+        Self(Some(Arc::new(Shared { node, lan, kernel, wanted, applied, proxy, serving, is_revoked })))
     }
 
     /// Follows the leader's map and applies it. Never returns, unless this is the default value.
     pub async fn run(self, servers: Arc<dyn ServerAccess>) {
         let Some(shared) = self.0 else { return };
-        let wanted = watch::Sender::new(shared.kernel.stored_map().await);
+        shared.wanted.send_replace(shared.kernel.stored_map().await);
         let servers = servers.as_ref();
         tokio::join!(
-            follow(servers, &wanted, &shared.is_revoked),
+            follow(servers, &shared.wanted, &shared.is_revoked),
             OptionFuture::from(shared.proxy.as_deref().map(|proxy| shared.serve(proxy, servers))),
-            shared.apply(wanted.subscribe()),
+            shared.apply(shared.wanted.subscribe()),
             shared.announce(servers),
             shared.report(servers)
         );
@@ -123,15 +126,18 @@ impl ClusterNetwork {
             return Ok(());
         };
         let limit = OutboundLimit::of(spec);
-        let covers = |applied: &Applied| {
-            let entry =
-                applied.map.vms.get(vm).filter(|vm| vm.address == address && vm.node == Some(shared.node));
+        let covers = |map: &NetworkMap| {
+            let entry = map.vms.get(vm).filter(|vm| vm.address == address && vm.node == Some(shared.node));
             entry.is_some_and(|vm| limit.as_ref().is_none_or(|limit| vm.limits.contains(limit)))
         };
+        let mut wanted = shared.wanted.subscribe();
+        if timeout(MAP_TIMEOUT, wanted.wait_for(|map| map.as_ref().is_some_and(covers))).await.is_err() {
+            return Err(HostNetworkError("the leader has not sent a network map with this VM".to_owned()));
+        }
         let mut applied = shared.applied.subscribe();
-        match timeout(READY_TIMEOUT, applied.wait_for(covers)).await {
+        match timeout(RULES_TIMEOUT, applied.wait_for(|applied| covers(&applied.map))).await {
             Ok(Ok(applied)) => applied.error.clone().map_or(Ok(()), Err),
-            _ => Err(HostNetworkError("the leader has not sent a network map with this VM".to_owned())),
+            _ => Err(HostNetworkError("this host has not set up the VM's network in time".to_owned())),
         }
     }
 }

@@ -30,6 +30,7 @@ pub struct HostState {
     /// The number of calls of `apply`, including failed ones.
     pub attempts: usize,
     failure: Option<HostNetworkError>,
+    is_busy: bool,
     report: Option<NodeReport>,
 }
 
@@ -37,6 +38,11 @@ impl FakeHostNetwork {
     /// Makes `apply` fail with this message, or succeed again.
     pub fn set_failure(&self, message: Option<&str>) {
         self.state.send_modify(|state| state.failure = message.map(|text| HostNetworkError(text.to_owned())));
+    }
+
+    /// While the host is busy, `apply` does not return.
+    pub fn set_busy(&self, is_busy: bool) {
+        self.state.send_modify(|state| state.is_busy = is_busy);
     }
 
     pub fn set_report(&self, report: NodeReport) {
@@ -66,6 +72,7 @@ impl HostNetwork for FakeHostNetwork {
 
     fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
         Box::pin(async move {
+            self.wait_for(|state| !state.is_busy).await;
             let failure = self.state().failure;
             self.state.send_modify(|state| {
                 state.attempts += 1;

@@ -278,6 +278,16 @@ async fn vm_does_not_start_before_map_covers_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn vm_waits_for_a_busy_host_that_has_its_map() {
+    let follower = Follower::without_leader(&map(1, [1]), None).await;
+    follower.kernel.set_busy(true);
+    let mut start = Box::pin(follower.await_rules(1));
+    timeout(Duration::from_mins(1), &mut start).await.unwrap_err();
+    follower.kernel.set_busy(false);
+    start.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn vm_does_not_start_before_its_outbound_limit_applies() {
     use blixard_types::spec::{Egress, Network};
 
