@@ -30,7 +30,7 @@ const HOSTS_VARIABLE: &str = "BLIXARD_FLEET_HOSTS";
 /// Selects one round with the existing debug binaries.
 const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const SMALL: usize = 10;
-/// With 50 hosts, a deployment has overloaded two cores.
+/// Two cores do not carry many more.
 const LARGE: usize = 40;
 const VMS_PER_HOST: usize = 3;
 const ROUNDS: u32 = 2;
