@@ -29,9 +29,10 @@ in
     ];
     services.blixard.bridge.enable = lib.mkForce false;
     services.blixard.settings.network.lans.iot = "lan0";
-    virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web; };
+    virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web; client = import ./client.nix blixard; };
     environment.etc."infra/flake.nix".source = "${infra.flake ''
       {
+        client = import (blixard + "/checks/nixos/network/client.nix") blixard;
         web = {
           imports = [ blixard.vmProfiles.web ];
           blixard.vm.network = { ipv6 = true; lans.iot = { }; };

@@ -37,3 +37,9 @@ with subtest("the guest also answers on its LAN"):
 with subtest("over IPv6, the guest reaches another machine but not its host"):
     machine.wait_until_succeeds("blixard vm exec web -- ping -c 1 2001:db8::1", timeout=60)
     machine.fail("blixard vm exec web -- ping -c 1 2001:db8::2")
+
+with subtest("beside a user-mode interface, a guest reaches other machines through the cluster network"):
+    machine.succeed("ip address add 10.82.0.254/24 dev lan0")
+    machine.wait_until_succeeds("blixard vm exec client -- ip route | grep 'default via 10.0.2.2'", timeout=300)
+    machine.wait_until_succeeds("blixard vm exec client -- ping -c 1 10.82.0.1", timeout=60)
+    machine.fail("blixard vm exec client -- ping -c 1 10.82.0.254")

@@ -1,0 +1,16 @@
+# A guest of microvm.nix with a user-mode interface, beside the cluster network.
+blixard: {
+  imports = [ blixard.vmProfiles.lean ];
+  blixard.vm.network.mode = "cluster";
+  microvm.interfaces = [
+    {
+      type = "user";
+      id = "out";
+      mac = "02:00:00:00:07:01";
+    }
+  ];
+  systemd.network.networks."20-out" = {
+    matchConfig.MACAddress = "02:00:00:00:07:01";
+    networkConfig.DHCP = "ipv4";
+  };
+}
