@@ -209,7 +209,7 @@ const CASES: &[Case] = &[
           b = tapped "02:00:00:00:00:02";
         }; }"#,
         &["microvms.b: the interface vm-a is already used by microvms.a"],
-        SCHEMA_HINT,
+        "change it in one of the two VMs",
     ),
     case(
         "one bad among good",
