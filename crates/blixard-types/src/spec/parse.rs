@@ -306,7 +306,9 @@ fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
     if inside(image) && volume.image.len() <= 1024 {
         return Ok(());
     }
-    let rule = if anywhere {
+    let rule = if volume.image.split('/').any(|part| matches!(part, "." | "..")) {
+        "write the path without `.` and `..`"
+    } else if anywhere {
         "expected an absolute path, or one inside the VM's state directory"
     } else {
         "expected a path inside the VM's state directory"

@@ -127,7 +127,7 @@ fn invalid_value_is_reported_with_key_and_rule() {
     interfaces = [{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"},{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"}]
         interfaces[1].id: "vm-a" is used twice
     volumes = [{"image":"../data.img","name":"data","sizeMib":1}]
-        volumes[0].image: "../data.img" is not allowed: expected an absolute path, or one inside the VM's state directory
+        volumes[0].image: "../data.img" is not allowed: write the path without `.` and `..`
     volumes = [{"image":"data.img","name":"data","sizeMib":0}]
         volumes[0].sizeMib: 0 is out of range, expected 1 to 1073741824
     placement = {"constraints":[{"label":"zone","operator":"in"}]}
@@ -197,7 +197,7 @@ fn invalid_volumes_are_rejected() {
     volumes = [{"image":"/dev/sda","kind":"ephemeral","name":"data","sizeMib":1}]
         volumes[0].image: "/dev/sda" is not allowed: expected a path inside the VM's state directory
     volumes = [{"image":"/dev/../etc","kind":"shared","name":"data","sizeMib":1}]
-        volumes[0].image: "/dev/../etc" is not allowed: expected an absolute path, or one inside the VM's state directory
+        volumes[0].image: "/dev/../etc" is not allowed: write the path without `.` and `..`
     volumes = [{"image":"disks","name":"a","sizeMib":1},{"image":"disks/b.img","name":"b","sizeMib":1}]
         volumes[1].image: "disks" is used twice
     volumes = [{"fsType":"zfs","image":"d","name":"data","sizeMib":1}]
