@@ -67,10 +67,11 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     }
     // If the job's result is `dependency`, an auxiliary unit failed and the VM's own unit never started.
     let files = unit.files.iter().map(|files| files.name.to_string());
-    let others: Vec<_> = files.chain(unit.namespace.iter().map(|_| unit.name.net_unit())).collect();
-    let failed =
-        if result == DEPENDENCY && !others.is_empty() { others.join(" or ") } else { name.to_owned() };
-    Err(UnitError::Job { action: ACTION, unit: failed, result })
+    let units: Vec<_> = files.chain(unit.namespace.iter().map(|_| unit.name.net_unit())).collect();
+    if result == DEPENDENCY && !units.is_empty() {
+        return Err(UnitError::Companion { units });
+    }
+    Err(UnitError::Job { action: ACTION, unit: name.to_owned(), result })
 }
 
 /// Returns the `StartTransientUnit` properties of a VM's own unit. Fails if the unit is invalid, or one of its

@@ -224,6 +224,12 @@ pub enum UnitError {
         /// systemd's result: `failed`, `timeout`, `canceled`, `dependency` …
         result: String,
     },
+    /// One of these units failed, so the VM's own unit never started.
+    #[error(
+        "cannot set up the VM's shares or links; on its host, `journalctl -u '{}'` has the cause",
+        units.join("' -u '")
+    )]
+    Companion { units: Vec<String> },
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
     #[error(

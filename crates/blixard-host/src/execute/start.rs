@@ -145,7 +145,8 @@ impl Failure {
         let is_vm_failure = match error {
             // It is unknown what systemd did after the D-Bus connection was lost.
             UnitError::Unreachable { .. } => has_new,
-            // The unit never started, because its shares or the lease watchdog failed.
+            // The unit never started, because its shares, its links or the lease watchdog failed.
+            UnitError::Companion { .. } => has_new,
             UnitError::Job { result, .. } if result == "dependency" => has_new,
             // Any other failed systemd job has run some of the VM's code.
             UnitError::Job { .. } => true,

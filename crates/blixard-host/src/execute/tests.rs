@@ -50,6 +50,7 @@ async fn possibly_used_volume_survives_failed_start() {
         (job("timeout"), 2, Exit::Failed),
         (job("dependency"), 1, Exit::HostFailed),
         (job("dependency"), 2, Exit::Failed),
+        (UnitError::Companion { units: vec!["net".to_owned()] }, 1, Exit::HostFailed),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());

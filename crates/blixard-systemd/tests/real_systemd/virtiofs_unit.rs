@@ -68,8 +68,8 @@ async fn failed_file_server_fails_start_cleanly() -> Result<()> {
     for restart in [always(3), machine.unit(&vm).restart] {
         let unit = TransientUnit { restart, ..served(&machine, &vm, &["/bin/false"]) };
         let refused = machine.systemd.start(unit).await;
-        let named = |unit: &str| unit == FilesUnitName::of(&vm).as_str();
-        ensure!(matches!(&refused, Err(UnitError::Job { unit, .. }) if named(unit)), "{refused:?}");
+        let expected = [FilesUnitName::of(&vm).to_string()];
+        ensure!(matches!(&refused, Err(UnitError::Companion { units }) if *units == expected), "{refused:?}");
         machine.systemd.stop(RunUnitName::of(&vm)).await?;
         ensure!(seen(&machine.systemd, &vm).await?.is_none());
     }
