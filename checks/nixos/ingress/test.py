@@ -66,6 +66,8 @@ with subtest("a lean guest has its address and its resolver without systemd-netw
 with subtest("on an interface of the guest's own, the port with a sign-in is closed"):
     machine.succeed("sed -i s/guest.nix/bridged.nix/ /root/infra/flake.nix")
     assert "only on the cluster network" in machine.succeed("blixard deploy /root/infra 2>&1", timeout=1200)
+    for command in ["vm show web", "ingress list"]:
+        assert "only on the cluster network" in machine.succeed(f"blixard {command}"), command
     LINK = machine.succeed("blixard vm exec web -- ls /sys/class/net | grep ^e").strip()
     machine.succeed(f"blixard vm exec web -- sh -c 'ip address add 10.79.0.2/24 dev {LINK}; ip link set {LINK} up'")
     machine.wait_until_succeeds("curl --fail -m 5 10.79.0.2", timeout=60)

@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use blixard_api::v1::deploy_event::Event;
 use blixard_api::v1::{DeployEvent, DeploymentStatus, GetDeploymentRequest};
-use blixard_view::count;
+use blixard_view::{count, one_line};
 use tokio::time::MissedTickBehavior;
 use tonic::{Status, Streaming};
 
 use crate::error::{ErrorKind, Failure, Result};
+use crate::resources::problem;
 use crate::session::{Session, call};
 use outcome::{Outcome, address_lines, verb};
 use progress::{Operation, RolloutProgress};
@@ -125,12 +126,14 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
             session.reporter.line(outcome.success());
         }
         address_lines(&deployment.vms, outcome.shows_all).for_each(|line| session.reporter.line(line));
+        warn_of_network(session, &outcome).await;
         outcome.times.iter().for_each(|line| session.reporter.line(line));
         if !left.is_empty() {
             return Err(Failure::unfinished(RolloutError::NotRemoved(left)));
         }
         return written;
     }
+    warn_of_network(session, &outcome).await;
     // Failed VMs take precedence over an error in writing the output.
     let mut failure = Failure::unfinished(describe_failure(session, &outcome).await);
     if !outcome.pending.is_empty() {
@@ -145,6 +148,25 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
             .hint(format!("run `blixard deployment show {number}` to see what was updated or reverted"));
     }
     Err(failure)
+}
+
+/// A VM can be healthy although no client reaches it, or although one gets past its sign-in.
+async fn warn_of_network(session: &mut Session<'_>, outcome: &Outcome) {
+    let vms = &outcome.deployment.vms;
+    // A deployment has given these warnings with its plan.
+    if outcome.operation == Operation::Rollback {
+        let of_ports = vms
+            .iter()
+            .flat_map(|vm| vm.ports.iter().filter_map(|port| Some((&vm.vm, port.warning.as_ref()?))));
+        for (vm, warning) in of_ports {
+            session.reporter.warning(one_line(&format!("{vm}: {warning}")));
+        }
+    }
+    if vms.iter().any(|vm| vm.address.is_some()) {
+        for problem in problem::of_networks(&session.channel).await {
+            session.reporter.warning(problem);
+        }
+    }
 }
 
 async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> RolloutError {

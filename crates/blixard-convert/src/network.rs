@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::model::{ClusterState, NodeReport, PortConflict, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
+use blixard_core::status::ingress::sign_in_bypass;
 use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, Spec, TenantName, VmId};
@@ -183,6 +184,7 @@ pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Spec) -> Vec<v1
         },
         protocol: protocol_to(port.protocol).into(),
         conflicts: Vec::new(),
+        warning: sign_in_bypass(state, id, name).unwrap_or_default(),
         urls: sites()
             .filter(|site| site.port == name)
             .map(|site| state.ingress.url_of(site.domain) + site.path)

@@ -43,5 +43,6 @@ pub fn problem_view(problem: Problem) -> v1::Problem {
         subject,
         summary: problem.summary,
         command: problem.command,
+        kind: problem.topic.kind.name(),
     }
 }

@@ -13,7 +13,7 @@ use crate::connect::Target;
 use crate::error::{Failure, Result};
 use crate::machine::Machine;
 use crate::output::{Format, Out, json};
-use crate::resources::status;
+use crate::resources::{problem, status};
 use crate::session::call;
 use checks::{Check, Status, check_machine, cluster};
 use report::BugReport;
@@ -71,6 +71,7 @@ pub(super) async fn run(
     };
     checks.extend([daemon, peers]);
     if let Some(channel) = &channel {
+        checks.extend(problem::of_networks(channel).await.iter().map(|problem| cluster::network(problem)));
         let request = call(ListDomainsRequest { stale: true });
         checks.extend(
             channel

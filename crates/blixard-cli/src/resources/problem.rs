@@ -1,9 +1,36 @@
 //! A problem of the cluster.
 
+use std::time::Duration;
+
 use blixard_api::v1;
 use blixard_api::v1::problem::Subject;
+use blixard_model::alike;
 use blixard_view::one_line;
 use serde::Serialize;
+
+use crate::connect::Channel;
+use crate::session::call;
+
+/// The problems only add to a command's result, so they must not delay it much.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// One line for each of the hosts' network problems. Equal ones of a large cluster share a line.
+pub(crate) async fn of_networks(channel: &Channel) -> Vec<String> {
+    let mut client = channel.monitoring();
+    let health = client.health(call(v1::ClusterHealthRequest { all_problems: true }));
+    let Ok(Ok(health)) = tokio::time::timeout(OPTIONAL_TIMEOUT, health).await else { return Vec::new() };
+    let problems = health.into_inner().problems.into_iter().filter(|problem| problem.kind == "network");
+    let groups = alike::group(problems.map(Problem::from).collect(), false, |problem| {
+        alike::pattern(&problem.summary, &[])
+    });
+    let line = |group: &alike::Alike<Problem>| match group
+        .others_text(|problem| problem.node.as_deref().unwrap_or_default())
+    {
+        Some(others) => format!("{} ({})", group.first.text(), one_line(&others)),
+        None => group.first.text(),
+    };
+    groups.iter().map(line).collect()
+}
 
 #[derive(Debug, Serialize, Default)]
 pub(crate) struct Problem {

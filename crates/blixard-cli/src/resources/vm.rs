@@ -161,6 +161,9 @@ pub(crate) struct Port {
     /// The URL of each of the port's domains.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) urls: Vec<String>,
+    /// How clients may get past the port's sign-in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl From<v1::VmPort> for Port {
@@ -173,6 +176,7 @@ impl From<v1::VmPort> for Port {
             protocol,
             conflicts: port.conflicts,
             urls: port.urls,
+            warning: some(port.warning),
         }
     }
 }

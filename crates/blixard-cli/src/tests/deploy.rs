@@ -151,8 +151,7 @@ async fn deploy_ends_with_addresses_and_published_ports() {
         port,
         publish,
         protocol: PortProtocol::Tcp.into(),
-        conflicts: Vec::new(),
-        urls: Vec::new(),
+        ..Default::default()
     };
     let at = |vm: &str, address: &str, dns_name: &str, ports| VmAddress {
         vm: vm.to_owned(),

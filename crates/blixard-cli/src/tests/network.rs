@@ -209,8 +209,7 @@ fn with_addresses() -> Daemon {
         port,
         publish,
         protocol: protocol.into(),
-        conflicts: Vec::new(),
-        urls: Vec::new(),
+        ..Default::default()
     };
     let web = v1::Vm {
         address: "10.213.100.200".to_owned(),

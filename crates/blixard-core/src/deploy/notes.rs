@@ -178,7 +178,7 @@ impl Notes {
     fn interfaces(&mut self, ValidatedVm { vm, spec, definition, .. }: &ValidatedVm) {
         for (name, port) in &definition.ports {
             if port.auth.as_ref().is_some_and(|auth| auth.allow_other_interfaces) {
-                self.warn(vm, &format!("the sign-in guards port {name} only on the cluster network; unless the guest's firewall closes port {} on its other interfaces, their clients need no sign-in and can forge its headers", port.port));
+                self.warn(vm, &bypass_warning(name, port.port));
             }
         }
         let user_mode = spec.interfaces.iter().find(|interface| interface.kind == InterfaceKind::User);
@@ -281,6 +281,15 @@ impl Notes {
             }
         }
     }
+}
+
+/// What `auth.allowOtherInterfaces` means for a port.
+#[must_use]
+pub fn bypass_warning(name: &str, number: u16) -> String {
+    format!(
+        "the sign-in guards port {name} only on the cluster network; unless the guest's firewall closes port {number} on \
+         its other interfaces, their clients need no sign-in and can forge its headers"
+    )
 }
 
 /// How the data of `old` reaches `new`.

@@ -1,8 +1,9 @@
 //! What keeps a domain, or the whole ingress, from working.
 
-use blixard_types::Domain;
 use blixard_types::spec::Auth;
+use blixard_types::{Domain, VmId};
 
+use crate::deploy::notes::bypass_warning;
 use crate::model::ingress::{Guard, Site};
 use crate::model::{ClusterState, Feature};
 use crate::network::map::MapVm;
@@ -105,5 +106,23 @@ pub fn guard_notes(state: &ClusterState, site: Site<'_>) -> Vec<String> {
             format!("has {guard} while another generation may serve")
         }
     };
-    ingress.guards_of(site).iter().filter(|guard| !plain.contains(guard)).map(describe).collect()
+    let guards = ingress.guards_of(site);
+    let mut notes: Vec<_> = guards.iter().filter(|guard| !plain.contains(guard)).map(describe).collect();
+    if guards.iter().any(|guard| guard.auth().is_some()) {
+        notes.extend(
+            state.vms_of_workload(site.workload).find_map(|(id, _)| sign_in_bypass(state, id, site.port)),
+        );
+    }
+    notes
+}
+
+/// The warning for a VM's port, if it has a sign-in and the guest has other interfaces.
+#[must_use]
+pub fn sign_in_bypass(state: &ClusterState, id: &VmId, port: &str) -> Option<String> {
+    let spec = state.target_spec(state.vms.get(id)?)?;
+    let number = spec.ports.get(port)?.port;
+    let has_other_interfaces = !spec.interfaces.is_empty() || spec.is_on_lan();
+    let guards = state.ingress.guards(state.workload_of(id), port);
+    (has_other_interfaces && guards.iter().any(|guard| guard.auth().is_some()))
+        .then(|| bypass_warning(port, number))
 }

@@ -93,7 +93,7 @@ mod tests {
             severity: v1::Severity::Warning.into(),
             subject: Some(v1::problem::Subject::Vm("default/db".to_owned())),
             summary: "has a failed backup: cannot open rest:https://ada:swordfish@backup.test".to_owned(),
-            command: String::new(),
+            ..v1::Problem::default()
         };
         assert_eq!(without_cause(problem), "warning: default/db has a failed backup");
     }

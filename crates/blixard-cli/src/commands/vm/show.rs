@@ -55,6 +55,9 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     for url in vm.ports.iter().flat_map(|port| &port.urls) {
         out.field("URL", one_line(url))?;
     }
+    for warning in vm.ports.iter().filter_map(|port| port.warning.as_ref()) {
+        out.field("Warning", one_line(warning))?;
+    }
     out.field("Generation", generation_text(vm))?;
     out.optional_field("Deployed", deployed_at(vm).map(|at_ms| out.time_ago(at_ms)))?;
     let target = vm.generations.iter().find(|generation| generation.number == vm.generation);

@@ -32,6 +32,11 @@ fn daemon(status: &StatusResponse, own_version: &str) -> Check {
     Check::warning("daemon", &format!("{detail}, but blixard is {own_version}"), fix)
 }
 
+/// The check for a host's network problem, whose text has its fix.
+pub(crate) fn network(problem: &str) -> Check {
+    Check::failed("network", problem, "follow that advice, and confirm it with `blixard network check`")
+}
+
 /// One check for each problem. A cluster that does not use the ingress gets none.
 pub(crate) fn ingress(listed: &ListDomainsResponse) -> Vec<Check> {
     // Each problem ends with its fix.
