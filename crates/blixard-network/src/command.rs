@@ -1,4 +1,4 @@
-//! Runs `ip`, `nft`, `ss` and `wg`.
+//! Runs `ip`, `nft`, `ss`, `tc` and `wg`.
 
 use std::io::ErrorKind;
 use std::process::Stdio;

@@ -28,8 +28,8 @@ use tokio::time::Instant;
 use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
-use crate::forwarding::{Forwarding, ForwardingProbe};
 use crate::guard::Guard;
+use crate::probe::{Forwarding, ForwardingProbe};
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
@@ -187,7 +187,7 @@ impl LinuxNetwork {
         applied: &mut Applied,
         map: &NetworkMap,
         range: AddressRange,
-    ) -> [Result<(), HostNetworkError>; 3] {
+    ) -> Vec<Result<(), HostNetworkError>> {
         applied.checked_at = Some(Instant::now());
         applied.probe.ensure(range).await;
         let routes = routes::apply(map, self.settings.node, range, applied.probe.has_links()).await;
@@ -199,7 +199,13 @@ impl LinuxNetwork {
             ))),
             started => started.map_err(|error| HostNetworkError(chain(&error))),
         };
-        [routes, applied.blocked.clone().map_or(Ok(()), Err), dns]
+        let crossings = applied.probe.blocked_crossings(map, self.settings.node).await;
+        let blocked = match &applied.blocked {
+            // A firewall that separates the guests has one fix for all directions.
+            Some(problem) => vec![problem.clone()],
+            None => crossings.iter().map(inspect::blocked_crossing).collect(),
+        };
+        [routes, dns].into_iter().chain(blocked.into_iter().map(Err)).collect()
     }
 
     async fn forward_ipv6(&self) -> Result<(), HostNetworkError> {

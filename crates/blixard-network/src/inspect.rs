@@ -16,11 +16,16 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use crate::command::run;
+use crate::probe::Blocked;
 use crate::routes::text;
 
 /// The kernel sends at most one ICMP error per second to an address, after a short burst.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1100);
 const PROBE_ATTEMPTS: u32 = 3;
+/// The time between the probes of two hosts.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// The last probe must end before the server stops waiting.
+const PROBE_SPREAD_MAX: Duration = Duration::from_secs(4);
 /// The UDP payload that fills a packet of a guest.
 const FULL_PAYLOAD: usize = GUEST_MTU as usize - 28;
 
@@ -104,15 +109,59 @@ fn explain_blocked(ruleset: &str) -> String {
     )
 }
 
+/// The problem of a host that forwards packets between its guests, but not through its uplink or its tunnel.
+pub(crate) fn blocked_crossing(blocked: &Blocked) -> HostNetworkError {
+    let setting = std::fs::read(format!("/proc/sys/net/ipv4/conf/{}/forwarding", blocked.interface));
+    HostNetworkError(explain_crossing(blocked, setting.is_ok_and(|value| value.starts_with(b"0"))))
+}
+
+fn explain_crossing(Blocked { interface, inward, outward }: &Blocked, is_forwarding_off: bool) -> String {
+    if is_forwarding_off {
+        return format!(
+            "forwarding is off for {interface}, so its packets cannot reach VMs: run `sysctl -w \
+             net/ipv4/conf/{interface}/forwarding=1`, and correct the setting that turns it off"
+        );
+    }
+    let [outside, inside] = match (inward, outward) {
+        (true, true) => ["from and to", "from and to"],
+        (true, false) => ["from", "to"],
+        (false, _) => ["to", "from"],
+    };
+    let effect = match (inward, outward) {
+        _ if interface == TUNNEL_LINK => "this host's VMs are cut off from other hosts",
+        (true, true) => "clients cannot reach published ports, and VMs cannot reach other machines",
+        (true, false) => "clients cannot reach published ports",
+        (false, _) => "VMs cannot reach other machines",
+    };
+    format!(
+        "the firewall drops forwarded packets {outside} {interface}, so {effect}: accept those {inside} {LINK_PREFIX}* \
+         there, or, if you want this limit, only those {inside} {LINK_PREFIX}-probe*"
+    )
+}
+
+/// Every host probes at the same time. Each begins with the host after itself, and pauses between hosts, because a kernel
+/// answers only 50 probes in a burst, and each may need a handshake.
 pub(crate) async fn peers(map: &NetworkMap, local_node: NodeId) -> Vec<PeerProbe> {
     let has_tunnel = run(&format!("wg show {TUNNEL_LINK} listen-port"), "").await.is_ok();
-    let others: Vec<_> =
-        map.nodes.iter().filter(|(id, _)| **id != local_node).map(|(_, node)| node).collect();
-    let probes: Vec<_> = others.into_iter().map(|node| probe(node, has_tunnel)).collect();
+    let others: Vec<_> = map.nodes.iter().filter(|(id, _)| **id != local_node).collect();
+    let before = others.iter().filter(|(id, _)| **id < local_node).count();
+    let delays = probe_delays(others.len(), before);
+    let probes: Vec<_> =
+        others.into_iter().zip(delays).map(|((_, node), delay)| probe(node, has_tunnel, delay)).collect();
     futures_util::future::join_all(probes).await
 }
 
-async fn probe(node: &MapNode, has_tunnel: bool) -> PeerProbe {
+/// When to probe each of `count` other hosts, of which `before` precede this one.
+fn probe_delays(count: usize, before: usize) -> Vec<Duration> {
+    let turns = u32::try_from(count).unwrap_or(u32::MAX);
+    let pause = PROBE_PAUSE.min(PROBE_SPREAD_MAX / turns.max(1));
+    let mut delays: Vec<_> = (0..turns).map(|turn| pause * turn).collect();
+    delays.rotate_right(before);
+    delays
+}
+
+async fn probe(node: &MapNode, has_tunnel: bool, delay: Duration) -> PeerProbe {
+    tokio::time::sleep(delay).await;
     let name = &node.name;
     let outcome = match &node.tunnel {
         _ if !has_tunnel => Err("this host has no tunnel".to_owned()),
@@ -184,6 +233,24 @@ mod tests {
             problem.contains("or chain pass in table mine") && problem.contains("accept those"),
             "{problem}"
         );
+    }
+
+    #[test]
+    fn blocked_crossing_names_its_direction_and_fix() {
+        let blocked = Blocked { interface: "eno1".to_owned(), inward: true, outward: false };
+        assert_eq!(
+            explain_crossing(&blocked, false),
+            "the firewall drops forwarded packets from eno1, so clients cannot reach published ports: accept those to \
+             bx* there, or, if you want this limit, only those to bx-probe*"
+        );
+        assert!(explain_crossing(&blocked, true).contains("`sysctl -w net/ipv4/conf/eno1/forwarding=1`"));
+    }
+
+    #[test]
+    fn hosts_probe_each_other_in_turns() {
+        assert_eq!(probe_delays(3, 1), [200, 0, 100].map(Duration::from_millis));
+        assert!(probe_delays(500, 500).iter().all(|delay| *delay < PROBE_SPREAD_MAX));
+        assert_eq!(probe_delays(0, 0), []);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use blixard_types::{NodeId, Subnet, TenantName};
 
 use super::guard::{self, MARK_NEW};
 use super::map::NetworkMap;
-use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
+use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, UPLINK_PROBE_PORT, Underlay, probe_addresses};
 use super::ports::{Backend, PortTable};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
@@ -174,15 +174,20 @@ fn round_robin(matched: &str, backends: &[Backend]) -> String {
 
 /// A guest's connection to a published port of any node is translated here, so no packet of a guest needs to reach a
 /// node. Destination NAT to an address outside the range comes from another table, such as Docker's.
+///
+/// A probe that arrives for the DNS port is translated like a request for a published port. One that would leave the host
+/// is answered in `end_of_probe`, after all other programs' chains have seen it.
 fn chains(range: AddressRange) -> String {
     let (gateway, guest, tunnel) =
         (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
     let [sender, receiver] = PROBE_LINKS;
+    let [_, receiver_address] = probe_addresses(range);
     format!(
         r#"chain redirect_incoming {{
 type nat hook prerouting priority -100;
 iifname {guest} ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}:{DNS_PORT}
 iifname != {guest} jump host_listeners
+iifname != {guest} udp dport {DNS_PORT} fib daddr type local dnat to {receiver_address}:{UPLINK_PROBE_PORT}
 fib daddr type local jump published
 iifname {guest} ip daddr @hosts jump published
 iifname {guest} ip daddr @hosts jump other_proxies
@@ -253,6 +258,10 @@ iifname {tunnel} drop
 iifname {guest} goto from_guest
 oifname {tunnel} ct status dnat accept
 oifname {tunnel} drop
+}}
+chain end_of_probe {{
+type filter hook forward priority 100000;
+iifname "{sender}" oifname != "{receiver}" reject with icmp type prot-unreachable
 }}
 "#
     )

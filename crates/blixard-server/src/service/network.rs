@@ -35,7 +35,7 @@ use crate::{Server, status};
 /// How long a host has to list its routes.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a host has to probe the other hosts. The probes themselves take at most 8 s.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(16);
 /// Shorter prefixes are parts of a default route, such as the `0.0.0.0/1` of a VPN, and conflict with no range.
 const ROUTE_PREFIX_MIN: u8 = 8;
 /// The length of a WireGuard key in base64.

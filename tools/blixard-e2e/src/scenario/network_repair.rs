@@ -61,6 +61,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     guest_reaches_no_node(nodes)?;
     flush_keeps_connections_and_isolation(home)?;
     dropping_firewall_is_a_problem(home)?;
+    blocked_interface_is_a_problem(nodes)?;
     damage_is_repaired(nodes)?;
     dns::guest_resolves_what_its_host_does(home)?;
     let pings = Pings::start(home, &address_of(home, "steady")?, 0.01)?;
@@ -159,6 +160,36 @@ fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
     home.shell("nft insert rule ip other i udp dport 7453 accept")?;
     home.await_success("blixard network check")?;
     home.shell("nft delete table ip other").map(drop)
+}
+
+/// The guests still reach each other. The rules name the real interfaces, as people's rules do.
+fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result<()> {
+    let Nodes { home, server, .. } = nodes;
+    let reported =
+        |text: &str| home.await_success(&format!("{{ blixard network check || true; }} | grep '{text}'"));
+    let published = fetch(&format!("{}:8080", home.address()));
+    home.shell(&format!(
+        "ip route replace default via {}; nft 'table ip other {{ chain c {{ type filter hook forward priority 5; \
+         policy drop; ct state established,related accept; iifname bx* oifname bx* accept; \
+         iifname blixard-wg accept; iifname bx* oifname host0 reject; }}; }}'",
+        server.address()
+    ))?;
+    ensure!(server.shell(&published).is_err(), "the firewall let a client pass");
+    reported("packets from and to host0, so clients cannot reach published ports")?;
+    reported("packets to blixard-wg, so ")?;
+    home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*host0'")?;
+    let output = deploy(nodes)?;
+    ensure!(
+        output.contains(&format!("warning: {} has a network problem: the firewall", home.name())),
+        "{output}"
+    );
+    home.shell(
+        "nft insert rule ip other c iifname 'bx*' oifname '{ host0, blixard-wg }' accept; \
+         nft insert rule ip other c iifname host0 ct status dnat accept",
+    )?;
+    server.shell(&published)?;
+    home.await_success("blixard network check")?;
+    home.shell("nft delete table ip other; ip route delete default").map(drop)
 }
 
 fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {

@@ -1,20 +1,18 @@
-//! Tests whether the host forwards its guests' packets, and receives their DNS queries. Any other program's rules can prevent that.
-//!
-//! Two sockets stand in for guests, each in a network namespace that lasts only as long as the socket.
+//! Tests whether the host forwards packets between its guests, and receives their DNS queries.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use blixard_core::network::plan::{PROBE_LINKS, probe_addresses};
+use blixard_core::network::map::NetworkMap;
+use blixard_core::network::plan::{PROBE_LINKS, UPLINK_PROBE_PORT, probe_addresses};
 use blixard_core::ports::host_network::HostNetworkError;
+use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
-use nix::sched::{CloneFlags, unshare};
-use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::command::run;
+use super::crossing::{Blocked, Crossings, TUNNEL_PROBE_PORT};
+use super::{has_received, link_commands, open_namespace};
 
 /// The daemon may not bind a port below 1024.
 const PORT: u16 = 7449;
@@ -50,6 +48,7 @@ struct Sockets {
     receiver: UdpSocket,
     addresses: [Ipv4Addr; 2],
     gateway: Ipv4Addr,
+    crossings: Crossings,
 }
 
 impl ForwardingProbe {
@@ -86,6 +85,14 @@ impl ForwardingProbe {
         }
     }
 
+    /// Tests the uplink and the tunnel. It never waits for a packet.
+    pub(crate) async fn blocked_crossings(&mut self, map: &NetworkMap, node: NodeId) -> Vec<Blocked> {
+        match &mut self.sockets {
+            Some(sockets) => sockets.crossings.poll(map, node).await,
+            None => Vec::new(),
+        }
+    }
+
     /// Sends a DNS query, and judges by the replies to earlier ones. It never waits.
     pub(crate) fn is_dns_blocked(&mut self) -> bool {
         if self.sockets.as_ref().is_none_or(Sockets::query_dns) {
@@ -100,9 +107,17 @@ impl Sockets {
     async fn open(range: AddressRange) -> Result<Self, HostNetworkError> {
         let [source, destination] = probe_addresses(range);
         let [sending_link, receiving_link] = PROBE_LINKS;
-        let sender = open_behind(sending_link, source, range.gateway()).await?;
-        let receiver = open_behind(receiving_link, destination, range.gateway()).await?;
-        Ok(Self { sender, receiver, addresses: [source, destination], gateway: range.gateway() })
+        let gateway = range.gateway();
+        let commands = |link, address| {
+            link_commands(link, "", address) + &format!("route add default via {gateway} dev probe onlink\n")
+        };
+        let [sender, to_uplink, to_tunnel] =
+            open_namespace(commands(sending_link, source), source, [PORT, 0, 0]).await?;
+        let ports = [PORT, UPLINK_PROBE_PORT, TUNNEL_PROBE_PORT];
+        let [receiver, from_uplink, from_tunnel] =
+            open_namespace(commands(receiving_link, destination), destination, ports).await?;
+        let crossings = Crossings::new([to_uplink, to_tunnel], [from_uplink, from_tunnel]);
+        Ok(Self { sender, receiver, addresses: [source, destination], gateway, crossings })
     }
 
     /// Fails if a link is gone.
@@ -114,39 +129,13 @@ impl Sockets {
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
             _ => {}
         }
-        Ok(std::iter::from_fn(|| self.receiver.recv(&mut [0]).ok()).count() > 0)
+        Ok(has_received(&self.receiver))
     }
 
     /// Returns whether a reply has arrived.
     fn query_dns(&self) -> bool {
         // `exchange` notices a missing link.
         let _ = self.sender.send_to(&DNS_QUERY, (self.gateway, 53));
-        std::iter::from_fn(|| self.sender.recv(&mut [0]).ok()).count() > 0
+        has_received(&self.sender)
     }
-}
-
-/// Returns a socket in a new namespace, whose only link leads to the host's `link`.
-async fn open_behind(
-    link: &str,
-    address: Ipv4Addr,
-    gateway: Ipv4Addr,
-) -> Result<UdpSocket, HostNetworkError> {
-    let commands = format!(
-        "link add probe type veth peer name {link} netns {}\naddress add {address}/32 dev probe\n\
-         link set probe up\nroute add default via {gateway} dev probe onlink\n",
-        std::process::id()
-    );
-    let failed = |cause: &dyn std::fmt::Display| HostNetworkError(format!("cannot create {link}: {cause}"));
-    let (result, opened) = oneshot::channel();
-    let runtime = Handle::current();
-    // The namespace applies to the thread and its child processes, so no other work may run on it.
-    let open = move || -> Result<UdpSocket, Box<dyn std::error::Error + Send + Sync>> {
-        unshare(CloneFlags::CLONE_NEWNET)?;
-        runtime.block_on(run("ip -batch -", &commands))?;
-        let socket = UdpSocket::bind((address, PORT))?;
-        socket.set_nonblocking(true)?;
-        Ok(socket)
-    };
-    std::thread::Builder::new().spawn(move || drop(result.send(open()))).map_err(|cause| failed(&cause))?;
-    opened.await.map_err(|cause| failed(&cause))?.map_err(|cause| failed(&cause))
 }
