@@ -64,9 +64,11 @@ fn disturb(ledger: Ledger<'_>, command: &str, sign: &str, disturb: &str) -> anyh
     let script = format!("timeout 60 sh -c 'until {sign}; do sleep 0.005; done' >/dev/null 2>&1; {disturb}");
     let (begun, disturbed) = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| ledger.host.shell(&script));
-        (json(ledger.client, &format!("{command} --no-wait")), watcher.join())
+        // The operation may already have failed when the command reads it.
+        let begin = format!("blixard {command} --no-wait --json || [ $? = 8 ]");
+        (ledger.client.shell(&begin), watcher.join())
     });
-    let begun = begun?;
+    let begun: Value = serde_json::from_str(&begun?)?;
     disturbed.ok().context("the watcher has panicked")??;
     begun
         .pointer("/operation/id")
