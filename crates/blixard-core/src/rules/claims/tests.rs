@@ -222,6 +222,22 @@ fn vm_keeps_its_claims_between_two_attempts() {
     assert_eq!(placed, [vm("b")]);
 }
 
+/// Otherwise two VMs whose constraints were swapped would each keep the other out.
+#[test]
+fn vm_keeps_no_claims_on_a_host_that_it_may_no_longer_use() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    let mut elsewhere = declared_in("b");
+    let zone =
+        Constraint { label: "zone".to_owned(), operator: ConstraintOperator::Exists, values: [].into() };
+    elsewhere.placement.constraints.push(zone);
+    cluster.deploy("a", "r1", declared_in("a"));
+    cluster.deploy("b", "r1", elsewhere);
+    cluster.state.vms.get_mut(&vm("b")).unwrap().last_host = Some(blixard_types::NodeId(1));
+    let plan = crate::scheduler::plan(&cluster.state, UnixMillis(0));
+    let placed: Vec<_> = plan.placements.into_iter().map(|placement| placement.vm).collect();
+    assert_eq!(placed, [vm("a")]);
+}
+
 #[test]
 fn vms_that_share_claims_can_swap_their_hosts() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);

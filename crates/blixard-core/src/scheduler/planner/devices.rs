@@ -8,6 +8,7 @@ use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner};
 use crate::model::{ClusterState, Feature, NoDevice, Vm};
+use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
 
 /// The VMs that have each claim that concerns only a host. Most claims have one.
@@ -49,9 +50,17 @@ pub(super) fn are_free(
 ) -> Result<(), NoDevice> {
     // A VM keeps its claims between two attempts, so that its rollback finds them free.
     let returns = |vm: &Vm| vm.wanted() && vm.last_host == Some(node) && last_host != Some(node);
-    let holds = |id: &&VmId| match vms.get(*id).and_then(|known| known.host) {
-        Some(host) => host == node,
-        None => state.vms.get(*id).is_some_and(returns),
+    let fits = |known: &Known| {
+        state
+            .nodes
+            .get(&node)
+            .is_some_and(|host| filter::meets(host, &known.requirements.requirement).is_ok())
+    };
+    let holds = |id: &&VmId| {
+        vms.get(*id).is_some_and(|known| match known.host {
+            Some(host) => host == node,
+            None => state.vms.get(*id).is_some_and(returns) && fits(known),
+        })
     };
     if state.has(Feature::HostClaims) {
         for claim in &requirements.claims {
