@@ -45,7 +45,11 @@ pub fn compare_definitions(before: (&Spec, &Settings), after: (&Spec, &Settings)
 pub(super) fn planned(state: &ClusterState, id: &VmId, spec: &Spec, settings: &Settings) -> Vec<SpecChange> {
     let present = state.vms.get(id).and_then(|vm| state.target_spec(vm).zip(vm.target_generation()));
     let Some((old_spec, generation)) = present else {
-        return compare_definitions((spec, &Settings::default()), (spec, settings));
+        // Every flake has these, so its author has not chosen them.
+        let mut implied = Settings::default();
+        implied.data.has_auto_partition = settings.data.has_auto_partition;
+        implied.data.mount_points.clone_from(&settings.data.mount_points);
+        return compare_definitions((spec, &implied), (spec, settings));
     };
     let mut changes = compare_definitions((old_spec, &state.settings_in_force(id)), (spec, settings));
     if state.has(Feature::SettingsHistory) {
