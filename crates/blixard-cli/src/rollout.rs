@@ -163,8 +163,8 @@ async fn warn_of_network(session: &mut Session<'_>, outcome: &Outcome) {
         }
     }
     if vms.iter().any(|vm| vm.address.is_some()) {
-        for problem in problem::of_networks(&session.channel).await {
-            session.reporter.warning(problem);
+        for problem in problem::of_networks(&session.channel, outcome.shows_all).await {
+            session.reporter.warning(problem.text());
         }
     }
 }

@@ -50,19 +50,35 @@ pub fn group<T>(entries: Vec<T>, shows_all: bool, key: impl Fn(&T) -> String) ->
     groups
 }
 
-/// A text's key for [`group`]. It leaves out `names`, numbered names, addresses and measurements, and keeps plain
-/// numbers, such as ports and exit codes.
+/// A text's key for [`group`]. It leaves out `names`, addresses, measurements, and the numbers of replicas and hosts. It
+/// keeps other numbers, such as ports, exit codes and the digit in `k3s`.
 pub fn pattern(text: &str, names: &[&str]) -> String {
+    // A unit's name has the dashes of its VM's name in this form.
+    let text = text.replace("\\x2d", "-");
     let is_separator = |char: char| !char.is_alphanumeric() && !"-./_%".contains(char);
     let words: Vec<_> = text.split(is_separator).filter(|word| !word.is_empty()).collect();
-    let is_detail = |index: usize, word: &str| {
-        let has_digit = word.contains(|char: char| char.is_ascii_digit());
-        let is_plain_number =
-            word.parse::<u64>().is_ok() && !words.get(index + 1).is_some_and(|next| UNITS.contains(next));
-        names.contains(&word) || has_digit && !is_plain_number
+    let key = |(index, word): (usize, &&str)| {
+        let has_unit = words.get(index + 1).is_some_and(|next| UNITS.contains(next));
+        let is_plain_number = word.parse::<u64>().is_ok() && !has_unit;
+        let starts_with_digit = word.starts_with(|char: char| char.is_ascii_digit());
+        if names.contains(word) || starts_with_digit && !is_plain_number && !word.contains('/') {
+            "*".to_owned()
+        } else if starts_with_digit {
+            (*word).to_owned()
+        } else {
+            without_numbering(word)
+        }
     };
-    let kept = words.iter().enumerate().map(|(index, word)| if is_detail(index, word) { "*" } else { word });
-    kept.collect::<Vec<_>>().join(" ")
+    words.iter().enumerate().map(key).collect::<Vec<_>>().join(" ")
+}
+
+/// Removes the digits at the end of a word, and those that directly follow a dash.
+fn without_numbering(word: &str) -> String {
+    let is_digit = |char: char| char.is_ascii_digit();
+    let mut parts = word.trim_end_matches(is_digit).split('-');
+    let first = parts.next();
+    let others = parts.map(|part| part.trim_start_matches(is_digit));
+    first.into_iter().chain(others).collect::<Vec<_>>().join("-")
 }
 
 #[cfg(test)]
@@ -74,8 +90,23 @@ mod tests {
         let of = |text| pattern(text, &["alpha", "beta"]);
         assert_eq!(of("shop/web-1 on alpha: silent for 12s"), of("shop/web-20 on beta: silent for 3m"));
         assert_eq!(of("10.0.0.1:7440 has 300 MiB free"), of("10.0.0.22:7440 has 12 MiB free"));
-        assert_ne!(of("exited with status 1"), of("exited with status 2"));
-        assert_ne!(of("nginx.service failed"), of("redis.service failed"));
+        assert_eq!(of("web-1.shop.internal on n7"), of("web-20.shop.internal on n12"));
+        assert_eq!(of(r"blixard-vm-shop-web\x2d1-run.service"), of(r"blixard-vm-shop-web\x2d20-run.service"));
+    }
+
+    #[test]
+    fn pattern_keeps_what_names_a_cause() {
+        for [one, other] in [
+            ["exited with status 1", "exited with status 2"],
+            ["nginx.service failed", "redis.service failed"],
+            ["k3s.service failed", "php82-fpm.service failed"],
+            ["status 203/EXEC", "status 226/NAMESPACE"],
+            ["needs x86_64-linux", "needs aarch64-linux"],
+            ["s3.example.org", "app2.example.org"],
+            ["building nginx-1.26.2", "building redis-7.2.5"],
+        ] {
+            assert_ne!(pattern(one, &[]), pattern(other, &[]));
+        }
     }
 
     fn summary(count: usize, shows_all: bool) -> Vec<Option<String>> {

@@ -71,7 +71,8 @@ pub(super) async fn run(
     };
     checks.extend([daemon, peers]);
     if let Some(channel) = &channel {
-        checks.extend(problem::of_networks(channel).await.iter().map(|problem| cluster::network(problem)));
+        let problems = problem::of_networks(channel, out.wide || format == Format::Json).await;
+        checks.extend(problems.iter().map(cluster::network));
         let request = call(ListDomainsRequest { stale: true });
         checks.extend(
             channel

@@ -180,10 +180,8 @@ impl NetworkCheck {
         for Alike { first, others } in alike::group(failures, false, key) {
             write_result(out, "failed", &format!("{} -> {}", first.from, first.to), first.problem)?;
             if !others.is_empty() {
-                let all = || others.iter().chain([&first]);
-                let from = host_list(all().map(|tunnel| tunnel.from).collect());
-                let to = host_list(all().map(|tunnel| tunnel.to).collect());
-                writeln!(out, "{:STATUS_WIDTH$}and {} more like it, from {from} to {to}", "", others.len())?;
+                let ends = describe_ends(&first, &others);
+                writeln!(out, "{:STATUS_WIDTH$}and {} more like it, {ends}", "", others.len())?;
             }
         }
         Ok(())
@@ -194,6 +192,18 @@ struct FailedTunnel<'a> {
     from: &'a str,
     to: &'a str,
     problem: &'a str,
+}
+
+/// Names the hosts at the ends of failed tunnels. One that is part of all is the likely cause.
+fn describe_ends(first: &FailedTunnel<'_>, others: &[FailedTunnel<'_>]) -> String {
+    let is_in_all = |host: &&str| others.iter().all(|tunnel| tunnel.from == *host || tunnel.to == *host);
+    if let Some(host) = [first.to, first.from].into_iter().find(is_in_all) {
+        return format!("all from or to {}", one_line(host));
+    }
+    let all = || others.iter().chain([first]);
+    let from = host_list(all().map(|tunnel| tunnel.from).collect());
+    let to = host_list(all().map(|tunnel| tunnel.to).collect());
+    format!("from {from} to {to}")
 }
 
 impl PeerProbe {
@@ -218,4 +228,16 @@ fn host_list(hosts: BTreeSet<&str>) -> String {
 fn write_result(out: &mut Out<'_>, status: &str, subject: &str, detail: &str) -> io::Result<()> {
     let status = out.status(&format!("{status:<STATUS_WIDTH$}"));
     writeln!(out, "{status}{}: {}", one_line(subject), one_line(detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_that_is_part_of_every_failure_is_named() {
+        let tunnel = |from, to| FailedTunnel { from, to, problem: "" };
+        let others = [tunnel("n2", "n7"), tunnel("n7", "n1")];
+        assert_eq!(describe_ends(&tunnel("n1", "n7"), &others), "all from or to n7");
+    }
 }

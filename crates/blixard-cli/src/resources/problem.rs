@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use blixard_api::v1;
 use blixard_api::v1::problem::Subject;
-use blixard_model::alike;
-use blixard_view::one_line;
+use blixard_view::{group_problems, one_line, problem_subject};
 use serde::Serialize;
 
 use crate::connect::Channel;
@@ -14,22 +13,21 @@ use crate::session::call;
 /// The problems only add to a command's result, so they must not delay it much.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One line for each of the hosts' network problems. Equal ones of a large cluster share a line.
-pub(crate) async fn of_networks(channel: &Channel) -> Vec<String> {
+/// The hosts' network problems. Unless `shows_all`, equal ones of a large cluster are one, which counts the others.
+pub(crate) async fn of_networks(channel: &Channel, shows_all: bool) -> Vec<Problem> {
     let mut client = channel.monitoring();
     let health = client.health(call(v1::ClusterHealthRequest { all_problems: true }));
     let Ok(Ok(health)) = tokio::time::timeout(OPTIONAL_TIMEOUT, health).await else { return Vec::new() };
-    let problems = health.into_inner().problems.into_iter().filter(|problem| problem.kind == "network");
-    let groups = alike::group(problems.map(Problem::from).collect(), false, |problem| {
-        alike::pattern(&problem.summary, &[])
-    });
-    let line = |group: &alike::Alike<Problem>| match group
-        .others_text(|problem| problem.node.as_deref().unwrap_or_default())
-    {
-        Some(others) => format!("{} ({})", group.first.text(), one_line(&others)),
-        None => group.first.text(),
-    };
-    groups.iter().map(line).collect()
+    let mut problems = health.into_inner().problems;
+    problems.retain(|problem| problem.kind == "network");
+    let mut listed = Vec::new();
+    for group in group_problems(problems, shows_all) {
+        let others = group.others_text(problem_subject);
+        let mut problem = Problem::from(group.first);
+        problem.summary.extend(others.map(|others| format!(" ({others})")));
+        listed.push(problem);
+    }
+    listed
 }
 
 #[derive(Debug, Serialize, Default)]

@@ -73,6 +73,8 @@ pub(crate) struct RolloutProgress {
     pub(super) repeats: Repeats,
     /// The VMs whose last stage is final.
     done: BTreeSet<String>,
+    /// Those of them that have failed.
+    failed: BTreeSet<String>,
     builds: Building,
     /// The derivation whose build started last.
     current: String,
@@ -317,8 +319,13 @@ impl RolloutProgress {
         } else {
             self.done.insert(reached.vm.clone());
         }
+        if state == State::Failed {
+            self.failed.insert(reached.vm.clone());
+        } else {
+            self.failed.remove(&reached.vm);
+        }
         if self.board.is_none()
-            && let Some(line) = self.repeats.progress(self.done.len(), vms)
+            && let Some(line) = self.repeats.progress(self.done.len(), self.failed.len(), vms)
         {
             self.line(reporter, line);
         }

@@ -61,13 +61,14 @@ impl Repeats {
     }
 
     /// A line for each tenth of a large deployment but the last.
-    pub(super) fn progress(&mut self, done: usize, vms: usize) -> Option<String> {
+    pub(super) fn progress(&mut self, done: usize, failed: usize, vms: usize) -> Option<String> {
         let tenths = (done * 10).checked_div(vms)?;
         if !self.condenses(vms) || tenths <= self.tenths_done || done == vms {
             return None;
         }
         self.tenths_done = tenths;
-        Some(format!("{done} of {vms} VMs are done"))
+        let failures = if failed > 0 { format!(", {failed} of them without success") } else { String::new() };
+        Some(format!("{done} of {vms} VMs are done{failures}"))
     }
 
     /// Says once how many lines were left out.

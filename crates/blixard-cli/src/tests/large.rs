@@ -32,6 +32,7 @@ async fn equal_vms_share_a_line_and_a_different_one_keeps_its_own() {
     for expected in [
         "VM default/web-0: generation 2 (changed)\n  and 119 more like it: default/web-1, ",
         "\n60 of 120 VMs are done\n",
+        "\n108 of 120 VMs are done, 8 of them without success\n",
         "\ndefault/web-110: failed on n30: exited with status 2\n",
         "left out 236 lines",
         "and 18 more like it: default/web-101, ",

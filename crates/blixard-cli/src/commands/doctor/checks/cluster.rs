@@ -5,6 +5,7 @@ use blixard_view::{count, one_line};
 
 use super::{Check, Status};
 use crate::error::{ErrorKind, Failure};
+use crate::resources::problem::Problem;
 
 pub(crate) fn check(status: Result<&StatusResponse, &Failure>, own_version: &str) -> [Check; 2] {
     match status {
@@ -33,8 +34,9 @@ fn daemon(status: &StatusResponse, own_version: &str) -> Check {
 }
 
 /// The check for a host's network problem, whose text has its fix.
-pub(crate) fn network(problem: &str) -> Check {
-    Check::failed("network", problem, "follow that advice, and confirm it with `blixard network check`")
+pub(crate) fn network(problem: &Problem) -> Check {
+    let fix = format!("follow that advice; `{}` shows more", one_line(&problem.command));
+    Check::failed("network", &problem.text(), &fix)
 }
 
 /// One check for each problem. A cluster that does not use the ingress gets none.
