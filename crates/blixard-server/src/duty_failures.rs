@@ -30,6 +30,12 @@ impl DutyFailures {
         streaks
     }
 
+    /// Until a duty has run for a while, it may still have the fault that it had under another leader.
+    pub(crate) fn begin(&self, duty: &'static str) {
+        let streak = Streak { failures: 0, last_error: String::new(), ends_at: Instant::now() + QUIET_MIN };
+        self.streaks().insert(duty, streak);
+    }
+
     /// Records an attempt that has failed after running for `duration`.
     pub(crate) fn record(&self, duty: &'static str, last_error: String, duration: Duration) {
         let mut streaks = self.streaks();
@@ -40,6 +46,12 @@ impl DutyFailures {
 
     pub(crate) fn forget(&self, duty: &str) {
         self.streaks().remove(duty);
+    }
+
+    /// The duties that neither keep failing nor are known to work.
+    pub(crate) fn unproven(&self) -> Vec<&'static str> {
+        let streaks = self.streaks();
+        streaks.iter().filter(|(_, streak)| streak.failures < FAILURES_MIN).map(|(duty, _)| *duty).collect()
     }
 
     /// The last error of each duty that keeps failing.

@@ -180,6 +180,9 @@ fn receivers(view: &ClusterView<'_>, found: &mut Problems) {
 }
 
 fn duties(view: &ClusterView<'_>, found: &mut Problems) {
+    for duty in &view.observed.unproven_duties {
+        found.undecided(Kind::Duty, duty);
+    }
     for (duty, error) in &view.observed.failing_duties {
         let summary = format!("the leader's duty {duty} keeps failing: {error}");
         let problem = Problem::new(Kind::Duty, Subject::Cluster, summary, "cluster status");

@@ -74,7 +74,7 @@ fn observed_problems_last_as_long_as_their_observation() {
         silent: [NodeId(2)].into(),
         unreplicated: [NodeId(1), NodeId(2)].into(),
         failing_duties: [("gitops".to_owned(), "no builder".to_owned())].into(),
-        free_bytes: [].into(),
+        ..Observation::default()
     };
     let full = |name: &str| vec![Space { name: name.to_owned(), size_bytes: 100, ..Space::default() }];
     let measured = [(

@@ -25,6 +25,8 @@ pub struct Observation {
     pub unreplicated: BTreeSet<NodeId>,
     /// The last error of each duty of the leader that keeps failing, by its name.
     pub failing_duties: BTreeMap<String, String>,
+    /// This server's duties that have not run long enough to count as repaired.
+    pub unproven_duties: Vec<&'static str>,
     /// The free space on the disk of the Raft log, for each server that reported it.
     pub free_bytes: BTreeMap<NodeId, u64>,
 }

@@ -103,6 +103,7 @@ pub async fn run(server: Server, duties: Vec<Duty>) {
                 server.duty_failures.forget(duty.name);
             }
             if is_due && slot.is_none() {
+                server.duty_failures.begin(duty.name);
                 *slot = Some((raft.term, tasks.spawn(duty.clone().repeat(server.clone()))));
             }
         }
@@ -135,6 +136,18 @@ mod tests {
             bench.log.led_by(Some(leader), term).await;
             tokio::time::timeout(Duration::from_secs(10), &mut driver).await.unwrap_err();
             assert_eq!(TRIES.swap(0, Ordering::Relaxed), tries, "term {term}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn duty_is_unproven_at_the_start_of_a_term() {
+        let bench = Bench::elected(None);
+        let mut driver =
+            Box::pin(run(bench.server.clone(), vec![Duty::new("quiet", |_| std::future::pending())]));
+        bench.log.led_by(Some(HERE.0), 2).await;
+        for (seconds, unproven) in [(30, vec!["quiet"]), (30, Vec::new())] {
+            tokio::time::timeout(Duration::from_secs(seconds), &mut driver).await.unwrap_err();
+            assert_eq!(bench.server.duty_failures.unproven(), unproven);
         }
     }
 

@@ -88,6 +88,7 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
     Observation {
         unreplicated: report.silent.into_iter().map(NodeId).collect(),
         failing_duties: report.failing_duties.into_iter().collect(),
+        unproven_duties: server.duty_failures.unproven(),
         stale,
         silent: liveness.silent(),
         free_bytes: free_bytes.filter(|(_, free)| *free > 0).collect(),

@@ -170,6 +170,7 @@ async fn problems_are_ordered_by_severity_then_cause() {
         stale: None,
         unreplicated: [].into(),
         failing_duties: [].into(),
+        unproven_duties: Vec::new(),
         silent: [NodeId(2)].into(),
         free_bytes: [(NodeId(1), 2 << 30)].into(),
     };
