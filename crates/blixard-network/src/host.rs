@@ -42,6 +42,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often `network check` repeats a packet that has not arrived.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_POLLS_MAX: u32 = 60;
 
 /// The configuration of a host's network.
 #[derive(Debug, Clone)]
@@ -74,14 +75,17 @@ struct Applied {
     ipv6: Firewall,
     guard: Guard,
     probe: ForwardingProbe,
-    /// The problem of a firewall, while it drops the probe's packets.
-    blocked: Option<HostNetworkError>,
+    /// The problems of a firewall, while it drops the probes' packets.
+    blocked: Vec<String>,
     flows: Flows,
     conflicts: BTreeSet<PortConflict>,
     report: Option<NodeReport>,
     tunnel: Tunnel,
     resolved: BTreeMap<String, (IpAddr, Instant)>,
-    problems: Vec<String>,
+    /// The problems of the steps that follow every change.
+    failures: Vec<String>,
+    /// The problems that the last check has found.
+    damage: Vec<String>,
     /// When the links, the listeners and the DNS server were last checked.
     checked_at: Option<Instant>,
 }
@@ -90,23 +94,30 @@ impl Applied {
     /// Whether the checks that start programs can be skipped. Every host gets each change of any VM, so their cost would
     /// grow with the square of the cluster's size.
     fn is_checked_for(&self, map: &NetworkMap, node: NodeId) -> bool {
-        self.problems.is_empty()
-            && self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
+        self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
             && self.map.as_ref().is_some_and(|last| last != map && routes::are_same(node, last, map))
     }
 
-    async fn test_forwarding(&mut self) -> Forwarding {
-        let forwarding = self.probe.poll();
-        let blocked =
-            if forwarding == Forwarding::Blocked { Some(inspect::blocked_forwarding().await) } else { None };
-        if let Some(earlier) = self.blocked.take()
-            && blocked.as_ref().is_none_or(|blocked| blocked.0 != earlier.0)
-        {
-            self.problems.retain(|problem| *problem != earlier.0);
-        }
-        self.blocked = blocked;
-        forwarding
+    fn problems(&self) -> Vec<String> {
+        [&self.failures, &self.damage, &self.blocked].into_iter().flatten().cloned().collect()
     }
+
+    /// Returns whether the result is final. It is not while a packet may still arrive.
+    async fn test_firewall(&mut self, map: &NetworkMap, node: NodeId) -> bool {
+        let forwarding = self.probe.poll();
+        // A firewall that separates the guests has one fix for all directions.
+        if forwarding == Forwarding::Blocked {
+            self.blocked = vec![inspect::blocked_forwarding().await.0];
+            return true;
+        }
+        let crossings = self.probe.blocked_crossings(map, node).await;
+        self.blocked = crossings.iter().map(|blocked| inspect::blocked_crossing(blocked).0).collect();
+        forwarding != Forwarding::Pending && !self.probe.has_pending_crossing()
+    }
+}
+
+fn failures(steps: impl IntoIterator<Item = Result<(), HostNetworkError>>) -> Vec<String> {
+    steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect()
 }
 
 impl LinuxNetwork {
@@ -167,17 +178,17 @@ impl LinuxNetwork {
         }
         applied.guard.ensure().await;
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
-        let mut steps = vec![listed, forwards, tunnel];
+        let known = applied.problems();
         if !is_checked {
-            steps.extend(self.check_links(applied, map, range).await);
+            let [routes, dns] = self.check_links(applied, map, range).await;
+            applied.damage = failures([listed, routes, dns]);
         }
         applied.tunnel.greet_new_peers();
-        steps.push(applied.flows.apply(ports, local_addresses).await);
-        let problems: Vec<_> = steps.into_iter().filter_map(|step| Some(step.err()?.0)).collect();
-        for problem in problems.iter().filter(|problem| !applied.problems.contains(problem)) {
+        let flows = applied.flows.apply(ports, local_addresses).await;
+        applied.failures = failures([forwards, tunnel, flows]);
+        for problem in applied.problems().iter().filter(|problem| !known.contains(problem)) {
             tracing::warn!(problem, "the cluster network is incomplete on this host; retrying");
         }
-        applied.problems = problems;
         Ok(())
     }
 
@@ -187,11 +198,11 @@ impl LinuxNetwork {
         applied: &mut Applied,
         map: &NetworkMap,
         range: AddressRange,
-    ) -> Vec<Result<(), HostNetworkError>> {
+    ) -> [Result<(), HostNetworkError>; 2] {
         applied.checked_at = Some(Instant::now());
         applied.probe.ensure(range).await;
         let routes = routes::apply(map, self.settings.node, range, applied.probe.has_links()).await;
-        applied.test_forwarding().await;
+        applied.test_firewall(map, self.settings.node).await;
         let dns = match self.services.ensure(self.dns_service(range)).await {
             Ok(()) if applied.probe.is_dns_blocked() => Err(HostNetworkError(format!(
                 "guests get no reply from this host's DNS server: in its firewall, accept TCP and UDP port {DNS_PORT} \
@@ -199,13 +210,18 @@ impl LinuxNetwork {
             ))),
             started => started.map_err(|error| HostNetworkError(chain(&error))),
         };
-        let crossings = applied.probe.blocked_crossings(map, self.settings.node).await;
-        let blocked = match &applied.blocked {
-            // A firewall that separates the guests has one fix for all directions.
-            Some(problem) => vec![problem.clone()],
-            None => crossings.iter().map(inspect::blocked_crossing).collect(),
-        };
-        [routes, dns].into_iter().chain(blocked.into_iter().map(Err)).collect()
+        [routes, dns]
+    }
+
+    /// Sends new probes, and waits for their result.
+    async fn await_firewall_test(&self, map: &NetworkMap) {
+        self.applied.lock().await.probe.hurry();
+        for _ in 0..PROBE_POLLS_MAX {
+            if self.applied.lock().await.test_firewall(map, self.settings.node).await {
+                return;
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
     }
 
     async fn forward_ipv6(&self) -> Result<(), HostNetworkError> {
@@ -307,7 +323,7 @@ impl HostNetwork for LinuxNetwork {
     }
 
     fn problems(&self) -> BoxFuture<'_, Vec<String>> {
-        Box::pin(async { self.applied.lock().await.problems.clone() })
+        Box::pin(async { self.applied.lock().await.problems() })
     }
 
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
@@ -322,12 +338,10 @@ impl HostNetwork for LinuxNetwork {
                 ..Inspection::default()
             };
             if probe && map.active_range().is_some() {
-                while self.applied.lock().await.test_forwarding().await == Forwarding::Pending {
-                    tokio::time::sleep(PROBE_INTERVAL).await;
-                }
+                let peers = inspect::peers(map, self.settings.node);
+                found.peers = tokio::join!(peers, self.await_firewall_test(map)).0;
                 let applied = self.applied.lock().await;
-                found.problems.clone_from(&applied.problems);
-                let blocked = applied.blocked.clone();
+                found.problems = applied.problems();
                 let fix = "stop the program, or publish another port";
                 found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
                 if applied.report.as_ref().is_some_and(|report| report.addresses.len() == REPORT_ENTRIES_MAX)
@@ -339,10 +353,11 @@ impl HostNetwork for LinuxNetwork {
                 }
                 drop(applied);
                 let overlap = map.range.and_then(|range| inspect::check_overlap(range, &routes).err());
-                let mut further: Vec<_> = blocked.into_iter().chain(overlap).map(|error| error.0).collect();
-                further.retain(|problem| !found.problems.contains(problem));
-                found.problems.extend(further);
-                found.peers = inspect::peers(map, self.settings.node).await;
+                if let Some(HostNetworkError(overlap)) = overlap
+                    && !found.problems.contains(&overlap)
+                {
+                    found.problems.push(overlap);
+                }
             }
             found
         })

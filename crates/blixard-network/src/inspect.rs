@@ -135,7 +135,7 @@ fn explain_crossing(Blocked { interface, inward, outward }: &Blocked, is_forward
     };
     format!(
         "the firewall drops forwarded packets {outside} {interface}, so {effect}: accept those {inside} {LINK_PREFIX}* \
-         there, or, if you want this limit, only those {inside} {LINK_PREFIX}-probe*"
+         and {TUNNEL_LINK} there, or, if you want this limit, only those {inside} {LINK_PREFIX}-probe*"
     )
 }
 
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(
             explain_crossing(&blocked, false),
             "the firewall drops forwarded packets from eno1, so clients cannot reach published ports: accept those to \
-             bx* there, or, if you want this limit, only those to bx-probe*"
+             bx* and blixard-wg there, or, if you want this limit, only those to bx-probe*"
         );
         assert!(explain_crossing(&blocked, true).contains("`sysctl -w net/ipv4/conf/eno1/forwarding=1`"));
     }

@@ -11,12 +11,13 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
-use blixard_core::network::map::NetworkMap;
+use blixard_core::network::map::{MapVm, NetworkMap};
 use blixard_core::network::plan::{TUNNEL_LINK, probe_addresses};
 use blixard_core::network::rules::PROBE_PORT;
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
 use blixard_types::network::DNS_PORT;
+use blixard_types::spec::Egress;
 use rustix::io::Errno;
 use tokio::time::Instant;
 
@@ -34,10 +35,13 @@ const OUTSIDER_LINK_OPTIONS: &str = "address 02:00:00:00:00:01 arp off";
 const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The kernel answers an address only once a second, and two probes share one.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// A packet that stays in the kernel needs far less.
+const TRAVEL_TIME: Duration = Duration::from_millis(80);
+const RETRY_DELAY: Duration = Duration::from_millis(800);
 const BLOCKED_AFTER_MISSES: u32 = 4;
 /// An outsider is created again after its second miss, and then this often. Its interface may have been replaced, or its
 /// connection may have begun while the rules were missing.
-const RENEWAL_MISSES: u32 = 30;
+const RENEWAL_INTERVAL: Duration = Duration::from_mins(2);
 
 /// An interface that packets do not cross.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,7 +75,8 @@ struct Uplink {
 pub(super) struct Crossings {
     /// The uplink's, and the tunnel's.
     both: [Crossing; 2],
-    sent_at: Option<Instant>,
+    /// When their needs were last determined.
+    planned_at: Option<Instant>,
 }
 
 struct Crossing {
@@ -80,8 +85,52 @@ struct Crossing {
     receiver: UdpSocket,
     needs: Option<Needs>,
     outsider: Option<UdpSocket>,
-    inward_misses: u32,
-    outward_misses: u32,
+    renewed_at: Option<Instant>,
+    inward: Attempts,
+    outward: Attempts,
+}
+
+/// The packets of one direction.
+#[derive(Debug, Default)]
+struct Attempts {
+    sent_at: Option<Instant>,
+    is_in_flight: bool,
+    misses: u32,
+}
+
+impl Attempts {
+    const fn is_blocked(&self) -> bool {
+        self.misses >= BLOCKED_AFTER_MISSES
+    }
+
+    const fn is_doubtful(&self) -> bool {
+        self.misses > 0 && !self.is_blocked()
+    }
+
+    const fn is_pending(&self) -> bool {
+        self.is_in_flight || self.is_doubtful()
+    }
+
+    fn judge(&mut self, has_arrived: bool) {
+        if has_arrived {
+            self.misses = 0;
+            self.is_in_flight = false;
+        } else if self.is_in_flight && self.sent_at.is_none_or(|at| at.elapsed() >= TRAVEL_TIME) {
+            self.misses = self.misses.saturating_add(1);
+            self.is_in_flight = false;
+        }
+    }
+
+    /// Returns whether the next packet is due, and if so counts it as sent.
+    fn take_turn(&mut self) -> bool {
+        let pause = if self.is_doubtful() { RETRY_DELAY } else { INTERVAL };
+        let is_due = self.sent_at.is_none_or(|at| at.elapsed() >= pause);
+        if is_due {
+            self.sent_at = Some(Instant::now());
+            self.is_in_flight = true;
+        }
+        is_due
+    }
 }
 
 impl Crossings {
@@ -92,65 +141,87 @@ impl Crossings {
         let [client, host] = OUTSIDER_LINKS;
         let both =
             [Crossing::new(client, to_uplink, from_uplink), Crossing::new(host, to_tunnel, from_tunnel)];
-        Self { both, sent_at: None }
+        Self { both, planned_at: None }
+    }
+
+    /// Makes the next poll test everything anew.
+    pub(super) fn hurry(&mut self) {
+        self.planned_at = None;
+        for crossing in &mut self.both {
+            crossing.inward.sent_at = None;
+            crossing.outward.sent_at = None;
+        }
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.both.iter().any(|crossing| crossing.inward.is_pending() || crossing.outward.is_pending())
     }
 
     /// Judges by the earlier packets, and sends the next ones if they are due.
     pub(super) async fn poll(&mut self, map: &NetworkMap, node: NodeId) -> Vec<Blocked> {
-        if self.sent_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
-            let interfaces = interfaces::read().unwrap_or_default();
-            let uplink = read_uplink().and_then(|uplink| {
-                let address = *interfaces.get(&uplink.interface)?.addresses.first()?;
-                Some(uplink_needs(map, node, uplink, address))
-            });
-            let is_tunnel_up = interfaces.get(TUNNEL_LINK).is_some_and(|tunnel| tunnel.is_up);
-            let tunnel = if is_tunnel_up { tunnel_needs(map, node) } else { None };
-            for (crossing, needs) in self.both.iter_mut().zip([uplink, tunnel]) {
-                crossing.probe(needs).await;
+        if self.planned_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
+            self.planned_at = Some(Instant::now());
+            for (crossing, needs) in self.both.iter_mut().zip(current_needs(map, node)) {
+                crossing.require(needs).await;
             }
-            self.sent_at = Some(Instant::now());
+        }
+        for crossing in &mut self.both {
+            crossing.probe().await;
         }
         self.both.iter().filter_map(Crossing::blocked).collect()
     }
 }
 
 impl Crossing {
-    const fn new(outsider_link: &'static str, sender: UdpSocket, receiver: UdpSocket) -> Self {
+    fn new(outsider_link: &'static str, sender: UdpSocket, receiver: UdpSocket) -> Self {
         Self {
             outsider_link,
             sender,
             receiver,
             needs: None,
             outsider: None,
-            inward_misses: 0,
-            outward_misses: 0,
+            renewed_at: None,
+            inward: Attempts::default(),
+            outward: Attempts::default(),
         }
     }
 
     fn blocked(&self) -> Option<Blocked> {
-        let inward = self.inward_misses >= BLOCKED_AFTER_MISSES;
-        let outward = self.outward_misses >= BLOCKED_AFTER_MISSES;
         let interface = self.needs.as_ref()?.interface.clone();
-        (inward || outward).then_some(Blocked { interface, inward, outward })
+        let blocked =
+            Blocked { interface, inward: self.inward.is_blocked(), outward: self.outward.is_blocked() };
+        (blocked.inward || blocked.outward).then_some(blocked)
     }
 
-    async fn probe(&mut self, needs: Option<Needs>) {
-        let is_new = self.needs != needs;
-        let count = |misses: u32, is_missed| if is_missed && !is_new { misses.saturating_add(1) } else { 0 };
-        let has_arrived = has_received(&self.receiver);
-        let is_answered = matches!(self.sender.take_error(), Ok(Some(error)) if is_answer(&error));
-        let outward = needs.as_ref().and_then(|needs| needs.outward);
-        self.inward_misses = count(self.inward_misses, self.outsider.is_some() && !has_arrived);
-        self.outward_misses = count(self.outward_misses, outward.is_some() && !is_answered);
-        self.needs = needs;
-        if is_new || self.inward_misses % RENEWAL_MISSES == 2 {
+    async fn require(&mut self, needs: Option<Needs>) {
+        if self.needs != needs {
+            self.needs = needs;
+            self.inward = Attempts::default();
+            self.outward = Attempts::default();
+            self.renew_outsider().await;
+        }
+    }
+
+    async fn probe(&mut self) {
+        let misses_before = self.inward.misses;
+        self.inward.judge(has_received(&self.receiver));
+        self.outward.judge(matches!(self.sender.take_error(), Ok(Some(error)) if is_answer(&error)));
+        let Some(Needs { inward, outward, .. }) = self.needs else { return };
+        let is_second_miss = misses_before == 1 && self.inward.misses == 2;
+        let has_failed = self.outsider.is_none() || self.inward.is_blocked();
+        let may_renew = self.renewed_at.is_none_or(|at| at.elapsed() >= RENEWAL_INTERVAL);
+        if inward.is_some() && (is_second_miss || has_failed && may_renew) {
             self.renew_outsider().await;
         }
         // A packet that cannot be sent counts as missed.
-        if let Some(outsider) = &self.outsider {
+        if let Some(outsider) = &self.outsider
+            && self.inward.take_turn()
+        {
             let _ = outsider.send(&[0]);
         }
-        if let Some(destination) = outward {
+        if let Some(destination) = outward
+            && self.outward.take_turn()
+        {
             // If the rules are missing, the packet ends at the first router.
             let _ = self.sender.set_ttl(2);
             let _ = self.sender.connect((destination, PROBE_PORT)).and_then(|()| self.sender.send(&[0]));
@@ -159,15 +230,21 @@ impl Crossing {
 
     async fn renew_outsider(&mut self) {
         let link = self.outsider_link;
-        if self.outsider.is_some() {
+        if nix::net::if_::if_nametoindex(link).is_ok() {
             // The kernel would remove the link only some time after its socket.
             let _ = run(&format!("ip link delete {link}"), "").await;
         }
         self.outsider = None;
+        self.renewed_at = Some(Instant::now());
         let Some(Needs { interface, inward: Some(flow), .. }) = &self.needs else { return };
         match open_outsider(link, interface, *flow).await {
             Ok(outsider) => self.outsider = Some(outsider),
-            Err(error) => tracing::warn!(%error, interface, "cannot test the firewall for arriving packets"),
+            Err(error) => {
+                tracing::warn!(%error, interface, "cannot test the firewall for arriving packets");
+                if !self.inward.is_blocked() {
+                    self.inward = Attempts::default();
+                }
+            }
         }
     }
 }
@@ -193,8 +270,19 @@ async fn open_outsider(link: &str, interface: &str, flow: Flow) -> Result<UdpSoc
     Ok(socket)
 }
 
-fn has_vms(map: &NetworkMap, node: NodeId) -> bool {
-    map.vms.values().any(|vm| vm.node == Some(node))
+/// The needs of the uplink, and of the tunnel.
+fn current_needs(map: &NetworkMap, node: NodeId) -> [Option<Needs>; 2] {
+    let interfaces = interfaces::read().unwrap_or_default();
+    let uplink = read_uplink().and_then(|uplink| {
+        let address = *interfaces.get(&uplink.interface)?.addresses.first()?;
+        Some(uplink_needs(map, node, uplink, address))
+    });
+    let is_tunnel_up = interfaces.get(TUNNEL_LINK).is_some_and(|tunnel| tunnel.is_up);
+    [uplink, if is_tunnel_up { tunnel_needs(map, node) } else { None }]
+}
+
+fn local_vms(map: &NetworkMap, node: NodeId) -> impl Iterator<Item = &MapVm> {
+    map.vms.values().filter(move |vm| vm.node == Some(node))
 }
 
 /// A client must reach the published ports at the host's `address`, and the guests must get out.
@@ -203,18 +291,17 @@ fn uplink_needs(map: &NetworkMap, node: NodeId, uplink: Uplink, address: Ipv4Add
     let client =
         Flow { source: uplink.router.unwrap_or(NOBODY), destination: SocketAddrV4::new(address, DNS_PORT) };
     let has_ports = map.vms.values().any(|vm| !vm.published.is_empty());
+    let may_leave = |vm: &MapVm| vm.limits.iter().all(|limit| limit.egress != Egress::None);
     Needs {
         interface: uplink.interface,
         inward: has_ports.then_some(client),
-        outward: has_vms(map, node).then_some(NOBODY),
+        outward: local_vms(map, node).any(may_leave).then_some(NOBODY),
     }
 }
 
 /// The guests must exchange packets with other hosts. One of them stands for all.
 fn tunnel_needs(map: &NetworkMap, node: NodeId) -> Option<Needs> {
-    if !has_vms(map, node) {
-        return None;
-    }
+    local_vms(map, node).next()?;
     let mut others = map.nodes.keys().filter(|id| **id != node);
     let peer = others.find_map(|id| map.tunnel_of(*id))?.address;
     let [_, receiver] = probe_addresses(map.range?);
@@ -248,6 +335,21 @@ mod tests {
         assert_eq!(router_of(route([192, 0, 2, 1], [0; 4])), Some(Some(Ipv4Addr::new(192, 0, 2, 1))));
         assert_eq!(router_of(route([0; 4], [0; 4])), Some(None));
         assert_eq!(router_of(route([192, 0, 2, 1], [128, 0, 0, 0])), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fourth_miss_in_a_row_counts_and_one_arrival_ends_it() {
+        let mut attempts = Attempts::default();
+        for _ in 0..BLOCKED_AFTER_MISSES {
+            assert!(!attempts.is_blocked() && attempts.take_turn());
+            attempts.judge(false);
+            assert!(attempts.is_pending() && !attempts.take_turn());
+            tokio::time::advance(RETRY_DELAY).await;
+            attempts.judge(false);
+        }
+        assert!(attempts.is_blocked() && !attempts.is_pending() && !attempts.take_turn());
+        attempts.judge(true);
+        assert!(!attempts.is_blocked());
     }
 
     #[test]

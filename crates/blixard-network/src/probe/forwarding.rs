@@ -93,6 +93,17 @@ impl ForwardingProbe {
         }
     }
 
+    /// Makes the next test of the uplink and the tunnel send new packets.
+    pub(crate) fn hurry(&mut self) {
+        if let Some(sockets) = &mut self.sockets {
+            sockets.crossings.hurry();
+        }
+    }
+
+    pub(crate) fn has_pending_crossing(&self) -> bool {
+        self.sockets.as_ref().is_some_and(|sockets| sockets.crossings.is_pending())
+    }
+
     /// Sends a DNS query, and judges by the replies to earlier ones. It never waits.
     pub(crate) fn is_dns_blocked(&mut self) -> bool {
         if self.sockets.as_ref().is_none_or(Sockets::query_dns) {
