@@ -127,6 +127,8 @@ pub(super) struct Output {
     pub(super) retry_delay: f64,
     /// Whether the latest error is about storing a lock.
     pub(super) cannot_lock: bool,
+    /// Whether restic has stopped trying to store some data, so that it can only fail.
+    pub(super) has_given_up: bool,
     /// The first file that restic has failed to delete or to replace.
     ignored_failure: Option<String>,
     pub(super) file_error: Option<FileFailure>,
@@ -152,6 +154,7 @@ impl Output {
         if text.contains("retrying after ") || text.contains("unable to create lock") {
             self.cannot_lock = text.contains("Save(<lock/") || text.contains("unable to create lock");
         }
+        self.has_given_up |= text.starts_with("Save(<data/") && text.contains(">) failed: ");
         if IGNORED_FAILURES.iter().any(|start| text.starts_with(start)) {
             self.ignored_failure.get_or_insert_with(|| text.clone());
         }
@@ -264,6 +267,17 @@ mod tests {
     fn error(lines: &[&str], reads_backup: bool) -> String {
         let repository = serde_json::from_str(r#"{"url": "/srv/backups", "secret": "restic"}"#).unwrap();
         output(lines).error(1, &repository, reads_backup).to_string()
+    }
+
+    #[test]
+    fn only_the_last_attempt_to_store_data_is_final() {
+        let mut output = Output::default();
+        output.read("Save(<data/00c1621952>) returned error, retrying after 1s: connection refused");
+        output.read("Save(<lock/5e1c0ffee0>) failed: connection refused");
+        assert!(!output.has_given_up);
+        output
+            .read("Save(<data/00c1621952>) failed: write /repository/data/00/00c1: no space left on device");
+        assert!(output.has_given_up);
     }
 
     #[test]

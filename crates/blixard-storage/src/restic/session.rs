@@ -4,6 +4,7 @@ use std::fs;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
@@ -33,6 +34,8 @@ const SSH_OPTIONS: &str = "sftp.args=-F /dev/null -o IdentityFile=${SSH_KEY} -o 
     -o StrictHostKeyChecking=yes -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=15 -o LogLevel=ERROR";
 
 const QUERY_TIME_MS: u64 = 120_000;
+/// How long restic may take to exit after it has given up. On a full disk, version 0.18 sometimes does not.
+const EXIT_TIME: Duration = Duration::from_secs(20);
 /// restic prints about 1 KiB for each backup, and twice that for one that retention keeps.
 const LIST_BYTES_MAX: u64 = 256 << 20;
 /// restic retries a failed request for 15 minutes, with growing delays. Before any data has moved, it is stopped at a
@@ -221,7 +224,7 @@ impl<'a> ResticSession<'a> {
 
     pub(super) async fn run(&self, call: &Call<'_>) -> Result<Finished, CopyError> {
         let (mut output, stuck) = (Output::default(), Notify::new());
-
+        let given_up = Notify::new();
         let read = |line: &str| {
             output.read(line);
             if let Some(((done, total), job)) = output.progress.take().zip(call.job) {
@@ -243,10 +246,18 @@ impl<'a> ResticSession<'a> {
             if output.retry_delay >= delay_max || output.lacks_bucket() && !call.creates {
                 stuck.notify_one();
             }
+            if output.has_given_up {
+                given_up.notify_one();
+            }
+        };
+        let hangs = async {
+            given_up.notified().await;
+            tokio::time::sleep(EXIT_TIME).await;
         };
         let ended = tokio::select! {
             ended = self.restic.programs.run(RESTIC, self.command(call)?, &self.files, read) => ended.map(Some),
             () = stuck.notified() => Ok(None),
+            () = hangs => Ok(None),
         };
         self.was_killed.fetch_or(!matches!(ended, Ok(Some(_))), Ordering::Relaxed);
         self.refuses_locks.store(output.cannot_lock, Ordering::Relaxed);
