@@ -31,6 +31,8 @@ launch() {
     if [[ -e $directory/init ]]; then
         start=("$(<"$directory/init")")
     fi
+    # On a busy machine, the kernel may not yet have removed the link of the host's previous boot.
+    ip link delete "vb-$host" 2>/dev/null
     exec systemd-nspawn --quiet --directory="$directory/root" --machine="$host" --register=no \
         --keep-unit --network-bridge=br0 --capability=all --resolv-conf=off --timezone=off \
         --link-journal=no --console=pipe "${start[@]}"
