@@ -143,10 +143,10 @@ impl Failure {
     fn of_unit(error: &UnitError, new: NewVolumes) -> Self {
         let has_new = !new.created.is_empty() || !new.found.is_empty();
         let is_vm_failure = match error {
-            // It is unknown what systemd did after the D-Bus connection was lost.
-            UnitError::Unreachable { .. } => has_new,
-            // The unit never started, because its shares, its links or the lease watchdog failed.
-            UnitError::Companion { .. } => has_new,
+            // It is unknown what systemd did after the D-Bus connection was lost. After a companion's failure, the unit
+            // never started.
+            UnitError::Unreachable { .. } | UnitError::Companion { .. } => has_new,
+            // The unit never started, because the lease watchdog failed.
             UnitError::Job { result, .. } if result == "dependency" => has_new,
             // Any other failed systemd job has run some of the VM's code.
             UnitError::Job { .. } => true,
