@@ -41,8 +41,7 @@ pub(crate) struct VmDir {
     path: String,
 }
 
-pub(crate) const READ_ONLY: &str =
-    "it is read-only for blixardd; restart blixardd with the directory in its `ReadWritePaths=`";
+pub(crate) const READ_ONLY: &str = "it is read-only for blixardd; restart blixardd with the directory in its `ReadWritePaths=`, or mount its file system writable";
 const DIR: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const IMAGE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 const PRIVATE_DIR: Mode = Mode::RWXU;

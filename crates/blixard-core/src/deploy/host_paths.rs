@@ -9,14 +9,18 @@ use blixard_types::{NodeId, Spec, VmId};
 
 use super::live_copies::{Obstacles, possible_hosts};
 use super::validate::ValidatedVm;
-use crate::model::ClusterState;
+use crate::model::{ClusterState, Feature};
 
-/// The shares and images at absolute paths that are new to a VM.
+/// The shares and images at absolute paths that are new to a VM, and its other needs that placement does not check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewPaths {
     pub vm: VmId,
     /// Each is encoded like a volume's `image`.
     pub images: Vec<String>,
+    /// The host's interfaces for its macvtaps.
+    pub links: Vec<String>,
+    /// The hosts that do not allow the account that it names.
+    pub refusing: Vec<String>,
     /// The hosts that allow them, with their names.
     pub hosts: Vec<(NodeId, String)>,
 }
@@ -27,13 +31,30 @@ fn paths_of(spec: &Spec) -> BTreeSet<String> {
     directories.chain(host_images(spec).map(str::to_owned)).collect()
 }
 
+/// An older host does not report its accounts.
+fn refuses_account(state: &ClusterState, node: NodeId, spec: &Spec) -> bool {
+    let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
+    session.zip(spec.account.as_ref()).is_some_and(|(session, account)| {
+        session.facts.machine_version.has(Feature::HostClaims)
+            && !session.facts.settings().accounts.contains(account)
+    })
+}
+
 /// `state` is the result of [`ClusterState::before_checks`].
 pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<NewPaths> {
     let new_paths = |vm: &ValidatedVm| {
         let current = state.vms.get(&vm.vm).and_then(|current| state.target_spec(current));
         let used = current.map(paths_of).unwrap_or_default();
         let images: Vec<_> = paths_of(&vm.spec).difference(&used).cloned().collect();
-        (!images.is_empty()).then(|| NewPaths { vm: vm.vm.clone(), images, hosts: possible_hosts(state, vm) })
+        let macvtaps = vm.spec.interfaces.iter().filter_map(|interface| interface.macvtap.as_ref());
+        let links: Vec<_> = macvtaps.map(|macvtap| macvtap.link.clone()).collect();
+        if images.is_empty() && links.is_empty() && vm.spec.account.is_none() {
+            return None;
+        }
+        let hosts = possible_hosts(state, vm);
+        let refusing = hosts.iter().filter(|(node, _)| refuses_account(state, *node, &vm.spec));
+        let refusing = refusing.map(|(_, name)| name.clone()).collect();
+        Some(NewPaths { vm: vm.vm.clone(), images, links, refusing, hosts })
     };
     vms.iter().filter_map(new_paths).collect()
 }
@@ -46,6 +67,10 @@ impl NewPaths {
                 self.hosts.iter().find_map(|(node, name)| Some((name, obstacles.get(node)?.get(image)?)))?;
             Some(format!("it cannot start on {host} with {}: {obstacle}", Backing::decode(image).path()))
         };
-        self.images.iter().filter_map(warning).collect()
+        let account = self
+            .refusing
+            .first()
+            .map(|host| format!("it cannot start on {host}, whose `host.accounts` lacks its user and group"));
+        self.images.iter().chain(&self.links).filter_map(warning).chain(account).collect()
     }
 }

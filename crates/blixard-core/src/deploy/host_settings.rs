@@ -105,6 +105,7 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
         } else if let Some((dir, _)) = image.rsplit_once('/').filter(|_| is_plain_directory(image))
             && !hosts().any(|host| host.policy.sharing.allows_image(image))
         {
+            let dir = if dir.is_empty() { "/" } else { dir };
             if let Some(conflict) = nesting.conflict(dir) {
                 lines.insert(conflict);
             } else {

@@ -166,7 +166,7 @@ pub enum VolumeError {
         reserve_mib: u64,
     },
     /// The disk image's path escapes the VM's directory, or is not a regular file.
-    #[error("{image} is not a regular file inside the VM's directory")]
+    #[error("{image} is not a regular file, or its path has a symbolic link")]
     NotPlain { image: String },
     /// About a share that holds state, or an image at an absolute path.
     #[error("cannot use {path}: {reason}")]

@@ -102,7 +102,13 @@ impl HostDataService for Operations {
     ) -> Result<Response<CheckPathsResponse>, Status> {
         let places = self.places().ok_or_else(not_a_host)?;
         let mut response = CheckPathsResponse::default();
-        let CheckPathsRequest { images, for_start } = request.into_inner();
+        let CheckPathsRequest { images, for_start, links } = request.into_inner();
+        for link in links {
+            if !places.has_link(&link) {
+                let obstacle = "the host has no such interface; correct `macvtap.link`".to_owned();
+                response.obstacles.insert(link, obstacle);
+            }
+        }
         for image in images {
             let obstacle = if for_start {
                 places.start_obstacle(image.clone()).await

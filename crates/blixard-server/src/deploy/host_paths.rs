@@ -16,17 +16,25 @@ use super::data::HOSTS_AT_ONCE;
 /// How long a deployment waits for one host.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The images about which each host is asked.
+/// The images and links about which each host is asked.
 #[derive(Default)]
-struct Questions(BTreeMap<NodeId, BTreeSet<String>>);
+struct Questions(BTreeMap<NodeId, Question>);
+
+#[derive(Default)]
+struct Question {
+    images: BTreeSet<String>,
+    links: BTreeSet<String>,
+}
 
 impl Questions {
-    fn add(&mut self, hosts: &[(NodeId, String)], images: &[String]) {
-        if images.is_empty() {
+    fn add(&mut self, hosts: &[(NodeId, String)], images: &[String], links: &[String]) {
+        if images.is_empty() && links.is_empty() {
             return;
         }
         for (node, _) in hosts {
-            self.0.entry(*node).or_default().extend(images.iter().cloned());
+            let question = self.0.entry(*node).or_default();
+            question.images.extend(images.iter().cloned());
+            question.links.extend(links.iter().cloned());
         }
     }
 }
@@ -44,8 +52,12 @@ impl Resolved {
 
     async fn obstacles(&self, questions: Questions, for_start: bool) -> Obstacles {
         let mut asked = Vec::new();
-        for (node, images) in questions.0 {
-            let request = CheckPathsRequest { images: images.into_iter().collect(), for_start };
+        for (node, Question { images, links }) in questions.0 {
+            let request = CheckPathsRequest {
+                images: images.into_iter().collect(),
+                for_start,
+                links: links.into_iter().collect(),
+            };
             asked.push(async move { Some((node, self.obstacles_on(node, request).await?)) });
         }
         let answers: Vec<_> =
@@ -56,7 +68,7 @@ impl Resolved {
     pub(super) async fn warn_of_live_copies(&self, copies: &[LiveCopy], notes: &mut Notes) {
         let mut questions = Questions::default();
         for copy in copies {
-            questions.add(&copy.hosts, &copy.images);
+            questions.add(&copy.hosts, &copy.images, &[]);
         }
         let obstacles = self.obstacles(questions, false).await;
         for copy in copies {
@@ -69,7 +81,7 @@ impl Resolved {
     pub(super) async fn warn_of_new_paths(&self, all: &[NewPaths], notes: &mut Notes) {
         let mut questions = Questions::default();
         for paths in all {
-            questions.add(&paths.hosts, &paths.images);
+            questions.add(&paths.hosts, &paths.images, &paths.links);
         }
         let obstacles = self.obstacles(questions, true).await;
         for paths in all {

@@ -34,6 +34,8 @@ pub(crate) struct Survey {
     pub(crate) exists: bool,
     /// Whether a share's directory exists, or that of an image.
     pub(crate) has_directory: bool,
+    /// Why no VM could open an image there.
+    pub(crate) image_flaw: Option<String>,
     /// See [`identify`].
     pub(crate) directory: Option<(u64, u64)>,
     /// Whether it is an image with any bytes, or a directory that has more than empty directories.
@@ -162,6 +164,16 @@ fn foreign_user(real: &Path, is_share: bool) -> Option<u32> {
     })
 }
 
+/// No VM runs as root, or in its group.
+fn image_flaw(image: &Path) -> Option<String> {
+    if image.is_dir() {
+        return Some("it is a directory, but an image must be a file".to_owned());
+    }
+    let is_closed = |found: fs::Metadata| found.uid() == 0 && found.gid() == 0 && found.mode() & 0o001 == 0;
+    let closed = image.ancestors().skip(1).find(|above| above.metadata().is_ok_and(is_closed))?;
+    Some(format!("only root may enter {}; allow that with `chmod o+x`", closed.display()))
+}
+
 pub(super) fn survey(path: &Path, is_share: bool, others: &[String]) -> io::Result<Survey> {
     let real = resolve(path);
     let directory = if is_share { &real } else { real.parent().unwrap_or(&real) };
@@ -171,6 +183,7 @@ pub(super) fn survey(path: &Path, is_share: bool, others: &[String]) -> io::Resu
     Ok(Survey {
         exists,
         has_directory,
+        image_flaw: if is_share { None } else { image_flaw(&real) },
         directory: identify(directory),
         has_data: has_data(&real),
         is_locked: is_locked(existing_directory(directory)),
@@ -292,5 +305,17 @@ mod tests {
         assert!(!has_data(dir.path()));
         fs::write(dir.path().join("a/b/c"), "").unwrap();
         assert!(has_data(dir.path()));
+    }
+}
+
+#[cfg(test)]
+mod flaw_tests {
+    use super::*;
+
+    #[test]
+    fn directory_is_no_image() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(image_flaw(directory.path()).unwrap().contains("is a directory"));
+        assert_eq!(image_flaw(Path::new("/data.img")), None);
     }
 }
