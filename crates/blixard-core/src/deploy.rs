@@ -14,7 +14,7 @@ pub mod live_copies;
 pub mod losses;
 pub mod microvm_nix;
 pub mod notes;
-mod obstacles;
+pub(crate) mod obstacles;
 pub mod older_commit;
 pub mod partition;
 pub mod plan_id;

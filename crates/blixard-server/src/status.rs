@@ -90,7 +90,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         }
         Rejection::LeaseTimings { .. } => Status::invalid_argument(text),
         Rejection::Claimed { .. } => {
-            let hint = "change it in one of the two VMs; a VM that was removed from its flake keeps its claim \
+            let hint = "change it in one of the two VMs; if the other gives it up, deploy that one first; a VM that was removed from its flake keeps its claim \
                  until `blixard vm delete`; docs/manual/plain-microvm-nix.md says when VMs on different hosts may have \
                  equal taps, CIDs and MAC addresses";
             with_hint(Status::failed_precondition(text), hint)

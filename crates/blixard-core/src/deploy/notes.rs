@@ -32,6 +32,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
     for vm in vms {
         found.names(state, vm, data);
         found.origin(state, vm);
+        found.other_host(state, vm);
         found.volumes(state, vm);
         found.shares(state, vm);
         found.interfaces(vm);
@@ -112,6 +113,22 @@ impl Notes {
             _ => return,
         };
         self.warn(id, &format!("{change}, and takes its volumes; if they are different guests, rename one"));
+    }
+
+    /// Only a new guest starts on the node that declares it.
+    fn other_host(&mut self, state: &ClusterState, ValidatedVm { vm: id, definition, .. }: &ValidatedVm) {
+        let Some(host) = &definition.runner.declared_in else { return };
+        let before = spec_of(state, id).and_then(|spec| spec.runner_facts().declared_in);
+        let Some(node) = state.vms.get(id).and_then(|vm| vm.run.host()) else { return };
+        let is_other_node =
+            state.nodes.iter().any(|(other, known)| *other != node && known.name.as_str() == host);
+        if is_other_node && before.is_some_and(|before| before != *host) {
+            let text = format!(
+                "{host} now declares it, but it stays on {}, and keeps its taps there; run `blixard vm move {id} --to {host}`",
+                state.name_of(node)
+            );
+            self.warn(id, &text);
+        }
     }
 
     fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::VmId;
 use blixard_types::spec::VmKind;
 
-use crate::model::{ClusterState, Restart};
+use crate::model::{ClusterState, HealthHistory, Restart, Vm};
 
 /// The conditions of `rollback_target` that the VM's new target generation does not meet, as warnings.
 pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String> {
@@ -43,9 +43,21 @@ pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String>
     obstacles.into_iter().filter(|&(applies, _)| applies).map(warning).collect()
 }
 
+/// Why a generation that has never been healthy stays, although an earlier one was.
+pub(crate) fn skipped_rollback(state: &ClusterState, id: &VmId, vm: &Vm) -> Vec<String> {
+    let is_unproven =
+        vm.target_generation().is_some_and(|tried| tried.health_history != HealthHistory::EverHealthy);
+    let is_wanted = state.target_spec(vm).is_some_and(|spec| spec.update.rollback);
+    if is_unproven && is_wanted && state.fallback(id, vm).is_some() {
+        rollback_obstacles(state, id)
+    } else {
+        Vec::new()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::rollback_obstacles;
+    use super::{rollback_obstacles, skipped_rollback};
     use blixard_types::Spec;
     use blixard_types::spec::VolumeKind;
 
@@ -100,6 +112,16 @@ mod tests {
             after(HealthStatus::Healthy, changed),
             "no automatic rollback to generation 1: the volumes differ"
         );
+    }
+
+    #[test]
+    fn only_a_possible_rollback_counts_as_skipped() {
+        let changed = Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) };
+        for (health, reasons) in [(HealthStatus::Healthy, 1), (HealthStatus::Pending, 0)] {
+            let mut cluster = with_web(health);
+            cluster.deploy("web", "b", changed.clone());
+            assert_eq!(skipped_rollback(&cluster.state, &vm("web"), cluster.vm("web")).len(), reasons);
+        }
     }
 
     #[test]

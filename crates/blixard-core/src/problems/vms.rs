@@ -1,6 +1,7 @@
 //! Problems of VMs and tasks.
 
 use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost, is_shown};
+use crate::deploy::obstacles::skipped_rollback;
 use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, FirstBoot, Run, RunResult, Unplaced};
 use crate::status::vm::VmStatus;
 
@@ -59,6 +60,9 @@ fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow
             summary = format!("{summary} (generation {booted} is the last that has booted)");
             command = format!("vm rollback {workload} {booted}");
         }
+    }
+    if has_failed && let Some(skipped) = skipped_rollback(state, id, vm).first() {
+        summary = format!("{summary} ({})", skipped.replace(": ", ", because "));
     }
     let reason = (status != VmStatus::Healthy).then(|| view.reason(row));
     let reasons: Vec<_> = reason.into_iter().chain(view.guest_problems(row)).collect();

@@ -70,8 +70,10 @@ impl ClusterState {
                             .get(owner)
                             .filter(|next| next.claims().contains(&claim))
                             .unwrap_or(&other);
+                        // A bridge that came later must not block the deployment that ends the conflict.
+                        let is_old = || self.has_claim(id, &claim) && self.has_claim(owner, &claim);
                         is_per_host
-                            && !is_on_bridge
+                            && (!is_on_bridge || is_old())
                             && may_share(&claim, spec, other)
                             && !self.are_on_one_host(owner, id)
                     };
@@ -89,6 +91,11 @@ impl ClusterState {
             }
         }
         found
+    }
+
+    fn has_claim(&self, id: &VmId, claim: &Claim) -> bool {
+        let spec = self.vms.get(id).and_then(|vm| self.wanted_spec(vm));
+        spec.is_some_and(|spec| spec.claims().contains(claim))
     }
 
     /// One of them would have to give way, and it may be unable to leave.
