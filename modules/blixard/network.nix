@@ -17,6 +17,9 @@ let
   # DNS queries to the gateway are redirected to this port.
   dnsPort = 7453;
   tunnelPort = lib.defaultTo 7441 cfg.settings.network.port;
+  # With `br_netfilter`, which Docker may load, a bridge's packets pass the rules for forwarding.
+  bridge = cfg.settings.host.bridge or null;
+  onBridge = lib.optionalString (bridge != null) " ${lib.escapeShellArg "-i ${bridge} -o ${bridge}"}";
 
   programs = [
     pkgs.nftables
@@ -77,7 +80,7 @@ in
       script = ''
         for tables in iptables ip6tables; do
           $tables --wait --list-rules DOCKER-USER >/dev/null 2>&1 || continue
-          for match in "-i bx+" "-o bx+" "-i blixard-wg" "-o blixard-wg"; do
+          for match in "-i bx+" "-o bx+" "-i blixard-wg" "-o blixard-wg"${onBridge}; do
             # shellcheck disable=SC2086
             $tables --wait --check DOCKER-USER $match -j ACCEPT 2>/dev/null ||
               $tables --wait --insert DOCKER-USER $match -j ACCEPT

@@ -12,8 +12,7 @@ use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
 use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::plan::LINK_PREFIX;
-use blixard_core::network::plan::Underlay;
+use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
 use blixard_core::network::ports::PortTable;
 use blixard_core::network::rules;
 use blixard_core::ports::BoxFuture;
@@ -29,7 +28,7 @@ use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
 use crate::guard::Guard;
-use crate::probe::{Forwarding, ForwardingProbe};
+use crate::probe::{Forwarding, ForwardingProbe, PeerProbe};
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
@@ -75,6 +74,8 @@ struct Applied {
     ipv6: Firewall,
     guard: Guard,
     probe: ForwardingProbe,
+    peer_probe: PeerProbe,
+    is_tunnel_silent: bool,
     /// The problems of a firewall, while it drops the probes' packets.
     blocked: Vec<String>,
     flows: Flows,
@@ -110,8 +111,11 @@ impl Applied {
             self.blocked = vec![inspect::blocked_forwarding().await.0];
             return true;
         }
-        let crossings = self.probe.blocked_crossings(map, node).await;
-        self.blocked = crossings.iter().map(|blocked| inspect::blocked_crossing(blocked).0).collect();
+        self.blocked.clear();
+        for blocked in self.probe.blocked_crossings(map, node).await {
+            self.blocked
+                .push(inspect::blocked_crossing(blocked, map.range.unwrap_or(AddressRange::DEFAULT)).await);
+        }
         forwarding != Forwarding::Pending && !self.probe.has_pending_crossing()
     }
 }
@@ -202,7 +206,9 @@ impl LinuxNetwork {
         applied.checked_at = Some(Instant::now());
         applied.probe.ensure(range).await;
         let routes = routes::apply(map, self.settings.node, range, applied.probe.has_links()).await;
+        let routes = routes.and(self.forward_on_links().await);
         applied.test_firewall(map, self.settings.node).await;
+        applied.is_tunnel_silent = applied.peer_probe.is_silent(map, self.settings.node);
         let dns = match self.services.ensure(self.dns_service(range)).await {
             Ok(()) if applied.probe.is_dns_blocked() => Err(HostNetworkError(format!(
                 "guests get no reply from this host's DNS server: in its firewall, accept TCP and UDP port {DNS_PORT} \
@@ -211,6 +217,20 @@ impl LinuxNetwork {
             started => started.map_err(|error| HostNetworkError(chain(&error))),
         };
         [routes, dns]
+    }
+
+    /// A new link inherits the default, which another program may have turned off.
+    async fn forward_on_links(&self) -> Result<(), HostNetworkError> {
+        if interfaces::forwards("default") {
+            return Ok(());
+        }
+        for link in interfaces::read()?.into_keys() {
+            if (link.starts_with(LINK_PREFIX) || link == TUNNEL_LINK) && !interfaces::forwards(&link) {
+                set_kernel_parameter(self.services.as_ref(), &format!("net/ipv4/conf/{link}/forwarding=1"))
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Sends new probes, and waits for their result.
@@ -323,7 +343,18 @@ impl HostNetwork for LinuxNetwork {
     }
 
     fn problems(&self) -> BoxFuture<'_, Vec<String>> {
-        Box::pin(async { self.applied.lock().await.problems() })
+        Box::pin(async {
+            let applied = self.applied.lock().await;
+            let mut problems = applied.problems();
+            // `inspect` leaves this out, because it probes every host.
+            if applied.is_tunnel_silent {
+                problems.push(format!(
+                    "other hosts do not reply through the tunnel: if they are up, open UDP port {} between the hosts",
+                    self.settings.port
+                ));
+            }
+            problems
+        })
     }
 
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::network::map::{MapNode, NetworkMap};
-use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK};
+use blixard_core::network::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, probe_addresses};
 use blixard_core::network::rules::PROBE_PORT;
 use blixard_core::ports::host_network::{HostNetworkError, PeerProbe};
 use blixard_types::NodeId;
@@ -16,7 +16,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use crate::command::run;
-use crate::probe::Blocked;
+use crate::probe::{Blocked, NOBODY};
 use crate::routes::text;
 
 /// The kernel sends at most one ICMP error per second to an address, after a short burst.
@@ -104,18 +104,27 @@ fn explain_blocked(ruleset: &str) -> String {
         ));
     }
     format!(
-        "{culprit} drops forwarded packets, so other machines and VMs cannot reach this host's VMs: {}",
+        "{culprit} drops forwarded packets, so this host's VMs are cut off from each other, and probably from other machines: {}",
         fixes.join("; ")
     )
 }
 
 /// The problem of a host that forwards packets between its guests, but not through its uplink or its tunnel.
-pub(crate) fn blocked_crossing(blocked: &Blocked) -> HostNetworkError {
-    let setting = std::fs::read(format!("/proc/sys/net/ipv4/conf/{}/forwarding", blocked.interface));
-    HostNetworkError(explain_crossing(blocked, setting.is_ok_and(|value| value.starts_with(b"0"))))
+pub(crate) async fn blocked_crossing(mut blocked: Blocked, range: AddressRange) -> String {
+    if !blocked.inward && !blocked.is_forwarding_off && blocked.interface != TUNNEL_LINK {
+        // A VPN's rules may send the guests' packets through another interface than the default route's.
+        let [link, _] = PROBE_LINKS;
+        let [source, _] = probe_addresses(range);
+        let route = run(&format!("ip -json route get {NOBODY} from {source} iif {link}"), "").await;
+        let routes: Vec<Value> = serde_json::from_str(&route.unwrap_or_default()).unwrap_or_default();
+        if let Some(route) = routes.first() {
+            text(route, "dev").clone_into(&mut blocked.interface);
+        }
+    }
+    explain_crossing(&blocked)
 }
 
-fn explain_crossing(Blocked { interface, inward, outward }: &Blocked, is_forwarding_off: bool) -> String {
+fn explain_crossing(&Blocked { ref interface, inward, outward, is_forwarding_off }: &Blocked) -> String {
     if is_forwarding_off {
         return format!(
             "forwarding is off for {interface}, so its packets cannot reach VMs: run `sysctl -w \
@@ -237,13 +246,17 @@ mod tests {
 
     #[test]
     fn blocked_crossing_names_its_direction_and_fix() {
-        let blocked = Blocked { interface: "eno1".to_owned(), inward: true, outward: false };
+        let blocked =
+            Blocked { interface: "eno1".to_owned(), inward: true, outward: false, is_forwarding_off: false };
         assert_eq!(
-            explain_crossing(&blocked, false),
+            explain_crossing(&blocked),
             "the firewall drops forwarded packets from eno1, so clients cannot reach published ports: accept those to \
              bx* and blixard-wg there, or, if you want this limit, only those to bx-probe*"
         );
-        assert!(explain_crossing(&blocked, true).contains("`sysctl -w net/ipv4/conf/eno1/forwarding=1`"));
+        assert!(
+            explain_crossing(&Blocked { is_forwarding_off: true, ..blocked })
+                .contains("`sysctl -w net/ipv4/conf/eno1/forwarding=1`")
+        );
     }
 
     #[test]

@@ -12,6 +12,7 @@ use nix::sys::socket::SockaddrStorage;
 #[derive(Debug, Default)]
 pub(crate) struct Interface {
     pub(crate) is_up: bool,
+    pub(crate) has_carrier: bool,
     pub(crate) addresses: BTreeSet<Ipv4Addr>,
 }
 
@@ -23,6 +24,7 @@ pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
     for entry in entries()? {
         let interface = interfaces.entry(entry.interface_name).or_default();
         interface.is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
+        interface.has_carrier = entry.flags.contains(InterfaceFlags::IFF_RUNNING);
         interface.addresses.extend(entry.address.and_then(|address| Some(address.as_sockaddr_in()?.ip())));
     }
     Ok(interfaces)
@@ -45,4 +47,10 @@ fn entries() -> Result<InterfaceAddressIterator, HostNetworkError> {
 
 pub(crate) fn addresses(interfaces: &Interfaces) -> BTreeSet<Ipv4Addr> {
     interfaces.values().flat_map(|interface| &interface.addresses).copied().collect()
+}
+
+/// Whether the kernel forwards the packets that arrive on an interface. `default` stands for those that are yet to be made.
+pub(crate) fn forwards(interface: &str) -> bool {
+    !std::fs::read(format!("/proc/sys/net/ipv4/conf/{interface}/forwarding"))
+        .is_ok_and(|value| value.starts_with(b"0"))
 }

@@ -1,9 +1,10 @@
-//! Tests with packets whether other programs' rules block the guests. No packet leaves the host.
+//! Tests with packets whether other programs' rules block the guests. Only [`PeerProbe`]'s packets leave the host.
 //!
 //! Sockets stand in for guests and for other machines. Each is in a network namespace that lasts as long as its sockets.
 
 mod crossing;
 mod forwarding;
+mod peer;
 
 use std::net::{Ipv4Addr, UdpSocket};
 
@@ -13,8 +14,9 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::command::run;
-pub(crate) use crossing::Blocked;
+pub(crate) use crossing::{Blocked, NOBODY};
 pub(crate) use forwarding::{Forwarding, ForwardingProbe};
+pub(crate) use peer::PeerProbe;
 
 /// Other machines can send to a probe's socket, so a flood must not keep the daemon reading.
 const READ_MAX: usize = 64;

@@ -32,7 +32,7 @@ const OUTSIDER_LINKS: [&str; 2] = ["bx-probe2", "bx-probe3"];
 /// Both ends of such a link have this address, so that neither needs ARP.
 const OUTSIDER_LINK_OPTIONS: &str = "address 02:00:00:00:00:01 arp off";
 /// RFC 7600's dummy address, which belongs to no machine.
-const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+pub(crate) const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The kernel answers an address only once a second, and two probes share one.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A packet that stays in the kernel needs far less.
@@ -49,6 +49,7 @@ pub(crate) struct Blocked {
     pub(crate) interface: String,
     pub(crate) inward: bool,
     pub(crate) outward: bool,
+    pub(crate) is_forwarding_off: bool,
 }
 
 /// The packets that must cross an interface.
@@ -59,9 +60,16 @@ struct Needs {
     outward: Option<Ipv4Addr>,
 }
 
+impl Needs {
+    const fn is_any(&self) -> bool {
+        self.inward.is_some() || self.outward.is_some()
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Flow {
-    source: Ipv4Addr,
+    /// They take turns while packets are lost, because a rule against forged sources may drop one of them.
+    sources: [Ipv4Addr; 2],
     destination: SocketAddrV4,
 }
 
@@ -86,6 +94,8 @@ struct Crossing {
     needs: Option<Needs>,
     outsider: Option<UdpSocket>,
     renewed_at: Option<Instant>,
+    /// The index of the source that the next outsider gets.
+    next_source: usize,
     inward: Attempts,
     outward: Attempts,
 }
@@ -153,6 +163,13 @@ impl Crossings {
         }
     }
 
+    pub(super) fn forget_misses(&mut self) {
+        for crossing in &mut self.both {
+            crossing.inward = Attempts::default();
+            crossing.outward = Attempts::default();
+        }
+    }
+
     pub(super) fn is_pending(&self) -> bool {
         self.both.iter().any(|crossing| crossing.inward.is_pending() || crossing.outward.is_pending())
     }
@@ -181,6 +198,7 @@ impl Crossing {
             needs: None,
             outsider: None,
             renewed_at: None,
+            next_source: 0,
             inward: Attempts::default(),
             outward: Attempts::default(),
         }
@@ -188,14 +206,22 @@ impl Crossing {
 
     fn blocked(&self) -> Option<Blocked> {
         let interface = self.needs.as_ref()?.interface.clone();
-        let blocked =
-            Blocked { interface, inward: self.inward.is_blocked(), outward: self.outward.is_blocked() };
-        (blocked.inward || blocked.outward).then_some(blocked)
+        // No probe has a reply that arrives from outside, so only the setting shows that those would be lost.
+        let is_forwarding_off = self.needs.as_ref()?.is_any() && !interfaces::forwards(&interface);
+        let inward = self.inward.is_blocked();
+        let outward = self.outward.is_blocked();
+        (inward || outward || is_forwarding_off).then_some(Blocked {
+            interface,
+            inward,
+            outward,
+            is_forwarding_off,
+        })
     }
 
     async fn require(&mut self, needs: Option<Needs>) {
         if self.needs != needs {
             self.needs = needs;
+            self.next_source = 0;
             self.inward = Attempts::default();
             self.outward = Attempts::default();
             self.renew_outsider().await;
@@ -237,7 +263,9 @@ impl Crossing {
         self.outsider = None;
         self.renewed_at = Some(Instant::now());
         let Some(Needs { interface, inward: Some(flow), .. }) = &self.needs else { return };
-        match open_outsider(link, interface, *flow).await {
+        let source = flow.sources.get(self.next_source).copied().unwrap_or(NOBODY);
+        self.next_source = (self.next_source + 1) % flow.sources.len();
+        match open_outsider(link, interface, source, flow.destination).await {
             Ok(outsider) => self.outsider = Some(outsider),
             Err(error) => {
                 tracing::warn!(%error, interface, "cannot test the firewall for arriving packets");
@@ -255,18 +283,21 @@ fn is_answer(error: &std::io::Error) -> bool {
 }
 
 /// Returns a socket whose packets the host takes for those of a machine behind `interface`.
-async fn open_outsider(link: &str, interface: &str, flow: Flow) -> Result<UdpSocket, HostNetworkError> {
-    let commands = link_commands(link, OUTSIDER_LINK_OPTIONS, flow.source);
-    let [socket] = open_namespace(commands + "route add default dev probe\n", flow.source, [0]).await?;
+async fn open_outsider(
+    link: &str,
+    interface: &str,
+    source: Ipv4Addr,
+    destination: SocketAddrV4,
+) -> Result<UdpSocket, HostNetworkError> {
+    let commands = link_commands(link, OUTSIDER_LINK_OPTIONS, source);
+    let [socket] = open_namespace(commands + "route add default dev probe\n", source, [0]).await?;
     let redirect = format!(
         "qdisc add dev {link} ingress\n\
          filter add dev {link} ingress protocol ip u32 match u32 0 0 action mirred ingress redirect dev {interface}\n"
     );
     run("tc -batch -", &redirect).await?;
     run(&format!("ip link set {link} up"), "").await?;
-    socket
-        .connect(flow.destination)
-        .map_err(|cause| HostNetworkError(format!("cannot use {link}: {cause}")))?;
+    socket.connect(destination).map_err(|cause| HostNetworkError(format!("cannot use {link}: {cause}")))?;
     Ok(socket)
 }
 
@@ -274,7 +305,8 @@ async fn open_outsider(link: &str, interface: &str, flow: Flow) -> Result<UdpSoc
 fn current_needs(map: &NetworkMap, node: NodeId) -> [Option<Needs>; 2] {
     let interfaces = interfaces::read().unwrap_or_default();
     let uplink = read_uplink().and_then(|uplink| {
-        let address = *interfaces.get(&uplink.interface)?.addresses.first()?;
+        let interface = interfaces.get(&uplink.interface).filter(|interface| interface.has_carrier)?;
+        let address = *interface.addresses.first()?;
         Some(uplink_needs(map, node, uplink, address))
     });
     let is_tunnel_up = interfaces.get(TUNNEL_LINK).is_some_and(|tunnel| tunnel.is_up);
@@ -288,8 +320,10 @@ fn local_vms(map: &NetworkMap, node: NodeId) -> impl Iterator<Item = &MapVm> {
 /// A client must reach the published ports at the host's `address`, and the guests must get out.
 fn uplink_needs(map: &NetworkMap, node: NodeId, uplink: Uplink, address: Ipv4Addr) -> Needs {
     // A test of the reverse path accepts the router's address, even if a VPN's rules divert all others.
-    let client =
-        Flow { source: uplink.router.unwrap_or(NOBODY), destination: SocketAddrV4::new(address, DNS_PORT) };
+    let client = Flow {
+        sources: [uplink.router.unwrap_or(NOBODY), NOBODY],
+        destination: SocketAddrV4::new(address, DNS_PORT),
+    };
     let has_ports = map.vms.values().any(|vm| !vm.published.is_empty());
     let may_leave = |vm: &MapVm| vm.limits.iter().all(|limit| limit.egress != Egress::None);
     Needs {
@@ -305,7 +339,7 @@ fn tunnel_needs(map: &NetworkMap, node: NodeId) -> Option<Needs> {
     let mut others = map.nodes.keys().filter(|id| **id != node);
     let peer = others.find_map(|id| map.tunnel_of(*id))?.address;
     let [_, receiver] = probe_addresses(map.range?);
-    let flow = Flow { source: peer, destination: SocketAddrV4::new(receiver, TUNNEL_PROBE_PORT) };
+    let flow = Flow { sources: [peer; 2], destination: SocketAddrV4::new(receiver, TUNNEL_PROBE_PORT) };
     Some(Needs { interface: TUNNEL_LINK.to_owned(), inward: Some(flow), outward: Some(peer) })
 }
 

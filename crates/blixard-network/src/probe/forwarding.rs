@@ -46,6 +46,7 @@ pub(crate) struct ForwardingProbe {
 struct Sockets {
     sender: UdpSocket,
     receiver: UdpSocket,
+    resolver: UdpSocket,
     addresses: [Ipv4Addr; 2],
     gateway: Ipv4Addr,
     crossings: Crossings,
@@ -81,6 +82,8 @@ impl ForwardingProbe {
         } else if self.unanswered_since.get_or_insert_with(Instant::now).elapsed() < BLOCKED_AFTER {
             Forwarding::Pending
         } else {
+            // Their misses would outlast the repair.
+            self.sockets.iter_mut().for_each(|sockets| sockets.crossings.forget_misses());
             Forwarding::Blocked
         }
     }
@@ -122,13 +125,13 @@ impl Sockets {
         let commands = |link, address| {
             link_commands(link, "", address) + &format!("route add default via {gateway} dev probe onlink\n")
         };
-        let [sender, to_uplink, to_tunnel] =
-            open_namespace(commands(sending_link, source), source, [PORT, 0, 0]).await?;
+        let [sender, resolver, to_uplink, to_tunnel] =
+            open_namespace(commands(sending_link, source), source, [PORT, 0, 0, 0]).await?;
         let ports = [PORT, UPLINK_PROBE_PORT, TUNNEL_PROBE_PORT];
         let [receiver, from_uplink, from_tunnel] =
             open_namespace(commands(receiving_link, destination), destination, ports).await?;
         let crossings = Crossings::new([to_uplink, to_tunnel], [from_uplink, from_tunnel]);
-        Ok(Self { sender, receiver, addresses: [source, destination], gateway, crossings })
+        Ok(Self { sender, receiver, resolver, addresses: [source, destination], gateway, crossings })
     }
 
     /// Fails if a link is gone.
@@ -145,8 +148,11 @@ impl Sockets {
 
     /// Returns whether a reply has arrived.
     fn query_dns(&self) -> bool {
+        let has_reply = has_received(&self.resolver);
+        // This gives the socket a new port. A firewall would accept the old one as an established connection.
+        let _ = rustix::net::connect_unspec(&self.resolver);
         // `exchange` notices a missing link.
-        let _ = self.sender.send_to(&DNS_QUERY, (self.gateway, 53));
-        has_received(&self.sender)
+        let _ = self.resolver.send_to(&DNS_QUERY, (self.gateway, 53));
+        has_reply
     }
 }

@@ -155,9 +155,13 @@ fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
     home.await_success("{ blixard status || true; } | grep 'the firewall drops forwarded packets'")?;
     home.shell("nft insert rule ip other c oifname 'bx*' accept")?;
     home.await_success("blixard network check")?;
-    home.shell("nft 'table ip other { chain i { type filter hook input priority 5; iifname bx* drop; }; }'")?;
+    home.shell(
+        "nft 'table ip other { chain i { type filter hook input priority 5; ct state established accept; \
+         iifname bx* drop; }; }'; nft insert rule ip other i udp dport 7441 drop",
+    )?;
     home.await_success("{ blixard network check || true; } | grep 'accept TCP and UDP port 7453'")?;
-    home.shell("nft insert rule ip other i udp dport 7453 accept")?;
+    home.await_success("{ blixard status || true; } | grep 'open UDP port 7441'")?;
+    home.shell("nft insert rule ip other i udp dport '{ 7441, 7453 }' accept")?;
     home.await_success("blixard network check")?;
     home.shell("nft delete table ip other").map(drop)
 }
@@ -214,6 +218,7 @@ fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {
         "systemctl restart blixard-wireguard",
         "wg set blixard-wg peer $(wg show blixard-wg peers) remove",
         &format!("link={link}; ip link set $link down; ip link set $link up"),
+        &format!("sysctl -w net.ipv4.conf.default.forwarding=0 net.ipv4.conf.{link}.forwarding=0"),
         &vpn(5270),
         &vpn(100),
         "ip rule delete protocol 213",
