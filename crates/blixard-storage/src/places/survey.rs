@@ -306,11 +306,6 @@ mod tests {
         fs::write(dir.path().join("a/b/c"), "").unwrap();
         assert!(has_data(dir.path()));
     }
-}
-
-#[cfg(test)]
-mod flaw_tests {
-    use super::*;
 
     #[test]
     fn directory_is_no_image() {

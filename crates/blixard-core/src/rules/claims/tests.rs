@@ -172,6 +172,21 @@ fn mac_address_on_a_bridge_is_never_shared() {
 }
 
 #[test]
+fn later_bridge_does_not_block_the_change_of_an_equal_mac_address() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    let mut facts = facts(1000);
+    facts.policy.labels = HostSettings { bridge: Some("br0".to_owned()), ..facts.settings() }.encode();
+    cluster.deploy("a", "r1", declared_in("alpha"));
+    cluster.deploy("b", "r1", declared_in("beta"));
+    cluster.ok(session(1, 2, facts));
+    cluster.ok(place("b", 2, 1));
+    cluster.ok(report(2, "b", 1, starting(1)));
+    let mut changed = declared_in("beta");
+    changed.interfaces[0].mac = mac(2);
+    cluster.ok(deploy(vec![definition("a", "r1", declared_in("alpha")), definition("b", "r2", changed)]));
+}
+
+#[test]
 fn version_11_shares_no_claim() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.state.machine_version = StateMachineVersion(11);
