@@ -16,7 +16,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use crate::command::run;
-use crate::probe::{Blocked, NOBODY};
+use crate::probe::{Blocked, DUMMY_ADDRESS};
 use crate::routes::text;
 
 /// The kernel sends at most one ICMP error per second to an address, after a short burst.
@@ -115,7 +115,7 @@ pub(crate) async fn blocked_crossing(mut blocked: Blocked, range: AddressRange) 
         // A VPN's rules may send the guests' packets through another interface than the default route's.
         let [link, _] = PROBE_LINKS;
         let [source, _] = probe_addresses(range);
-        let route = run(&format!("ip -json route get {NOBODY} from {source} iif {link}"), "").await;
+        let route = run(&format!("ip -json route get {DUMMY_ADDRESS} from {source} iif {link}"), "").await;
         let routes: Vec<Value> = serde_json::from_str(&route.unwrap_or_default()).unwrap_or_default();
         if let Some(route) = routes.first() {
             text(route, "dev").clone_into(&mut blocked.interface);

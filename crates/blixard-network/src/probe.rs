@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::command::run;
-pub(crate) use crossing::{Blocked, NOBODY};
+pub(crate) use crossing::{Blocked, DUMMY_ADDRESS};
 pub(crate) use forwarding::{Forwarding, ForwardingProbe};
 pub(crate) use peer::PeerProbe;
 

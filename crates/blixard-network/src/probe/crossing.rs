@@ -32,7 +32,7 @@ const OUTSIDER_LINKS: [&str; 2] = ["bx-probe2", "bx-probe3"];
 /// Both ends of such a link have this address, so that neither needs ARP.
 const OUTSIDER_LINK_OPTIONS: &str = "address 02:00:00:00:00:01 arp off";
 /// RFC 7600's dummy address, which belongs to no machine.
-pub(crate) const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+pub(crate) const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The kernel answers an address only once a second, and two probes share one.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A packet that stays in the kernel needs far less.
@@ -154,7 +154,7 @@ impl Crossings {
         Self { both, planned_at: None }
     }
 
-    /// Makes the next poll test everything anew.
+    /// Makes the next poll test everything again.
     pub(super) fn hurry(&mut self) {
         self.planned_at = None;
         for crossing in &mut self.both {
@@ -263,7 +263,7 @@ impl Crossing {
         self.outsider = None;
         self.renewed_at = Some(Instant::now());
         let Some(Needs { interface, inward: Some(flow), .. }) = &self.needs else { return };
-        let source = flow.sources.get(self.next_source).copied().unwrap_or(NOBODY);
+        let source = flow.sources.get(self.next_source).copied().unwrap_or(DUMMY_ADDRESS);
         self.next_source = (self.next_source + 1) % flow.sources.len();
         match open_outsider(link, interface, source, flow.destination).await {
             Ok(outsider) => self.outsider = Some(outsider),
@@ -321,7 +321,7 @@ fn local_vms(map: &NetworkMap, node: NodeId) -> impl Iterator<Item = &MapVm> {
 fn uplink_needs(map: &NetworkMap, node: NodeId, uplink: Uplink, address: Ipv4Addr) -> Needs {
     // A test of the reverse path accepts the router's address, even if a VPN's rules divert all others.
     let client = Flow {
-        sources: [uplink.router.unwrap_or(NOBODY), NOBODY],
+        sources: [uplink.router.unwrap_or(DUMMY_ADDRESS), DUMMY_ADDRESS],
         destination: SocketAddrV4::new(address, DNS_PORT),
     };
     let has_ports = map.vms.values().any(|vm| !vm.published.is_empty());
@@ -329,7 +329,7 @@ fn uplink_needs(map: &NetworkMap, node: NodeId, uplink: Uplink, address: Ipv4Add
     Needs {
         interface: uplink.interface,
         inward: has_ports.then_some(client),
-        outward: local_vms(map, node).any(may_leave).then_some(NOBODY),
+        outward: local_vms(map, node).any(may_leave).then_some(DUMMY_ADDRESS),
     }
 }
 

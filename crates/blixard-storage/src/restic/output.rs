@@ -128,7 +128,7 @@ pub(super) struct Output {
     /// Whether the latest error is about storing a lock.
     pub(super) cannot_lock: bool,
     /// Whether restic has stopped trying to store some data, so that it can only fail.
-    pub(super) has_given_up: bool,
+    pub(super) cannot_succeed: bool,
     /// The first file that restic has failed to delete or to replace.
     ignored_failure: Option<String>,
     pub(super) file_error: Option<FileFailure>,
@@ -154,7 +154,7 @@ impl Output {
         if text.contains("retrying after ") || text.contains("unable to create lock") {
             self.cannot_lock = text.contains("Save(<lock/") || text.contains("unable to create lock");
         }
-        self.has_given_up |= text.starts_with("Save(<data/") && text.contains(">) failed: ");
+        self.cannot_succeed |= text.starts_with("Save(<data/") && text.contains(">) failed: ");
         if IGNORED_FAILURES.iter().any(|start| text.starts_with(start)) {
             self.ignored_failure.get_or_insert_with(|| text.clone());
         }
@@ -274,10 +274,10 @@ mod tests {
         let mut output = Output::default();
         output.read("Save(<data/00c1621952>) returned error, retrying after 1s: connection refused");
         output.read("Save(<lock/5e1c0ffee0>) failed: connection refused");
-        assert!(!output.has_given_up);
+        assert!(!output.cannot_succeed);
         output
             .read("Save(<data/00c1621952>) failed: write /repository/data/00/00c1: no space left on device");
-        assert!(output.has_given_up);
+        assert!(output.cannot_succeed);
     }
 
     #[test]

@@ -34,7 +34,7 @@ const SSH_OPTIONS: &str = "sftp.args=-F /dev/null -o IdentityFile=${SSH_KEY} -o 
     -o StrictHostKeyChecking=yes -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=15 -o LogLevel=ERROR";
 
 const QUERY_TIME_MS: u64 = 120_000;
-/// How long restic may take to exit after it has given up. On a full disk, version 0.18 sometimes does not.
+/// How long restic may take to exit after its last attempt to store data has failed. On a full disk, version 0.18 sometimes does not.
 const EXIT_TIME: Duration = Duration::from_secs(20);
 /// restic prints about 1 KiB for each backup, and twice that for one that retention keeps.
 const LIST_BYTES_MAX: u64 = 256 << 20;
@@ -224,7 +224,7 @@ impl<'a> ResticSession<'a> {
 
     pub(super) async fn run(&self, call: &Call<'_>) -> Result<Finished, CopyError> {
         let (mut output, stuck) = (Output::default(), Notify::new());
-        let given_up = Notify::new();
+        let doomed = Notify::new();
         let read = |line: &str| {
             output.read(line);
             if let Some(((done, total), job)) = output.progress.take().zip(call.job) {
@@ -246,12 +246,12 @@ impl<'a> ResticSession<'a> {
             if output.retry_delay >= delay_max || output.lacks_bucket() && !call.creates {
                 stuck.notify_one();
             }
-            if output.has_given_up {
-                given_up.notify_one();
+            if output.cannot_succeed {
+                doomed.notify_one();
             }
         };
         let hangs = async {
-            given_up.notified().await;
+            doomed.notified().await;
             tokio::time::sleep(EXIT_TIME).await;
         };
         let ended = tokio::select! {
