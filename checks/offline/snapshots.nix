@@ -193,7 +193,14 @@ lib.mapAttrs (_: plain) {
   "blixard-fence.service" = unit (units { }).blixard-fence;
   "docker-rules.json" =
     let
-      machine = (node { }).extendModules { modules = [ { virtualisation.docker.enable = true; } ]; };
+      machine = (node { }).extendModules {
+        modules = [
+          {
+            virtualisation.docker.enable = true;
+            services.blixard.settings.host.bridge = "br0";
+          }
+        ];
+      };
     in
     text { inherit (machine.config.systemd.services.blixard-docker-rules) wantedBy partOf after script; };
   "network.json" = text (network joined);

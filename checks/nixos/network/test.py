@@ -43,3 +43,10 @@ with subtest("beside a user-mode interface, a guest reaches other machines throu
     machine.wait_until_succeeds("blixard vm exec client -- ip route | grep 'default via 10.0.2.2'", timeout=300)
     machine.wait_until_succeeds("blixard vm exec client -- ping -c 1 10.82.0.1", timeout=60)
     machine.fail("blixard vm exec client -- ping -c 1 10.82.0.254")
+
+with subtest("a firewall that closes only the uplink is a problem"):
+    machine.succeed("ip route flush exact 0/0 && ip route add default via 10.82.0.1")
+    machine.succeed("blixard network check")
+    machine.succeed("nft 'table ip other { chain c { type filter hook forward priority 5; iifname lan0 drop; }; }'")
+    assert "packets from lan0, so clients cannot reach published ports" in machine.fail("blixard network check")
+    machine.succeed("nft delete table ip other && blixard network check")
