@@ -61,7 +61,8 @@ works_beside_docker() {
     on iptables --flush DOCKER-USER
     is "" curl --silent --max-time 10 127.0.0.1:8080
     eventually has "drops forwarded packets" on blixard status
-    on systemctl restart docker
+    # Docker waits only 15 s for containerd.
+    eventually on systemctl restart docker
     eventually is booted page
 }
 
