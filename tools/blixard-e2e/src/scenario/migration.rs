@@ -99,6 +99,7 @@ fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
 fn dry_run_makes_the_checks_of_a_start(host: &Host) -> anyhow::Result<()> {
     host.shell(
         r#"mkdir -p /srv/images; truncate -s 8M /srv/real.img; ln -s ../real.img /srv/images/link.img
+        mkdir -m 750 /srv/images/private
         printf '[host]\nimage_directories = ["/srv/images"]\nshared_directories."/srv/absent".writable = true\n' \
             >>/etc/blixard/blixardd.toml
         systemctl restart blixardd"#,
@@ -108,6 +109,8 @@ fn dry_run_makes_the_checks_of_a_start(host: &Host) -> anyhow::Result<()> {
         "cannot write to /var/lib/old/tty.sock",
         "it leads to /srv/real.img",
         "it is read-only for blixardd",
+        "only root may enter /srv/images/private",
+        "with absent0: the host has no such interface",
         "/srv/absent: the directory does not exist",
     ] {
         ensure!(printed.contains(obstacle), "no `{obstacle}` in {printed}");
