@@ -1,4 +1,4 @@
-//! Deploys and boots every profile in `vm-profiles/`. Memory, disks, interfaces, health checks and task results are
+//! Deploys and boots the profiles in `vm-profiles/`. Memory, disks, interfaces, health checks and task results are
 //! real. NixOS and the guests' services are stand-ins.
 
 use anyhow::{Context as _, ensure};
@@ -47,12 +47,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     failing_worker(Guest { host, name: "broken" })
 }
 
-/// Checks that the fixture covers every profile.
+/// Checks that the fixture covers every profile. `lean` changes only how NixOS boots, so the NixOS tests cover it instead.
 fn check_all_covered(host: &Host) -> anyhow::Result<()> {
     let names = |output: &str| {
         let output = format!("{FLAKE}#{output}");
         let names =
-            r#"all: builtins.attrNames (removeAttrs all [ "broken" "bridged-web" "bridged-database" ])"#;
+            r#"all: builtins.attrNames (removeAttrs all [ "lean" "broken" "bridged-web" "bridged-database" ])"#;
         host.run_ok(&["nix", "eval", "--json", &output, "--apply", names])
     };
     let (here, there) = (names("microvms")?, names("vmProfiles")?);
