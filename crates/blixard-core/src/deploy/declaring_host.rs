@@ -40,11 +40,15 @@ pub fn conflicts(
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::Spec;
+    use std::collections::BTreeSet;
+
+    use blixard_types::{NodeId, Spec};
 
     use super::*;
+    use crate::deploy::notes;
     use crate::deploy::tests::validated;
-    use crate::fixture::{Cluster, spec};
+    use crate::fixture::{Cluster, place, spec};
+    use crate::model::command::DeployData;
 
     fn guest_of(host: &str) -> Spec {
         Spec { labels: [("blixard/declared-in".to_owned(), host.to_owned())].into(), ..spec(100) }
@@ -60,6 +64,24 @@ mod tests {
     fn other_guest_of_another_host_is_refused() {
         assert!(is_refused("beta", "b", None));
         assert!(is_refused("beta", "b", Some(&["alpha".to_owned(), "beta".to_owned()])));
+    }
+
+    #[test]
+    fn guest_that_another_node_now_declares_gets_a_warning() {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+        let [first, second] = [1, 2].map(|node| cluster.state.name_of(NodeId(node)));
+        cluster.deploy("dns", "a", guest_of(&first));
+        cluster.ok(place("dns", 1, 1));
+        let warnings = |host: &str| {
+            let vms = [validated("dns", "a", guest_of(host))];
+            let found = notes::of(&cluster.state, &vms, &DeployData::default(), &BTreeSet::new());
+            found.notes.into_iter().map(|note| note.text).collect::<Vec<_>>()
+        };
+        let warning = format!(
+            "{second} now declares it, but it stays on {first}, and keeps its taps there; run `blixard vm move default/dns --to {second}`"
+        );
+        assert_eq!(warnings(&second), [warning]);
+        assert!(warnings(&first).is_empty() && warnings("no-node").is_empty());
     }
 
     #[test]
