@@ -77,6 +77,9 @@ async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<Ro
 }
 
 fn write_preview(session: &mut Session<'_>, preview: &RollbackPreview) -> Result {
+    for warning in &preview.warnings {
+        session.reporter.warning(one_line(warning));
+    }
     if session.format == Format::Json {
         return json::write(session.out, &preview_json(preview));
     }

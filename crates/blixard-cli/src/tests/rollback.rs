@@ -22,6 +22,7 @@ fn script(source: &str) -> Script {
         deployment: Some(record.clone()),
         undone: vec![7],
         changes: Vec::new(),
+        warnings: Vec::new(),
         steps: vec![step],
         not_restored: vec!["blog/old was deleted".to_owned()],
     };

@@ -8,6 +8,7 @@ use std::fmt;
 use blixard_types::text::count;
 use blixard_types::{RequestId, VmId};
 
+use super::notes::bypass_warning;
 use super::spec_diff::{SpecChange, compare_definitions};
 use crate::model::command::{Command, Envelope, RolloutCommand};
 use crate::model::rejection::Rejection;
@@ -250,6 +251,29 @@ pub fn changes(state: &ClusterState, rollback: &Deployment) -> BTreeSet<String> 
         }
     }
     lines
+}
+
+/// The sign-ins that a rollback restores for guests with other interfaces.
+#[must_use]
+pub fn warnings(state: &ClusterState, rollback: &Deployment) -> BTreeSet<(VmId, String)> {
+    let mut warnings = BTreeSet::new();
+    for (id, step) in &rollback.steps {
+        let current = step.renamed.as_ref().map_or(id, |renamed| &renamed.from);
+        let Some(generation) = state.vms.get(current).and_then(|vm| vm.generations.get(&step.after)) else {
+            continue;
+        };
+        let Some(spec) = state.specs.get(&generation.spec) else { continue };
+        if spec.interfaces.is_empty() && !spec.is_on_lan() {
+            continue;
+        }
+        let routes = &state.settings_of(generation).data.http;
+        for (name, port) in &spec.ports {
+            if routes.get(name).is_some_and(|route| route.auth.is_some()) {
+                warnings.insert((state.workload_of(id).clone(), bypass_warning(name, port.port)));
+            }
+        }
+    }
+    warnings
 }
 
 /// The data and the secrets that the VMs of a rollback keep.

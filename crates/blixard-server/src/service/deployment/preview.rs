@@ -45,12 +45,14 @@ fn describe(
     left.extend(rollback::untouched(state, record).iter().map(ToString::to_string));
     let kept = record.notes.iter().filter(|note| caller.sees(note.vm.tenant()));
     left.extend(kept.map(|note| caller.redact(state, &format!("{}: {}", note.vm, note.text))));
+    let warnings = rollback::warnings(state, record).into_iter().filter(|(vm, _)| caller.sees(vm.tenant()));
     Ok(RollbackPreview {
         deployment: Some(DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..named }),
         undone: visible.map(|(number, _)| number).collect(),
         steps: view(state, caller, 0, record, &waiting).steps,
         not_restored: left,
         changes: rollback::changes(state, record).into_iter().collect(),
+        warnings: warnings.map(|(vm, warning)| format!("{vm}: {warning}")).collect(),
     })
 }
 
