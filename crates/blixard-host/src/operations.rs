@@ -25,6 +25,7 @@ use blixard_core::model::data::{OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::{Copies, Job};
 use blixard_core::ports::files::VolumeFiles;
 use blixard_core::ports::places::Places;
+use blixard_core::ports::taps::Networks;
 use blixard_types::{Epoch, VmId, VolumeId, chain};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -52,6 +53,7 @@ pub struct Operations {
     files: Option<(Arc<dyn VolumeFiles>, Arc<Semaphore>)>,
     portable: Option<inventory::Portable>,
     places: Option<Arc<dyn Places>>,
+    networks: Option<Arc<dyn Networks>>,
 }
 
 impl Operations {
@@ -68,6 +70,12 @@ impl Operations {
     #[must_use]
     pub fn with_places(self, places: Arc<dyn Places>) -> Self {
         Self { places: Some(places), ..self }
+    }
+
+    /// Lets a dry run check the links of macvtaps.
+    #[must_use]
+    pub fn with_networks(self, networks: Arc<dyn Networks>) -> Self {
+        Self { networks: Some(networks), ..self }
     }
 
     #[must_use]

@@ -88,6 +88,12 @@ impl Networks for IpNetworks {
         self.ip.removal(tap)
     }
 
+    fn has_link(&self, name: String) -> BoxFuture<'_, Result<bool, NetworkError>> {
+        Box::pin(async move {
+            Ok(self.ip.links().await?.iter().any(|link| link.name == name && link.vm().is_none()))
+        })
+    }
+
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
         Box::pin(async move {
             let links = self.list_links(&mut *self.owners.lock().await).await?;

@@ -82,6 +82,13 @@ impl Networks for FakeNetworks {
         vec!["remove".to_owned(), tap.id.clone()]
     }
 
+    fn has_link(&self, name: String) -> BoxFuture<'_, Result<bool, NetworkError>> {
+        Box::pin(async move {
+            let state = self.state();
+            Ok(state.foreign.contains(&name) || state.bridges.contains(&name))
+        })
+    }
+
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
         Box::pin(async move { Ok(self.state().taps.values().map(|(owner, _)| owner.clone()).collect()) })
     }

@@ -34,9 +34,6 @@ pub trait Places: Send + Sync + 'static {
     /// runs.
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>>;
 
-    /// Whether the host has a network interface of this name.
-    fn has_link(&self, name: &str) -> bool;
-
     /// Why no VM could start with the share or the image at this absolute path.
     fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>>;
 }

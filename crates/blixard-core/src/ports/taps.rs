@@ -72,6 +72,9 @@ pub trait Networks: Send + Sync + 'static {
     /// with the same name that Blixard did not create.
     fn removal(&self, tap: &Tap) -> Vec<String>;
 
+    /// Whether the host has an interface of this name that belongs to no VM.
+    fn has_link(&self, name: String) -> BoxFuture<'_, Result<bool, NetworkError>>;
+
     /// The VMs that have network interfaces on this host.
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>>;
 }

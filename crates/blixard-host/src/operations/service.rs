@@ -104,7 +104,10 @@ impl HostDataService for Operations {
         let mut response = CheckPathsResponse::default();
         let CheckPathsRequest { images, for_start, links } = request.into_inner();
         for link in links {
-            if !places.has_link(&link) {
+            // If the interfaces cannot be listed, a start will tell.
+            if let Some(networks) = &self.networks
+                && matches!(networks.has_link(link.clone()).await, Ok(false))
+            {
                 let obstacle = "the host has no such interface; correct `macvtap.link`".to_owned();
                 response.obstacles.insert(link, obstacle);
             }

@@ -186,12 +186,6 @@ impl Places for DiskVolumes {
         Box::pin(async move { self.check_live_copy(&image).await.err() })
     }
 
-    fn has_link(&self, name: &str) -> bool {
-        // Without the list, a start will tell.
-        std::fs::read_dir("/sys/class/net")
-            .map_or(true, |links| links.flatten().any(|link| link.file_name() == name))
-    }
-
     fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             let survey = self.survey(&image).await.ok()?;

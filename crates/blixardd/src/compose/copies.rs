@@ -5,6 +5,7 @@ use std::sync::Arc;
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_linux::tap::IpNetworks;
 use blixard_linux::vmm_api::ApiPauses;
 use blixard_storage::ListedPaths;
 use blixard_storage::{Ceph, DiskCopies, DiskVolumes, Programs, Restic};
@@ -82,5 +83,6 @@ pub(super) fn operations(
         .with_files(copies.clone())
         .with_moves(Mover { moves: copies, links })
         .with_places(Arc::new(volumes))
+        .with_networks(Arc::new(IpNetworks::new(&config.host.ip_command)))
         .with_portable(Arc::new(portable))
 }
