@@ -123,10 +123,11 @@ impl Outcome {
         let groups = groups.iter().filter(|(group, _)| affected.contains(*group));
         let vms = self.stages.iter().filter(|vm| !is_good(vm.stage())).filter_map(|vm| {
             let consequence = vm.detail.strip_suffix(first_failure).and_then(|rest| rest.strip_suffix(": "));
-            let text = match consequence.filter(|_| vm.healthy_generation.is_some()) {
-                Some(_) if !vm.group.is_empty() => return None,
-                Some(consequence) => stage_line(vm, false, consequence),
-                None => stage_line(vm, self.pending.contains(&vm.vm), &without_repeats(&vm.detail)),
+            let is_healthy_again = vm.healthy_generation.is_some();
+            let text = match consequence {
+                Some(_) if is_healthy_again && !vm.group.is_empty() => return None,
+                Some(consequence) if is_healthy_again => stage_line(vm, false, consequence),
+                _ => stage_line(vm, self.pending.contains(&vm.vm), &without_repeats(&vm.detail)),
             };
             Some(VmLine { vm: &vm.vm, node: &vm.node, text })
         });
