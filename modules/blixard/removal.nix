@@ -37,6 +37,7 @@ let
       nft delete table ip blixard
       nft delete table ip6 blixard 2>/dev/null || true
     fi
+    nft delete table ip blixard_probe 2>/dev/null || true
     rm -rf /run/blixard/{network.json,ingress,secrets}
   '';
 in

@@ -35,6 +35,12 @@ with subtest("with ACME, HTTP redirects to HTTPS with a valid certificate"):
     machine.succeed(PAGE)
     machine.succeed("(blixard doctor || true) | grep '^ok *ingress'")
 
+with subtest("a firewall that closes a port of the ingress is a problem"):
+    machine.succeed("blixard network check")
+    machine.succeed("nft 'table ip other { chain c { type filter hook input priority 5; tcp dport 443 drop; }; }'")
+    assert "drops requests to the ingress (443/tcp)" in machine.fail("blixard network check")
+    machine.succeed("nft delete table ip other")
+
 with subtest("a path has its own port and sign-in, and its requests are logged"):
     CURL = "curl --insecure --include --silent https://wiki.example.test"
     assert "x-frame-options: DENY" in machine.succeed(CURL)

@@ -29,6 +29,7 @@ in
     ];
     services.blixard.bridge.enable = lib.mkForce false;
     services.blixard.settings.network.lans.iot = "lan0";
+    services.blixard.settings.network.restricted_ports = [ 123 ];
     virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web; client = import ./client.nix blixard; };
     environment.etc."infra/flake.nix".source = "${infra.flake ''
       {

@@ -48,5 +48,12 @@ with subtest("a firewall that closes only the uplink is a problem"):
     machine.succeed("ip route flush exact 0/0 && ip route add default via 10.82.0.1")
     machine.succeed("blixard network check")
     machine.succeed("nft 'table ip other { chain c { type filter hook forward priority 5; iifname lan0 drop; }; }'")
-    assert "packets from lan0, so clients cannot reach published ports" in machine.fail("blixard network check")
+    assert "requests from lan0 to published ports (8080/tcp)" in machine.fail("blixard network check")
     machine.succeed("nft delete table ip other && blixard network check")
+
+with subtest("a port that the firewall limits on purpose is no problem"):
+    machine.succeed("nft 'table ip other { chain c { type filter hook forward priority 5; udp dport 123 drop; }; }'")
+    machine.succeed("blixard network check")
+    machine.succeed("nft add rule ip other c tcp dport 443 drop")
+    assert "connections from VMs to lan0 (443/tcp)" in machine.fail("blixard network check")
+    machine.succeed("nft delete table ip other")

@@ -9,6 +9,7 @@ pub mod names;
 pub mod peers;
 pub mod plan;
 pub mod ports;
+pub mod probes;
 pub mod report;
 pub mod rules;
 pub mod sites;

@@ -1,4 +1,4 @@
-//! Deletes the tracked UDP flows whose address translation is outdated.
+//! Deletes the tracked UDP flows whose address translation is outdated, and adds those that probes reply to.
 //!
 //! The kernel translates a flow as it translated its first datagram, and each datagram renews the entry. A client with a
 //! fixed source port would therefore never reach another backend.
@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use blixard_core::network::ports::{Flow, PortTable};
 use blixard_core::ports::host_network::HostNetworkError;
+use netlink_packet_core::{DefaultNla, Emitable as _};
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
 };
@@ -18,6 +19,12 @@ use netlink_packet_netfilter::{
 use rustix::net::netlink::NETFILTER;
 
 use crate::netlink::{self, Netlink};
+
+/// The kernel's numbers for attributes that the library lacks.
+const CTA_NAT_SRC: u16 = 6;
+const CTA_NAT_DST: u16 = 13;
+const CTA_NAT_V4_MINIP: u16 = 1;
+const ADDED_FLOW_SECONDS: u32 = 5;
 
 /// The UDP ports and the host's addresses with which the tracked flows last agreed.
 #[derive(Default)]
@@ -48,9 +55,54 @@ impl Flows {
     }
 }
 
+/// Makes the kernel track these flows briefly, as if their first datagrams had passed. Only addresses are translated.
+pub(crate) async fn add_udp_flows(flows: Vec<Flow>) -> Result<(), HostNetworkError> {
+    netlink::with_socket(NETFILTER, "track a flow", move |netlink| {
+        for flow in flows {
+            let mut attributes = vec![
+                ConntrackAttribute::CtaTupleOrig(udp_tuple(flow.source, flow.destination)),
+                ConntrackAttribute::CtaTupleReply(udp_tuple(flow.destination, flow.source)),
+                ConntrackAttribute::CtaTimeout(ADDED_FLOW_SECONDS),
+            ];
+            if flow.translated_source != flow.source {
+                attributes.push(translation(CTA_NAT_SRC, flow.translated_source));
+            }
+            if flow.translated_destination != flow.destination {
+                attributes.push(translation(CTA_NAT_DST, flow.translated_destination));
+            }
+            netlink.create(message(ConntrackMessage::New(attributes)))?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn udp_tuple(source: SocketAddrV4, destination: SocketAddrV4) -> Vec<Tuple> {
+    vec![
+        Tuple::Ip(vec![
+            IPTuple::SourceAddress((*source.ip()).into()),
+            IPTuple::DestinationAddress((*destination.ip()).into()),
+        ]),
+        Tuple::Proto(vec![
+            ProtoTuple::Protocol(Protocol::Udp),
+            ProtoTuple::SourcePort(source.port()),
+            ProtoTuple::DestinationPort(destination.port()),
+        ]),
+    ]
+}
+
+fn translation(kind: u16, to: SocketAddrV4) -> ConntrackAttribute {
+    let address = DefaultNla::new(CTA_NAT_V4_MINIP, to.ip().octets().into());
+    let mut nested = vec![0; address.buffer_len()];
+    address.emit(&mut nested);
+    ConntrackAttribute::Other(DefaultNla::new(kind, nested))
+}
+
+fn message(inner: ConntrackMessage) -> NetfilterMessage {
+    NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), inner)
+}
+
 fn delete(netlink: &mut Netlink, is_stale: impl Fn(Flow) -> bool) -> io::Result<()> {
-    let message =
-        |inner| NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), inner);
     let mut stale = Vec::new();
     netlink.dump(message(ConntrackMessage::Get(Vec::new())), |entry| {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.inner

@@ -1,5 +1,6 @@
-//! Loads the host's nftables table, and restores it when another program has changed it.
+//! Loads one of the host's nftables tables, and restores it when another program has changed it.
 
+use blixard_core::network::probes;
 use blixard_core::ports::host_network::HostNetworkError;
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
 use netlink_packet_netfilter::{
@@ -21,9 +22,11 @@ pub(crate) struct Firewall {
 }
 
 impl Firewall {
-    /// Returns whether the previous table may have been damaged.
-    pub(crate) async fn apply(&mut self, family: &str, script: String) -> Result<bool, HostNetworkError> {
-        let list = &format!("nft list table {family} blixard");
+    /// `table` has the table's family and name. Returns whether the previous table may have been damaged.
+    pub(crate) async fn apply(&mut self, table: &str, script: String) -> Result<bool, HostNetworkError> {
+        // The kernel changes the elements of the probes' set by itself.
+        let options = if table.ends_with(probes::TABLE) { "--terse " } else { "" };
+        let list = &format!("nft {options}list table {table}");
         let before = generation().await?;
         let is_intact = self.intact_at == Some(before)
             || self.listing.is_some() && self.listing == run(list, "").await.ok();
@@ -32,7 +35,7 @@ impl Firewall {
             return Ok(false);
         }
         if !is_intact && self.listing.is_some() {
-            tracing::warn!("another program has changed the nftables table `{family} blixard`; restoring it");
+            tracing::warn!("another program has changed the nftables table `{table}`; restoring it");
         }
         *self = Self::default();
         run("nft -f -", &script).await?;

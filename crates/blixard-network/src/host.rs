@@ -14,7 +14,7 @@ use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
 use blixard_core::network::ports::PortTable;
-use blixard_core::network::rules;
+use blixard_core::network::{probes, rules};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
@@ -28,7 +28,7 @@ use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
 use crate::guard::Guard;
-use crate::probe::{Forwarding, ForwardingProbe, PeerProbe};
+use crate::probe::{ClusterProbes, Forwarding, ForwardingProbe, PeerProbe, TrafficProbe};
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
@@ -57,6 +57,8 @@ pub struct NetworkSettings {
     pub program: PathBuf,
     /// The address of the ingress behind another proxy.
     pub proxy: Option<SocketAddrV4>,
+    /// The ports that the host's firewall limits on purpose, and that are not probed.
+    pub restricted_ports: BTreeSet<u16>,
 }
 
 /// Configures a host's network with `ip`, `nft`, `ss` and `wg`.
@@ -74,10 +76,11 @@ struct Applied {
     ipv6: Firewall,
     guard: Guard,
     probe: ForwardingProbe,
+    traffic_probe: TrafficProbe,
     peer_probe: PeerProbe,
     is_tunnel_silent: bool,
-    /// The problems of a firewall, while it drops the probes' packets.
-    blocked: Vec<String>,
+    /// The problem of a firewall that separates the guests.
+    separation: Option<String>,
     flows: Flows,
     conflicts: BTreeSet<PortConflict>,
     report: Option<NodeReport>,
@@ -100,23 +103,31 @@ impl Applied {
     }
 
     fn problems(&self) -> Vec<String> {
-        [&self.failures, &self.damage, &self.blocked].into_iter().flatten().cloned().collect()
+        let of_firewall = self.separation.iter().chain(self.traffic_probe.problems());
+        self.failures.iter().chain(&self.damage).chain(of_firewall).cloned().collect()
     }
 
     /// Returns whether the result is final. It is not while a packet may still arrive.
-    async fn test_firewall(&mut self, map: &NetworkMap, node: NodeId) -> bool {
+    async fn test_firewall(&mut self, settings: &NetworkSettings) -> bool {
         let forwarding = self.probe.poll();
-        // A firewall that separates the guests has one fix for all directions.
-        if forwarding == Forwarding::Blocked {
-            self.blocked = vec![inspect::blocked_forwarding().await.0];
-            return true;
+        self.separation = None;
+        match &self.map {
+            Some(_) if forwarding == Forwarding::Pending => return false,
+            Some(map @ NetworkMap { range: Some(range), .. }) if forwarding == Forwarding::Works => {
+                let ports = &PortTable::new(map, settings.node, *range, &self.conflicts);
+                let NetworkSettings { node, ref restricted_ports, .. } = *settings;
+                let cluster = ClusterProbes { map, node, ports, restricted_ports, forwarding: &self.probe };
+                self.traffic_probe.poll(Some(cluster)).await;
+            }
+            _ => {
+                // A firewall that separates the guests has one fix for all their traffic on the cluster network.
+                if forwarding == Forwarding::Blocked {
+                    self.separation = Some(inspect::blocked_forwarding().await.0);
+                }
+                self.traffic_probe.poll(None).await;
+            }
         }
-        self.blocked.clear();
-        for blocked in self.probe.blocked_crossings(map, node).await {
-            self.blocked
-                .push(inspect::blocked_crossing(blocked, map.range.unwrap_or(AddressRange::DEFAULT)).await);
-        }
-        forwarding != Forwarding::Pending && !self.probe.has_pending_crossing()
+        !self.traffic_probe.is_pending()
     }
 }
 
@@ -167,7 +178,7 @@ impl LinuxNetwork {
         applied.report = Some(NodeReport::new(range, all, &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
         let script = rules::table(map, node, &underlay, &ports);
-        if applied.firewall.apply("ip", script).await? {
+        if applied.firewall.apply("ip blixard", script).await? {
             // Flows that began without the rules are not translated.
             applied.flows = Flows::default();
         }
@@ -177,7 +188,7 @@ impl LinuxNetwork {
         }
         let mut forwards = Ok(());
         if let Some(script) = ipv6::table(map, node, &underlay) {
-            applied.ipv6.apply("ip6", script).await?;
+            applied.ipv6.apply("ip6 blixard", script).await?;
             forwards = self.forward_ipv6().await;
         }
         applied.guard.ensure().await;
@@ -207,7 +218,7 @@ impl LinuxNetwork {
         applied.probe.ensure(range).await;
         let routes = routes::apply(map, self.settings.node, range, applied.probe.has_links()).await;
         let routes = routes.and(self.forward_on_links().await);
-        applied.test_firewall(map, self.settings.node).await;
+        applied.test_firewall(&self.settings).await;
         applied.is_tunnel_silent = applied.peer_probe.is_silent(map, self.settings.node);
         let dns = match self.services.ensure(self.dns_service(range)).await {
             Ok(()) if applied.probe.is_dns_blocked() => Err(HostNetworkError(format!(
@@ -234,10 +245,10 @@ impl LinuxNetwork {
     }
 
     /// Sends new probes, and waits for their result.
-    async fn await_firewall_test(&self, map: &NetworkMap) {
-        self.applied.lock().await.probe.hurry();
+    async fn await_firewall_test(&self) {
+        self.applied.lock().await.traffic_probe.hurry();
         for _ in 0..PROBE_POLLS_MAX {
-            if self.applied.lock().await.test_firewall(map, self.settings.node).await {
+            if self.applied.lock().await.test_firewall(&self.settings).await {
                 return;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
@@ -265,12 +276,15 @@ impl LinuxNetwork {
             self.services.remove(DNS_UNIT).await.map_err(|error| HostNetworkError(chain(&error)))?;
             applied.tunnel.remove(self.services.as_ref()).await?;
             routes::remove().await;
-            run("nft -f -", rules::REMOVE).await?;
+            run("nft -f -", &(probes::removal() + rules::REMOVE)).await?;
+            applied.traffic_probe = TrafficProbe::default();
             // The kernel may lack IPv6.
             drop(run("nft -f -", ipv6::REMOVE).await);
             let _ = tokio::fs::remove_file(MAP_FILE).await;
         }
-        *applied = Applied::default();
+        // Guests on a bridge need no cluster network.
+        *applied =
+            Applied { traffic_probe: std::mem::take(&mut applied.traffic_probe), ..Applied::default() };
         Ok(())
     }
 
@@ -335,10 +349,12 @@ impl HostNetwork for LinuxNetwork {
     fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
         Box::pin(async move {
             let mut applied = self.applied.lock().await;
-            match map.active_range() {
-                Some(range) => self.activate(&mut applied, map, range).await,
-                None => self.deactivate(&mut applied).await,
+            if let Some(range) = map.active_range() {
+                return self.activate(&mut applied, map, range).await;
             }
+            self.deactivate(&mut applied).await?;
+            applied.test_firewall(&self.settings).await;
+            Ok(())
         })
     }
 
@@ -370,9 +386,11 @@ impl HostNetwork for LinuxNetwork {
             };
             if probe && map.active_range().is_some() {
                 let peers = inspect::peers(map, self.settings.node);
-                found.peers = tokio::join!(peers, self.await_firewall_test(map)).0;
+                found.peers = tokio::join!(peers, self.await_firewall_test()).0;
                 let applied = self.applied.lock().await;
                 found.problems = applied.problems();
+                let failure = applied.traffic_probe.failure();
+                found.problems.extend(failure.map(|error| format!("cannot test the firewall: {error}")));
                 let fix = "stop the program, or publish another port";
                 found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
                 if applied.report.as_ref().is_some_and(|report| report.addresses.len() == REPORT_ENTRIES_MAX)
@@ -389,6 +407,9 @@ impl HostNetwork for LinuxNetwork {
                 {
                     found.problems.push(overlap);
                 }
+            } else if probe {
+                self.await_firewall_test().await;
+                found.problems = self.applied.lock().await.problems();
             }
             found
         })

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use blixard_core::network::map::{MapNode, NetworkMap};
-use blixard_core::network::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, probe_addresses};
+use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use blixard_core::network::rules::PROBE_PORT;
 use blixard_core::ports::host_network::{HostNetworkError, PeerProbe};
 use blixard_types::NodeId;
@@ -16,7 +16,6 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use crate::command::run;
-use crate::probe::{Blocked, DUMMY_ADDRESS};
 use crate::routes::text;
 
 /// The kernel sends at most one ICMP error per second to an address, after a short burst.
@@ -106,45 +105,6 @@ fn explain_blocked(ruleset: &str) -> String {
     format!(
         "{culprit} drops forwarded packets, so this host's VMs are cut off from each other, and probably from other machines: {}",
         fixes.join("; ")
-    )
-}
-
-/// The problem of a host that forwards packets between its guests, but not through its uplink or its tunnel.
-pub(crate) async fn blocked_crossing(mut blocked: Blocked, range: AddressRange) -> String {
-    if !blocked.inward && !blocked.is_forwarding_off && blocked.interface != TUNNEL_LINK {
-        // A VPN's rules may send the guests' packets through another interface than the default route's.
-        let [link, _] = PROBE_LINKS;
-        let [source, _] = probe_addresses(range);
-        let route = run(&format!("ip -json route get {DUMMY_ADDRESS} from {source} iif {link}"), "").await;
-        let routes: Vec<Value> = serde_json::from_str(&route.unwrap_or_default()).unwrap_or_default();
-        if let Some(route) = routes.first() {
-            text(route, "dev").clone_into(&mut blocked.interface);
-        }
-    }
-    explain_crossing(&blocked)
-}
-
-fn explain_crossing(&Blocked { ref interface, inward, outward, is_forwarding_off }: &Blocked) -> String {
-    if is_forwarding_off {
-        return format!(
-            "forwarding is off for {interface}, so its packets cannot reach VMs: run `sysctl -w \
-             net/ipv4/conf/{interface}/forwarding=1`, and correct the setting that turns it off"
-        );
-    }
-    let [outside, inside] = match (inward, outward) {
-        (true, true) => ["from and to", "from and to"],
-        (true, false) => ["from", "to"],
-        (false, _) => ["to", "from"],
-    };
-    let effect = match (inward, outward) {
-        _ if interface == TUNNEL_LINK => "this host's VMs are cut off from other hosts",
-        (true, true) => "clients cannot reach published ports, and VMs cannot reach other machines",
-        (true, false) => "clients cannot reach published ports",
-        (false, _) => "VMs cannot reach other machines",
-    };
-    format!(
-        "the firewall drops forwarded packets {outside} {interface}, so {effect}: accept those {inside} {LINK_PREFIX}* \
-         and {TUNNEL_LINK} there, or, if you want this limit, only those {inside} {LINK_PREFIX}-probe*"
     )
 }
 
@@ -241,21 +201,6 @@ mod tests {
         assert!(
             problem.contains("or chain pass in table mine") && problem.contains("accept those"),
             "{problem}"
-        );
-    }
-
-    #[test]
-    fn blocked_crossing_names_its_direction_and_fix() {
-        let blocked =
-            Blocked { interface: "eno1".to_owned(), inward: true, outward: false, is_forwarding_off: false };
-        assert_eq!(
-            explain_crossing(&blocked),
-            "the firewall drops forwarded packets from eno1, so clients cannot reach published ports: accept those to \
-             bx* and blixard-wg there, or, if you want this limit, only those to bx-probe*"
-        );
-        assert!(
-            explain_crossing(&Blocked { is_forwarding_off: true, ..blocked })
-                .contains("`sysctl -w net/ipv4/conf/eno1/forwarding=1`")
         );
     }
 

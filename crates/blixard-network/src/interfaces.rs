@@ -5,15 +5,21 @@ use std::net::IpAddr;
 use std::net::Ipv4Addr;
 
 use blixard_core::ports::host_network::HostNetworkError;
+use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddressIterator, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
+
+/// It has a directory of attributes for each interface.
+pub(crate) const DIRECTORY: &str = "/sys/class/net";
 
 #[derive(Debug, Default)]
 pub(crate) struct Interface {
     pub(crate) is_up: bool,
     pub(crate) has_carrier: bool,
     pub(crate) addresses: BTreeSet<Ipv4Addr>,
+    /// The same addresses, each with its prefix length.
+    pub(crate) subnets: BTreeSet<Ipv4Net>,
 }
 
 /// The interfaces by name.
@@ -25,7 +31,12 @@ pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
         let interface = interfaces.entry(entry.interface_name).or_default();
         interface.is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
         interface.has_carrier = entry.flags.contains(InterfaceFlags::IFF_RUNNING);
-        interface.addresses.extend(entry.address.and_then(|address| Some(address.as_sockaddr_in()?.ip())));
+        let ipv4 = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
+        if let Some(address) = ipv4(entry.address) {
+            interface.addresses.insert(address);
+            let netmask = ipv4(entry.netmask).unwrap_or(Ipv4Addr::BROADCAST);
+            interface.subnets.extend(Ipv4Net::with_netmask(address, netmask).ok());
+        }
     }
     Ok(interfaces)
 }
@@ -53,4 +64,12 @@ pub(crate) fn addresses(interfaces: &Interfaces) -> BTreeSet<Ipv4Addr> {
 pub(crate) fn forwards(interface: &str) -> bool {
     !std::fs::read(format!("/proc/sys/net/ipv4/conf/{interface}/forwarding"))
         .is_ok_and(|value| value.starts_with(b"0"))
+}
+
+pub(crate) fn index(interface: &str) -> Option<u32> {
+    nix::net::if_::if_nametoindex(interface).ok()
+}
+
+pub(crate) fn attribute(interface: &str, path: &str) -> Option<String> {
+    Some(std::fs::read_to_string(format!("{DIRECTORY}/{interface}/{path}")).ok()?.trim().to_owned())
 }

@@ -95,8 +95,12 @@ mod tests {
     use crate::interfaces::Interface;
 
     fn listener(local: &str, owner: &str, first_user_port: u16) -> Option<PortConflict> {
-        let bridge =
-            Interface { is_up: true, has_carrier: true, addresses: [Ipv4Addr::new(192, 0, 2, 1)].into() };
+        let bridge = Interface {
+            is_up: true,
+            has_carrier: true,
+            addresses: [Ipv4Addr::new(192, 0, 2, 1)].into(),
+            ..Interface::default()
+        };
         let line = format!("tcp LISTEN 0 5 {local} *:* {owner} ino:7 sk:1 cgroup:/a uid:1000 <->");
         parse(&line, &[("br0".to_owned(), bridge)].into(), first_user_port)?.pop()
     }

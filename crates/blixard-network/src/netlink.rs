@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::ports::host_network::HostNetworkError;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
     NetlinkPayload, NetlinkSerializable,
 };
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
@@ -51,6 +51,14 @@ impl Netlink {
         let mut reply = None;
         self.exchange(message, NLM_F_ACK, |message| reply = Some(message))?;
         Ok(reply)
+    }
+
+    /// Sends a request that may create an object.
+    pub(crate) fn create<T>(&mut self, message: T) -> io::Result<()>
+    where
+        T: NetlinkSerializable + NetlinkDeserializable,
+    {
+        self.exchange(message, NLM_F_ACK | NLM_F_CREATE, drop)
     }
 
     /// Requests a list, and passes on each of its entries.

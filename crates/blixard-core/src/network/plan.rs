@@ -114,9 +114,6 @@ pub fn probe_addresses(range: AddressRange) -> [Ipv4Addr; 2] {
     [range.net().network(), range.net().broadcast()]
 }
 
-/// The UDP port of the socket behind the second of [`PROBE_LINKS`] that receives packets from the host's uplink.
-pub const UPLINK_PROBE_PORT: u16 = 7450;
-
 /// The name of the host's end of the link to the VM with this address.
 #[must_use]
 pub fn link_name(address: Ipv4Addr) -> String {

@@ -8,6 +8,7 @@ use blixard_types::network::AddressRange;
 use blixard_types::spec::Protocol;
 
 use super::map::NetworkMap;
+use super::probes::Place;
 use crate::model::PortConflict;
 
 /// A healthy VM behind a published port.
@@ -26,8 +27,16 @@ pub(super) struct PortEntry {
 }
 
 impl PortEntry {
-    fn is_reserved(&self, address: Ipv4Addr) -> bool {
+    pub(super) fn is_reserved(&self, address: Ipv4Addr) -> bool {
         self.reserved.contains(&address) || self.reserved.contains(&Ipv4Addr::UNSPECIFIED)
+    }
+
+    /// The VMs to which probes are routed: the first on this host, and the first elsewhere.
+    pub(super) fn probed_backends(&self) -> impl Iterator<Item = (Place, SocketAddrV4)> {
+        [Place::Local, Place::Remote].into_iter().filter_map(|place| {
+            let backend = self.backends.iter().find(|backend| backend.is_local == (place == Place::Local))?;
+            Some((place, backend.address))
+        })
     }
 
     /// The VMs that may send from the published port of the host. The replies to such a datagram return to its sender,
@@ -107,7 +116,7 @@ impl PortTable {
         self.entries.is_empty()
     }
 
-    /// Whether the rules would translate the flow differently today. `own` has the host's addresses.
+    /// Whether the rules would translate the flow differently today. `local_addresses` are the host's.
     #[must_use]
     pub fn is_stale(&self, flow: Flow, local_addresses: &BTreeSet<Ipv4Addr>) -> bool {
         let entry = |address: SocketAddrV4| self.entries.get(&(Protocol::Udp, address.port()));

@@ -13,8 +13,9 @@ use blixard_types::{NodeId, Subnet, TenantName};
 
 use super::guard::{self, MARK_NEW};
 use super::map::NetworkMap;
-use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, UPLINK_PROBE_PORT, Underlay, probe_addresses};
+use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
+use super::probes;
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
@@ -37,6 +38,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTa
         limits(map, node),
         proxies(map, node, underlay, range),
         port_chains(ports),
+        probed_ports(ports),
         guard::marking_chain(),
         chains(range),
     ];
@@ -162,6 +164,17 @@ fn port_chains(table: &PortTable) -> String {
     )
 }
 
+/// Probes bypass [`round_robin`], because they would take the turns of clients.
+fn probed_ports(table: &PortTable) -> String {
+    let mut rules = String::new();
+    for ((protocol, port), entry) in table.entries.iter().filter(|(_, entry)| entry.backends.len() > 1) {
+        for (place, backend) in entry.probed_backends() {
+            rules += &format!("{protocol} dport {port} {} dnat to {backend}\n", place.selector());
+        }
+    }
+    format!("chain probed {{\n{rules}}}\n")
+}
+
 /// Rules that send new connections to the backends in turn. Of N rules, the first takes every Nth connection, the second
 /// every (N-1)th of the rest, and so on.
 fn round_robin(matched: &str, backends: &[Backend]) -> String {
@@ -174,20 +187,17 @@ fn round_robin(matched: &str, backends: &[Backend]) -> String {
 
 /// A guest's connection to a published port of any node is translated here, so no packet of a guest needs to reach a
 /// node. Destination NAT to an address outside the range comes from another table, such as Docker's.
-///
-/// A probe that arrives for the DNS port is translated like a request for a published port. One that would leave the host
-/// is answered in `end_of_probe`, after all other programs' chains have seen it.
 fn chains(range: AddressRange) -> String {
     let (gateway, guest, tunnel) =
         (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
     let [sender, receiver] = PROBE_LINKS;
-    let [_, receiver_address] = probe_addresses(range);
+    let probe = probes::signature();
     format!(
         r#"chain redirect_incoming {{
 type nat hook prerouting priority -100;
 iifname {guest} ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}:{DNS_PORT}
 iifname != {guest} jump host_listeners
-iifname != {guest} udp dport {DNS_PORT} fib daddr type local dnat to {receiver_address}:{UPLINK_PROBE_PORT}
+{probe} fib daddr type local jump probed
 fib daddr type local jump published
 iifname {guest} ip daddr @hosts jump published
 iifname {guest} ip daddr @hosts jump other_proxies
@@ -259,10 +269,6 @@ iifname {guest} goto from_guest
 oifname {tunnel} ct status dnat accept
 oifname {tunnel} drop
 }}
-chain end_of_probe {{
-type filter hook forward priority 100000;
-iifname "{sender}" oifname != "{receiver}" reject with icmp type prot-unreachable
-}}
 "#
     )
 }
@@ -295,6 +301,18 @@ mod tests {
         assert!(rules(&map, 2, &[]).contains(all));
         map.vms.values_mut().for_each(|vm| vm.healthy = vm.address.octets()[3] == 11);
         assert!(rules(&map, 2, &[]).contains("chain published {\ntcp dport 8080 dnat to 10.213.0.11:80\n}"));
+    }
+
+    #[test]
+    fn probe_takes_no_turn_of_a_replica() {
+        let mut map = example_with_replicas();
+        map.vms
+            .values_mut()
+            .filter(|vm| vm.address.octets()[3] == 11)
+            .for_each(|vm| vm.node = Some(NodeId(2)));
+        let probed = "chain probed {\ntcp dport 8080 ip ttl 2 dnat to 10.213.0.11:80\n\
+                      tcp dport 8080 ip ttl 3 dnat to 10.213.0.10:80\n}";
+        assert!(rules(&map, 2, &[]).contains(probed));
     }
 
     #[test]

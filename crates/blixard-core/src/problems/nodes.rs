@@ -76,6 +76,8 @@ fn down(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Problem {
 }
 
 pub(super) fn host_networks(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
+    // A bridge can have a problem while the cluster network is off, and `network check` then refuses.
+    let command = if view.state.network.range.is_some() { "network check" } else { "doctor" };
     for (id, node) in &view.state.nodes {
         let Some(measured) = measured.get(id) else {
             found.undecided(Kind::Network, &node.name);
@@ -84,7 +86,7 @@ pub(super) fn host_networks(view: &ClusterView<'_>, measured: &Measurements, fou
         for problem in &measured.network_problems {
             let summary = format!("has a network problem: {}", one_line(problem));
             let subject = Subject::Node(node.name.to_string());
-            found.add(Problem::new(Kind::Network, subject, summary, "network check").held(LASTING_MS / 2));
+            found.add(Problem::new(Kind::Network, subject, summary, command).held(LASTING_MS / 2));
         }
     }
 }

@@ -4,15 +4,12 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use blixard_core::network::map::NetworkMap;
-use blixard_core::network::plan::{PROBE_LINKS, UPLINK_PROBE_PORT, probe_addresses};
+use blixard_core::network::plan::{PROBE_LINKS, probe_addresses};
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 use tokio::time::Instant;
 
-use super::crossing::{Blocked, Crossings, TUNNEL_PROBE_PORT};
-use super::{has_received, link_commands, open_namespace};
+use super::namespace::{Namespace, link_commands};
 
 /// The daemon may not bind a port below 1024.
 const PORT: u16 = 7449;
@@ -24,6 +21,8 @@ const DNS_BLOCKED_AFTER: Duration = Duration::from_secs(10);
 const DNS_QUERY: [u8; 17] = [0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1];
 /// The kernel needs a moment to remove the links of the previous daemon.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Other programs can send to a probe's socket, so a flood must not keep the daemon reading.
+const READ_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forwarding {
@@ -49,7 +48,7 @@ struct Sockets {
     resolver: UdpSocket,
     addresses: [Ipv4Addr; 2],
     gateway: Ipv4Addr,
-    crossings: Crossings,
+    sending_namespace: Namespace,
 }
 
 impl ForwardingProbe {
@@ -82,29 +81,13 @@ impl ForwardingProbe {
         } else if self.unanswered_since.get_or_insert_with(Instant::now).elapsed() < BLOCKED_AFTER {
             Forwarding::Pending
         } else {
-            // Their misses would outlast the repair.
-            self.sockets.iter_mut().for_each(|sockets| sockets.crossings.forget_misses());
             Forwarding::Blocked
         }
     }
 
-    /// Tests the uplink and the tunnel. It never waits for a packet.
-    pub(crate) async fn blocked_crossings(&mut self, map: &NetworkMap, node: NodeId) -> Vec<Blocked> {
-        match &mut self.sockets {
-            Some(sockets) => sockets.crossings.poll(map, node).await,
-            None => Vec::new(),
-        }
-    }
-
-    /// Makes the next test of the uplink and the tunnel send new packets.
-    pub(crate) fn hurry(&mut self) {
-        if let Some(sockets) = &mut self.sockets {
-            sockets.crossings.hurry();
-        }
-    }
-
-    pub(crate) fn has_pending_crossing(&self) -> bool {
-        self.sockets.as_ref().is_some_and(|sockets| sockets.crossings.is_pending())
+    /// The namespace behind the first link.
+    pub(super) fn sender(&self) -> Option<Namespace> {
+        Some(self.sockets.as_ref()?.sending_namespace.clone())
     }
 
     /// Sends a DNS query, and judges by the replies to earlier ones. It never waits.
@@ -122,16 +105,19 @@ impl Sockets {
         let [source, destination] = probe_addresses(range);
         let [sending_link, receiving_link] = PROBE_LINKS;
         let gateway = range.gateway();
-        let commands = |link, address| {
-            link_commands(link, "", address) + &format!("route add default via {gateway} dev probe onlink\n")
+        let create = |link, address| {
+            let start = format!("link set probe up\nroute add default via {gateway} dev probe onlink\n");
+            Namespace::create(link_commands(link, "", &[address]) + &start)
         };
-        let [sender, resolver, to_uplink, to_tunnel] =
-            open_namespace(commands(sending_link, source), source, [PORT, 0, 0, 0]).await?;
-        let ports = [PORT, UPLINK_PROBE_PORT, TUNNEL_PROBE_PORT];
-        let [receiver, from_uplink, from_tunnel] =
-            open_namespace(commands(receiving_link, destination), destination, ports).await?;
-        let crossings = Crossings::new([to_uplink, to_tunnel], [from_uplink, from_tunnel]);
-        Ok(Self { sender, receiver, resolver, addresses: [source, destination], gateway, crossings })
+        let sending_namespace = create(sending_link, source).await?;
+        Ok(Self {
+            sender: sending_namespace.bind(source, PORT).await?,
+            receiver: create(receiving_link, destination).await?.bind(destination, PORT).await?,
+            resolver: sending_namespace.bind(source, 0).await?,
+            addresses: [source, destination],
+            gateway,
+            sending_namespace,
+        })
     }
 
     /// Fails if a link is gone.
@@ -155,4 +141,9 @@ impl Sockets {
         let _ = self.resolver.send_to(&DNS_QUERY, (self.gateway, 53));
         has_reply
     }
+}
+
+/// Empties a socket's queue, and returns whether it had a packet.
+fn has_received(socket: &UdpSocket) -> bool {
+    std::iter::from_fn(|| socket.recv(&mut [0]).ok()).take(READ_MAX).count() > 0
 }

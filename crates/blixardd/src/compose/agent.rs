@@ -99,6 +99,7 @@ fn network(
         proxy: config.ingress.behind_proxy,
         node,
         port: config.network.port,
+        restricted_ports: config.network.restricted_ports.clone(),
         key_file: config.storage.data_dir.join("wireguard.key"),
         peers: config.cluster.peers.clone(),
         program: std::env::current_exe()?,

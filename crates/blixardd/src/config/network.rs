@@ -1,6 +1,6 @@
 //! `[network]` and `[ingress]`: this host's part of the cluster network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use blixard_types::network::TUNNEL_PORT;
@@ -18,6 +18,8 @@ pub(crate) struct Network {
     pub(crate) lan: Option<String>,
     /// The interface of each LAN that guests name in `network.lans`.
     pub(crate) lans: BTreeMap<String, String>,
+    /// The ports that the host's firewall limits on purpose.
+    pub(crate) restricted_ports: BTreeSet<u16>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -32,13 +34,14 @@ pub(crate) struct Ingress {
 
 impl Default for Network {
     fn default() -> Self {
-        Self { port: TUNNEL_PORT, lan: None, lans: BTreeMap::new() }
+        Self { port: TUNNEL_PORT, lan: None, lans: BTreeMap::new(), restricted_ports: BTreeSet::new() }
     }
 }
 
 impl Network {
     pub(super) fn check(&self) -> Result<(), InvalidKey> {
         ensure(self.port != 0, "network.port", "must be from 1 to 65535")?;
+        ensure(!self.restricted_ports.contains(&0), "network.restricted_ports", "must be from 1 to 65535")?;
         for name in self.lans.keys() {
             ensure(is_lan_name(name), "network.lans", format!("{name:?}: {LAN_NAME_RULE}"))?;
         }

@@ -44,6 +44,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.host.shared_volumes = [("media".parse().unwrap(), media)].into();
     expected.host.shared_directories = [("/srv/media".to_owned(), SharedDirectory::default())].into();
     expected.network.lans = [("iot".to_owned(), "vlan30".to_owned())].into();
+    expected.network.restricted_ports = [5432].into();
     expected.host.image_directories = ["/var/lib/microvms".to_owned()].into();
     expected.host.devices = ["0000:01:00.0".to_owned()].into();
     expected.host.virtiofsd_command = Some("/usr/libexec/virtiofsd".into());

@@ -3,6 +3,7 @@
 //! No guest boots. Scripts on the taps serve the ports, and the host's own tools run in the namespace of the VM `shell`.
 
 mod dns;
+mod firewall;
 mod ports;
 pub(super) mod traffic;
 
@@ -60,8 +61,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ports::listener_takes_only_its_address(nodes)?;
     guest_reaches_no_node(nodes)?;
     flush_keeps_connections_and_isolation(home)?;
-    dropping_firewall_is_a_problem(home)?;
-    blocked_interface_is_a_problem(nodes)?;
+    firewall::dropping_firewall_is_a_problem(home)?;
+    firewall::blocked_interface_is_a_problem(nodes)?;
     damage_is_repaired(nodes)?;
     dns::guest_resolves_what_its_host_does(home)?;
     let pings = Pings::start(home, &address_of(home, "steady")?, 0.01)?;
@@ -70,7 +71,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ports::udp_flow_leaves_an_unhealthy_replica(nodes)?;
 
     home.shell("blixard vm delete --yes shell web steady pair")?;
-    home.await_success("! ip rule | grep 10.213").map(drop)
+    home.await_success("! ip rule | grep 10.213")?;
+    firewall::filtered_bridge_is_a_problem(home)
 }
 
 /// Returns the output of `deploy`.
@@ -145,55 +147,6 @@ fn flush_keeps_connections_and_isolation(home: &Host) -> anyhow::Result<()> {
         home.address()
     ))?;
     home.await_success("nft list table ip blixard").map(drop)
-}
-
-/// The rule names the guests' links and has no policy, so only a packet shows what it does.
-fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
-    home.shell(
-        "nft 'table ip other { chain c { type filter hook forward priority 5; oifname bx* drop; }; }'",
-    )?;
-    home.await_success("{ blixard status || true; } | grep 'the firewall drops forwarded packets'")?;
-    home.shell("nft insert rule ip other c oifname 'bx*' accept")?;
-    home.await_success("blixard network check")?;
-    home.shell(
-        "nft 'table ip other { chain i { type filter hook input priority 5; ct state established accept; \
-         iifname bx* drop; }; }'; nft insert rule ip other i udp dport 7441 drop",
-    )?;
-    home.await_success("{ blixard network check || true; } | grep 'accept TCP and UDP port 7453'")?;
-    home.await_success("{ blixard status || true; } | grep 'open UDP port 7441'")?;
-    home.shell("nft insert rule ip other i udp dport '{ 7441, 7453 }' accept")?;
-    home.await_success("blixard network check")?;
-    home.shell("nft delete table ip other").map(drop)
-}
-
-/// The guests still reach each other. The rules name the real interfaces, as people's rules do.
-fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result<()> {
-    let Nodes { home, server, .. } = nodes;
-    let reported =
-        |text: &str| home.await_success(&format!("{{ blixard network check || true; }} | grep '{text}'"));
-    let published = fetch(&format!("{}:8080", home.address()));
-    home.shell(&format!(
-        "ip route replace default via {}; nft 'table ip other {{ chain c {{ type filter hook forward priority 5; \
-         policy drop; ct state established,related accept; iifname bx* oifname bx* accept; \
-         iifname blixard-wg accept; iifname bx* oifname host0 reject; }}; }}'",
-        server.address()
-    ))?;
-    ensure!(server.shell(&published).is_err(), "the firewall let a client pass");
-    reported("packets from and to host0, so clients cannot reach published ports")?;
-    reported("packets to blixard-wg, so ")?;
-    home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*host0'")?;
-    let output = deploy(nodes)?;
-    ensure!(
-        output.contains(&format!("warning: {} has a network problem: the firewall", home.name())),
-        "{output}"
-    );
-    home.shell(
-        "nft insert rule ip other c iifname 'bx*' oifname '{ host0, blixard-wg }' accept; \
-         nft insert rule ip other c iifname host0 ct status dnat accept",
-    )?;
-    server.shell(&published)?;
-    home.await_success("blixard network check")?;
-    home.shell("nft delete table ip other; ip route delete default").map(drop)
 }
 
 fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {

@@ -51,8 +51,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 fn check_all_covered(host: &Host) -> anyhow::Result<()> {
     let names = |output: &str| {
         let output = format!("{FLAKE}#{output}");
-        let names =
-            r#"all: builtins.attrNames (removeAttrs all [ "lean" "broken" "bridged-web" "bridged-database" ])"#;
+        let names = r#"all: builtins.attrNames (removeAttrs all [ "lean" "broken" "bridged-web" "bridged-database" ])"#;
         host.run_ok(&["nix", "eval", "--json", &output, "--apply", names])
     };
     let (here, there) = (names("microvms")?, names("vmProfiles")?);

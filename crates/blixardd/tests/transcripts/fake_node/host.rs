@@ -204,8 +204,15 @@ fn network(node: NodeId, state_dir: &Path) -> ClusterNetwork {
         return ClusterNetwork::new(node, None, Arc::new(FakeHostNetwork::default()), None);
     }
     let (services, key_file) = (Arc::new(Processes::default()), state_dir.join("wireguard.key"));
-    let settings =
-        NetworkSettings { proxy: None, node, port: 7441, key_file, peers: [].into(), program: DAEMON.into() };
+    let settings = NetworkSettings {
+        proxy: None,
+        node,
+        port: 7441,
+        restricted_ports: [].into(),
+        key_file,
+        peers: [].into(),
+        program: DAEMON.into(),
+    };
     let proxy = Arc::new(HaProxy::new(
         services.clone(),
         "/run/test/ingress-bin",

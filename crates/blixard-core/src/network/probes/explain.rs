@@ -1,0 +1,117 @@
+//! Turns the probes that a firewall drops into problems with their fixes.
+
+use std::collections::BTreeSet;
+
+use blixard_types::network::DNS_PORT;
+use blixard_types::spec::Protocol;
+
+use super::{Origin, Probe, Traffic};
+use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
+use crate::network::rules::list;
+
+const PORTS_SHOWN: usize = 5;
+const ON_PURPOSE: &str =
+    ", or list the ports that you limit on purpose in the setting `network.restricted_ports`";
+
+/// The interfaces to other machines. They differ if a VPN's rules divert the guests' packets.
+#[derive(Debug, Clone, Copy)]
+pub struct UplinkNames<'a> {
+    pub inward: &'a str,
+    pub outward: &'a str,
+}
+
+/// One problem for each fix.
+#[must_use]
+pub fn explain(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Vec<String> {
+    let mut problems = Vec::new();
+    problems.extend(forwarded(blocked, uplink));
+    problems.extend(ingress(blocked, uplink));
+    if blocked.iter().any(|probe| probe.traffic == Traffic::Dns) {
+        problems.push(format!(
+            "the firewall drops the VMs' DNS queries over TCP: accept TCP and UDP port {DNS_PORT} from the interfaces \
+             {LINK_PREFIX}*"
+        ));
+    }
+    let bridges: BTreeSet<_> = blocked
+        .iter()
+        .filter_map(|probe| if let Traffic::Bridged(name) = &probe.traffic { Some(name) } else { None })
+        .collect();
+    problems.extend(bridges.into_iter().map(|name| {
+        format!(
+            "the firewall drops packets between the ports of the bridge {name}, because `br_netfilter` is loaded: accept \
+             those forwarded from {name} to {name}; beside Docker, run `iptables -I DOCKER-USER -i {name} -o {name} -j \
+             ACCEPT` after each of its starts"
+        )
+    }));
+    problems
+}
+
+fn forwarded(blocked: &BTreeSet<Probe>, UplinkNames { inward, outward }: UplinkNames<'_>) -> Option<String> {
+    let those = |is_wanted: fn(&Traffic) -> bool| -> Vec<_> {
+        blocked.iter().filter(|probe| is_wanted(&probe.traffic)).collect()
+    };
+    let published = those(|traffic| matches!(traffic, Traffic::Published(_)));
+    let outbound = those(|traffic| *traffic == Traffic::Outbound);
+    let mut dropped = Vec::new();
+    if !published.is_empty() {
+        dropped.push(format!("requests from {inward} to published ports ({})", ports(&published)));
+    }
+    if !those(|traffic| matches!(traffic, Traffic::PublishedReply(_))).is_empty() {
+        dropped.push(format!("replies from published ports to {outward}"));
+    }
+    if !outbound.is_empty() {
+        dropped.push(format!("connections from VMs to {outward} ({})", ports(&outbound)));
+    }
+    if !those(|traffic| *traffic == Traffic::OutboundReply).is_empty() {
+        dropped.push(format!("replies from {inward} to VMs"));
+    }
+    for (traffic, ends) in [
+        (Traffic::BetweenGuests, "between VMs".to_owned()),
+        (Traffic::ToTunnel, format!("from VMs to {TUNNEL_LINK}")),
+        (Traffic::FromTunnel, format!("from {TUNNEL_LINK} to VMs")),
+    ] {
+        let protocols: Vec<_> =
+            blocked.iter().filter(|probe| probe.traffic == traffic).map(|probe| probe.protocol).collect();
+        match protocols[..] {
+            [] => {}
+            [Protocol::Tcp] => dropped.push(format!("TCP {ends}")),
+            [Protocol::Udp] => dropped.push(format!("UDP {ends}")),
+            _ => dropped.push(format!("packets {ends}")),
+        }
+    }
+    let alternative = if published.is_empty() && outbound.is_empty() { "" } else { ON_PURPOSE };
+    let (last, others) = dropped.split_last()?;
+    let dropped = if others.is_empty() { last.clone() } else { format!("{}, and {last}", list(others)) };
+    Some(format!(
+        "the firewall does not forward {dropped}: accept the packets from and to the interfaces {LINK_PREFIX}* and \
+         {TUNNEL_LINK}{alternative}"
+    ))
+}
+
+fn ingress(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Option<String> {
+    let probes: Vec<_> =
+        blocked.iter().filter(|probe| matches!(probe.traffic, Traffic::Ingress(_))).collect();
+    if probes.is_empty() {
+        return None;
+    }
+    let interface = |probe: &&Probe| match probe.traffic.origin() {
+        Origin::Guest => format!("{LINK_PREFIX}*"),
+        Origin::Uplink => uplink.inward.to_owned(),
+        Origin::Tunnel => TUNNEL_LINK.to_owned(),
+        Origin::Bridge(name) => name,
+    };
+    Some(format!(
+        "the firewall drops requests to the ingress ({}) from {}: open those ports{ON_PURPOSE}",
+        ports(&probes),
+        list(probes.iter().map(interface).collect::<BTreeSet<_>>())
+    ))
+}
+
+fn ports(probes: &[&Probe]) -> String {
+    let ports: BTreeSet<_> = probes.iter().map(|probe| (probe.port, probe.protocol)).collect();
+    let shown = list(ports.iter().take(PORTS_SHOWN).map(|(port, protocol)| format!("{port}/{protocol}")));
+    match ports.len().saturating_sub(PORTS_SHOWN) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}

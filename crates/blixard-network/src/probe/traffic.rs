@@ -1,0 +1,248 @@
+//! Sends the probes of [`blixard_core::network::probes`] in rounds, and keeps the problems that they show.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use blixard_core::network::map::NetworkMap;
+use blixard_core::network::plan::TUNNEL_LINK;
+use blixard_core::network::ports::PortTable;
+use blixard_core::network::probes::{
+    self, Origin, Probe, ProbePlan, SOURCE_PORTS, Surroundings, Tally, UplinkNames,
+};
+use blixard_core::ports::host_network::HostNetworkError;
+use blixard_types::NodeId;
+use tokio::time::Instant;
+
+use super::ForwardingProbe;
+use super::bridges::Bridges;
+use super::namespace::Namespace;
+use super::stand_in::StandIn;
+use super::{round, uplink};
+use crate::command::run;
+use crate::firewall::Firewall;
+use crate::interfaces::{self, Interfaces};
+
+/// Slower than what the usual limits on new connections allow, such as six in 30 s.
+const INTERVAL: Duration = Duration::from_secs(6);
+/// How long to wait after a stand-in could not be created.
+const RETRY_DELAY: Duration = Duration::from_mins(2);
+
+/// What the probes of the cluster network need.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterProbes<'a> {
+    pub(crate) map: &'a NetworkMap,
+    pub(crate) node: NodeId,
+    pub(crate) ports: &'a PortTable,
+    pub(crate) restricted_ports: &'a BTreeSet<u16>,
+    /// Its sender stands in for a guest.
+    pub(crate) forwarding: &'a ForwardingProbe,
+}
+
+#[derive(Default)]
+pub(crate) struct TrafficProbe {
+    /// `None` while the host needs no probes.
+    table: Option<Firewall>,
+    bridges: Bridges,
+    stand_ins: BTreeMap<Origin, Created>,
+    tally: Tally,
+    /// When all probes were last sent.
+    round_at: Option<Instant>,
+    last_source_port: u16,
+    problems: Vec<String>,
+    /// Why the last round has failed.
+    failure: Option<HostNetworkError>,
+}
+
+struct Created {
+    stand_in: StandIn,
+    /// `None` if the attempt has failed.
+    namespace: Option<Namespace>,
+    at: Instant,
+}
+
+impl TrafficProbe {
+    pub(crate) fn problems(&self) -> &[String] {
+        &self.problems
+    }
+
+    pub(crate) const fn failure(&self) -> Option<&HostNetworkError> {
+        self.failure.as_ref()
+    }
+
+    /// Makes the next poll send all probes.
+    pub(crate) const fn hurry(&mut self) {
+        self.round_at = None;
+    }
+
+    /// Whether a probe has been missed, but not often enough to count.
+    pub(crate) fn is_pending(&self) -> bool {
+        !self.tally.doubtful().is_empty()
+    }
+
+    /// Sends all probes if they are due, and otherwise repeats the doubtful ones. Bridges need no cluster network.
+    pub(crate) async fn poll(&mut self, cluster: Option<ClusterProbes<'_>>) {
+        let is_due = self.round_at.is_none_or(|at| at.elapsed() >= INTERVAL);
+        if is_due {
+            self.round_at = Some(Instant::now());
+        } else if !self.is_pending() {
+            return;
+        }
+        let failure = self.test(cluster, is_due).await.err();
+        if let Some(error) = &failure {
+            self.tally = Tally::default();
+            self.problems.clear();
+            if self.failure != failure {
+                tracing::warn!(%error, "cannot test the firewall");
+            }
+        }
+        self.failure = failure;
+    }
+
+    async fn test(
+        &mut self,
+        cluster: Option<ClusterProbes<'_>>,
+        is_due: bool,
+    ) -> Result<(), HostNetworkError> {
+        let interfaces = interfaces::read()?;
+        let mut plan = cluster.map(|cluster| cluster.plan(&interfaces)).unwrap_or_default();
+        for (bridge, source) in self.bridges.find(&interfaces).await {
+            plan.add_bridge(&bridge, source);
+        }
+        let mut namespaces = self.namespaces(&plan, &interfaces).await;
+        if let Some(guest) = cluster.and_then(|cluster| cluster.forwarding.sender()) {
+            namespaces.insert(Origin::Guest, guest);
+        }
+        plan.probes.retain(|probe| namespaces.contains_key(&probe.traffic.origin()));
+        self.tally.retain(&plan.probes);
+        if plan.probes.is_empty() {
+            if self.table.take().is_some() {
+                run("nft -f -", &probes::removal()).await?;
+            }
+        } else {
+            self.table
+                .get_or_insert_default()
+                .apply(&format!("ip {}", probes::TABLE), probes::table())
+                .await?;
+            let due = if is_due { plan.probes.clone() } else { self.tally.doubtful() };
+            self.send(&plan, due, &namespaces).await?;
+        }
+        self.problems = explain(&plan, &self.tally.blocked()).await;
+        Ok(())
+    }
+
+    async fn send(
+        &mut self,
+        plan: &ProbePlan,
+        due: BTreeSet<Probe>,
+        namespaces: &BTreeMap<Origin, Namespace>,
+    ) -> Result<(), HostNetworkError> {
+        let numbered: Vec<_> = due.into_iter().map(|probe| (self.next_source_port(), probe)).collect();
+        let packets = numbered.iter().flat_map(|(source_port, probe)| plan.packets(probe, *source_port));
+        let packets = packets.filter_map(|packet| Some((namespaces.get(&packet.origin)?.clone(), packet)));
+        let outcome = round::run(packets.collect()).await?;
+        for (source_port, probe) in numbered {
+            // A packet that could not be sent says nothing about the firewall.
+            let is_missed = outcome.sent.contains(&source_port) && !outcome.passed.contains(&source_port);
+            self.tally.record(probe, !is_missed);
+        }
+        Ok(())
+    }
+
+    fn next_source_port(&mut self) -> u16 {
+        let next = self.last_source_port.wrapping_add(1);
+        self.last_source_port = next.max(*SOURCE_PORTS.start());
+        self.last_source_port
+    }
+
+    /// Keeps a stand-in for each origin of the plan, and returns those that are ready.
+    async fn namespaces(&mut self, plan: &ProbePlan, interfaces: &Interfaces) -> BTreeMap<Origin, Namespace> {
+        let origins: BTreeSet<_> = plan.probes.iter().map(|probe| probe.traffic.origin()).collect();
+        let mut known = std::mem::take(&mut self.stand_ins);
+        let mut ready = BTreeMap::new();
+        for origin in origins {
+            let Some(stand_in) = stand_in(plan, &origin) else { continue };
+            let created = match known.remove(&origin) {
+                Some(created) if created.serves_as(&stand_in, interfaces) => created,
+                _ => Created::new(stand_in).await,
+            };
+            if let Some(namespace) = &created.namespace
+                && created.stand_in.is_ready()
+            {
+                ready.insert(origin.clone(), namespace.clone());
+            }
+            self.stand_ins.insert(origin, created);
+        }
+        ready
+    }
+}
+
+impl ClusterProbes<'_> {
+    fn plan(self, interfaces: &Interfaces) -> ProbePlan {
+        let links = interfaces.iter().filter(|(_, interface)| interface.is_up).map(|(name, _)| name.clone());
+        let host = Surroundings {
+            uplink: uplink::read(interfaces),
+            links: links.collect(),
+            restricted_ports: self.restricted_ports.clone(),
+        };
+        ProbePlan::of_cluster_network(self.map, self.node, self.ports, &host)
+    }
+}
+
+impl Created {
+    async fn new(stand_in: StandIn) -> Self {
+        let created = stand_in.create().await;
+        if let Err(error) = &created {
+            tracing::warn!(%error, interface = stand_in.interface, "cannot test the firewall for arriving packets");
+        }
+        Self { stand_in, namespace: created.ok(), at: Instant::now() }
+    }
+
+    fn serves_as(&self, wanted: &StandIn, interfaces: &Interfaces) -> bool {
+        let is_usable = if self.namespace.is_some() {
+            wanted.is_intact(interfaces)
+        } else {
+            self.at.elapsed() < RETRY_DELAY
+        };
+        self.stand_in == *wanted && is_usable
+    }
+}
+
+fn stand_in(plan: &ProbePlan, origin: &Origin) -> Option<StandIn> {
+    let interface = match origin {
+        Origin::Guest => return None,
+        Origin::Uplink => plan.uplink.as_ref()?.interface.as_str(),
+        Origin::Tunnel => TUNNEL_LINK,
+        Origin::Bridge(name) => name,
+    };
+    let interface_index = interfaces::index(interface)?;
+    let link = match origin {
+        Origin::Uplink => "bx-probe2".to_owned(),
+        Origin::Tunnel => "bx-probe3".to_owned(),
+        _ => format!("bx-probeb{interface_index:x}"),
+    };
+    Some(StandIn {
+        link,
+        interface: interface.to_owned(),
+        interface_index,
+        sources: plan.sources(origin),
+        is_on_bridge: matches!(origin, Origin::Bridge(_)),
+    })
+}
+
+async fn explain(plan: &ProbePlan, blocked: &BTreeSet<Probe>) -> Vec<String> {
+    if blocked.is_empty() {
+        return Vec::new();
+    }
+    let inward = plan.uplink.as_ref().map_or("", |uplink| &uplink.interface);
+    if blocked.iter().any(|probe| probe.traffic.origin() == Origin::Uplink) && !interfaces::forwards(inward) {
+        return vec![format!(
+            "forwarding is off for {inward}, so its packets cannot reach VMs: run `sysctl -w \
+             net/ipv4/conf/{inward}/forwarding=1`, and correct the setting that turns it off"
+        )];
+    }
+    let outward = match plan.sources(&Origin::Guest).first() {
+        Some(guest) => uplink::outward_interface(*guest).await,
+        None => None,
+    };
+    probes::explain(blocked, UplinkNames { inward, outward: outward.as_deref().unwrap_or(inward) })
+}

@@ -1,0 +1,150 @@
+//! Other programs' firewalls. Their rules name the real interfaces and ports, as people's rules do.
+
+use anyhow::ensure;
+
+use super::{Nodes, deploy, fetch};
+use crate::host::Host;
+use crate::runners::{self, Runner};
+
+/// The rule names the guests' links and has no policy, so only a packet shows what it does.
+pub(super) fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
+    home.shell(
+        "nft 'table ip other { chain c { type filter hook forward priority 5; oifname bx* drop; }; }'",
+    )?;
+    home.await_success("{ blixard status || true; } | grep 'the firewall drops forwarded packets'")?;
+    home.shell("nft insert rule ip other c oifname 'bx*' accept")?;
+    home.await_success("blixard network check")?;
+    home.shell(
+        "nft 'table ip other { chain i { type filter hook input priority 5; ct state established accept; \
+         iifname bx* drop; }; }'; nft insert rule ip other i udp dport 7441 drop",
+    )?;
+    home.await_success("{ blixard network check || true; } | grep 'accept TCP and UDP port 7453'")?;
+    home.await_success("{ blixard status || true; } | grep 'open UDP port 7441'")?;
+    home.shell("nft insert rule ip other i udp dport '{ 7441, 7453 }' accept")?;
+    await_problem(home, "DNS queries over TCP")?;
+    home.shell("nft insert rule ip other i tcp dport 7453 accept")?;
+    home.await_success("blixard network check")?;
+    home.shell("nft delete table ip other").map(drop)
+}
+
+/// Replaces the rules of the other program's chain for forwarding.
+fn load(host: &Host, rules: &str) -> anyhow::Result<()> {
+    host.shell(&format!(
+        "nft 'table ip other; delete table ip other; \
+         table ip other {{ chain c {{ type filter hook forward priority 5; {rules}; }}; }}'"
+    ))
+    .map(drop)
+}
+
+fn await_problem(host: &Host, text: &str) -> anyhow::Result<()> {
+    host.await_success(&format!(
+        "report=$(blixard network check || true); echo \"$report\"; grep -F '{text}' <<<\"$report\""
+    ))
+    .map(drop)
+}
+
+/// The guests still reach each other.
+pub(super) fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result<()> {
+    let Nodes { home, server, .. } = nodes;
+    let published = fetch(&format!("{}:8080", home.address()));
+    home.shell(&format!("ip route replace default via {}", server.address()))?;
+    load(
+        home,
+        "policy drop; ct state established,related accept; iifname bx* oifname bx* accept; \
+         iifname blixard-wg accept; iifname bx* oifname host0 reject",
+    )?;
+    ensure!(server.shell(&published).is_err(), "the firewall let a client pass");
+    await_problem(
+        home,
+        "forward requests from host0 to published ports (5300/udp, 5301/udp, 8080/tcp), connections from VMs to host0 \
+         (123/udp, 443/tcp), and packets from VMs to blixard-wg: accept",
+    )?;
+    home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*host0'")?;
+    let output = deploy(nodes)?;
+    ensure!(
+        output.contains(&format!("warning: {} has a network problem: the firewall", home.name())),
+        "{output}"
+    );
+    // A firewall that admits only the real ports needs no exception for the probes.
+    home.shell(
+        "nft insert rule ip other c iifname 'bx*' oifname '{ host0, blixard-wg }' accept; \
+         nft insert rule ip other c iifname host0 tcp dport 80 accept; \
+         nft insert rule ip other c iifname host0 udp dport '{ 5300, 5301 }' accept",
+    )?;
+    server.shell(&published)?;
+    home.await_success("blixard network check")?;
+
+    narrow_rules_are_problems(home)?;
+    one_source_is_enough(nodes)?;
+    diverted_guests_name_their_interface(home)?;
+    restricted_port_is_no_problem(home)?;
+    home.shell("nft delete table ip other; ip route delete default").map(drop)
+}
+
+fn narrow_rules_are_problems(home: &Host) -> anyhow::Result<()> {
+    for (rules, dropped) in [
+        ("iifname host0 tcp dport 80 drop", "requests from host0 to published ports (8080/tcp)"),
+        ("iifname host0 oifname blixard-wg drop", "requests from host0 to published ports (5301/udp)"),
+        ("oifname host0 meta l4proto tcp drop", "connections from VMs to host0 (443/tcp)"),
+        ("iifname blixard-wg meta l4proto tcp drop", "TCP from blixard-wg to VMs"),
+        ("iifname bx* oifname bx* meta l4proto tcp drop", "TCP between VMs"),
+        (
+            "policy drop; iifname bx* accept; iifname blixard-wg accept; ct status dnat accept",
+            "replies from host0 to VMs",
+        ),
+        ("iifname blixard-wg oifname host0 drop", "replies from published ports to host0"),
+        ("iifname bx* ct direction reply drop", "replies from published ports to host0"),
+    ] {
+        load(home, rules)?;
+        await_problem(home, &format!("the firewall does not forward {dropped}: accept"))?;
+        load(home, "accept")?;
+        home.await_success("blixard network check")?;
+    }
+    Ok(())
+}
+
+fn one_source_is_enough(Nodes { home, server, .. }: Nodes<'_>) -> anyhow::Result<()> {
+    for rule in ["ip saddr 10.0.0.0/8".to_owned(), format!("ip saddr != {}", server.address())] {
+        load(home, &format!("iifname host0 {rule} drop"))?;
+        home.await_success("blixard network check")?;
+    }
+    Ok(())
+}
+
+fn diverted_guests_name_their_interface(home: &Host) -> anyhow::Result<()> {
+    home.shell(
+        "ip link add exit0 up type veth peer name exit1; ip link set exit1 up; \
+         ip route add default dev exit0 table 53; ip rule add priority 6000 from 10.213.0.0/16 lookup 53",
+    )?;
+    load(home, "oifname exit0 ct state new drop")?;
+    await_problem(home, "does not forward connections from VMs to exit0 (123/udp, 443/tcp): accept")?;
+    home.shell("ip rule delete priority 6000; ip link delete exit0").map(drop)
+}
+
+fn restricted_port_is_no_problem(home: &Host) -> anyhow::Result<()> {
+    load(home, "iifname host0 tcp dport 80 drop; iifname host0 udp dport 5300 drop")?;
+    await_problem(home, "(5300/udp, 8080/tcp)")?;
+    home.shell("printf '[network]\\nrestricted_ports = [5300]\\n' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
+    await_problem(home, "published ports (8080/tcp): accept")
+}
+
+/// Docker's policy also applies to a bridge, which needs no cluster network.
+pub(super) fn filtered_bridge_is_a_problem(home: &Host) -> anyhow::Result<()> {
+    home.shell("ip link add lan7 up mtu 9000 type bridge nf_call_iptables 1")?;
+    let spec = format!(
+        r#"interfaces = [ {{ kind = "tap"; id = "vm-lan7"; mac = "02:00:00:00:00:01"; bridge = "lan7"; }} ];
+        placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{}" ]; }} ];"#,
+        home.name()
+    );
+    let flake = runners::write(home, &[Runner::sleeper("bridged").with_spec(&spec)])?;
+    home.shell(&format!("blixard deploy {flake}"))?;
+    home.await_success("ip link show master lan7 | grep bx-probe")?;
+    home.shell("ip link show lan7 | grep \"$(cat /sys/class/net/vm-lan7/address)\"; blixard network check")?;
+    load(home, "policy drop")?;
+    await_problem(home, "between the ports of the bridge lan7")?;
+    home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*lan7'")?;
+    home.shell("nft add rule ip other c iifname lan7 oifname lan7 accept")?;
+    home.await_success("blixard network check")?;
+    home.shell("blixard vm delete --yes bridged")?;
+    home.await_success("! ip link | grep bx-probe && ! nft list tables | grep blixard").map(drop)
+}
