@@ -202,8 +202,10 @@ impl Runner {
         }
         let turn =
             before.inspect(|task| task.handle.abort()).map(|task| Arc::clone(&task.turn)).unwrap_or_default();
-        let (worker, id, Wanted { operation, keeps_backup }, task_turn) =
-            (self.worker.clone(), vm.clone(), wanted.clone(), Arc::clone(&turn));
+        let worker = self.worker.clone();
+        let id = vm.clone();
+        let Wanted { operation, keeps_backup } = wanted.clone();
+        let task_turn = Arc::clone(&turn);
         let handle = self.tasks.spawn(async move {
             let _turn = task_turn.lock().await;
             if let Err(error) =

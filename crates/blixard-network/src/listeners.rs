@@ -44,7 +44,8 @@ pub(crate) fn reserve_own(
         .into_iter()
         .chain(proxy.map(|socket| (Protocol::Tcp, socket)))
     {
-        let (port, address) = (socket.port(), *socket.ip());
+        let port = socket.port();
+        let address = *socket.ip();
         if published.contains(&(protocol, port)) {
             conflicts
                 .retain(|other| (other.protocol, other.port, other.address) != (protocol, port, address));

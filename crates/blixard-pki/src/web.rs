@@ -227,7 +227,9 @@ mod tests {
 
     #[test]
     fn unusable_bundle_is_refused_with_its_cause() {
-        let (chain, leaf_key, other) = (certificate(), key(1).to_pem(), key(2).to_pem());
+        let chain = certificate();
+        let leaf_key = key(1).to_pem();
+        let other = key(2).to_pem();
         assert_eq!(parse("x.a.test", &leaf_key), Err(WebCertificateError::NoCertificate));
         assert_eq!(parse("x.a.test", &chain), Err(WebCertificateError::NoKey));
         assert_eq!(parse("x.a.test", &format!("{chain}{other}")), Err(WebCertificateError::OtherKey));

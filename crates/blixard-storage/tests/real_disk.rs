@@ -252,7 +252,8 @@ async fn shared_file_is_chowned_to_per_vm_account() {
     let origin = ImageOrigin::Shared { path: media.to_str().unwrap().to_owned() };
     let wanted =
         || vec![VolumeImage { origin: origin.clone(), ..local("disks/data.img", Creation::Reserved) }];
-    let (number, owner) = (OwnNumber::after(6), |path: &Path| path.metadata().unwrap().uid());
+    let number = OwnNumber::after(6);
+    let owner = |path: &Path| path.metadata().unwrap().uid();
     let named = Account { user: "daemon".to_owned(), group: "daemon".to_owned() };
     scene.volumes.prepare(scene.vm.clone(), Some(named), wanted()).await.unwrap();
     assert_eq!(owner(&media), 0, "the operator sets the owner for a named account");

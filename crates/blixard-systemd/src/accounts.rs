@@ -157,7 +157,8 @@ impl UserRecords {
     fn close_now(&self, vm: &VmId) -> Result<(), AccountError> {
         let state_dir = self.state_dir(vm);
         let Some(number) = owner(&state_dir).map_err(refused("inspect", &state_dir))? else { return Ok(()) };
-        let (name, uid) = (number.account().user, number.uid().to_string());
+        let name = number.account().user;
+        let uid = number.uid().to_string();
         for name in [uid, name] {
             for kind in ["user", "group"] {
                 let path = self.records.join(format!("{name}.{kind}"));

@@ -423,7 +423,8 @@ impl DeployService for Services {
         &self,
         request: Request<Streaming<UploadRequest>>,
     ) -> Result<Response<Self::UploadStream>, Status> {
-        let (daemon, parts) = (self.clone(), request.into_inner());
+        let daemon = self.clone();
+        let parts = request.into_inner();
         let (answers, queue) = mpsc::channel(1);
         let work = async move { daemon.take(parts, answers).await.err().map(Err) };
         let refusal = work.into_stream().filter_map(std::future::ready);

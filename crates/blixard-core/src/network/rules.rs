@@ -86,7 +86,8 @@ fn limits(map: &NetworkMap, node: NodeId) -> String {
 /// proxy thus sees the guest's address, and no guest passes `allowClients` as its host.
 fn proxies(map: &NetworkMap, node: NodeId, underlay: &Underlay, range: AddressRange) -> String {
     let ports_of = |id: &NodeId| Some(&map.nodes.get(id)?.report.proxy.as_ref()?.ports);
-    let (local_ports, mut redirects) = (ports_of(&node).cloned().unwrap_or_default(), String::new());
+    let local_ports = ports_of(&node).cloned().unwrap_or_default();
+    let mut redirects = String::new();
     for (id, host) in map.nodes.iter().filter(|(id, _)| **id != node && map.proxy.hosts.contains(id)) {
         // A host can report any address, and would then receive the guests' requests for it.
         let reported = host.report.addresses.iter().copied().filter(|_| map.proxy.key_holders.contains(id));

@@ -151,10 +151,8 @@ pub fn due_verification(
     now: UnixMillis,
 ) -> Option<(VmId, blixard_types::RepositoryName, NodeId)> {
     let due = state.data.settings.iter().filter_map(|(id, settings)| {
-        let (schedule, protected) = (
-            settings.verify.as_ref()?,
-            state.data.protected.get(id).filter(|protected| protected.backups.last.is_some())?,
-        );
+        let schedule = settings.verify.as_ref()?;
+        let protected = state.data.protected.get(id).filter(|protected| protected.backups.last.is_some())?;
         let (backup, last) = (
             protected.settings.backup.as_ref()?,
             protected.backups.verification.as_ref().map_or(protected.backups.since, |last| last.at),

@@ -47,10 +47,8 @@ impl HostFileService for Operations {
 
     async fn read(&self, request: Request<HostFilesRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let HostFilesRequest { query, repository } = request.into_inner();
-        let (query, repository) = (
-            decode_json("query", &query)?,
-            repository.map(|repository| decode_repository(Some(repository))).transpose()?,
-        );
+        let query = decode_json("query", &query)?;
+        let repository = repository.map(|repository| decode_repository(Some(repository))).transpose()?;
         let (files, readers) =
             self.files.clone().ok_or_else(|| Status::failed_precondition("this node is not a host"))?;
         let busy = |_| {
@@ -61,7 +59,8 @@ impl HostFileService for Operations {
         let (turn, (sender, parts)) =
             (readers.try_acquire_owned().map_err(busy)?, mpsc::channel(PARTS_QUEUED));
         let work = async move {
-            let (_turn, part_sender) = (turn, sender.clone());
+            let _turn = turn;
+            let part_sender = sender.clone();
             let result = files
                 .read_files(
                     query,

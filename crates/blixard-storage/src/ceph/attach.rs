@@ -78,7 +78,8 @@ impl Ceph {
 
     async fn create(&self, image: &str, wanted: &VolumeImage, epoch: Epoch) -> Result<(), CopyError> {
         let (root, dir, wanted) = (self.scratch.clone(), self.scratch.join(image), wanted.clone());
-        let (owned_dir, path) = (dir.clone(), dir.join("new.img"));
+        let owned_dir = dir.clone();
+        let path = dir.join("new.img");
         let formatted = blocking(move || {
             remove(&owned_dir).and_then(|()| make_dir(&root, &owned_dir))?;
             Formatter::default().format(&wanted, &file::create(&path, wanted.size_mib << 20)?.into())?;

@@ -88,8 +88,9 @@ impl DiskCopies {
     async fn save_rbd(&self, image: &str, path: &Path) -> Result<(), CopyError> {
         let ceph = self.ceph(image)?;
         let Some(size) = ceph.size(image).await? else { return Ok(()) };
-        let (root, image_path, dir) =
-            (self.root(), path.to_owned(), path.parent().unwrap_or(path).to_owned());
+        let root = self.root();
+        let image_path = path.to_owned();
+        let dir = path.parent().unwrap_or(path).to_owned();
         let dir = blocking(move || {
             make_dir(&root, &dir).and_then(|()| remove(&image_path))?;
             file::create(&image_path, size).map(|_| dir)

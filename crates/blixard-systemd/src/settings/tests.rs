@@ -133,7 +133,8 @@ fn non_root_account_gets_extra_restrictions() {
         let account = Some(Account { user: user.to_owned(), group: user.to_owned() });
         text(&settings(&TransientUnit { account, ..unit() }).unwrap())
     };
-    let (dedicated, root) = (under("blixard-vm-7"), under("root"));
+    let dedicated = under("blixard-vm-7");
+    let root = under("root");
     // Root's settings are a prefix: a runner that switches users needs its privileges.
     assert!(dedicated.starts_with(root.replace("\"root\"", "\"blixard-vm-7\"").as_str()), "{root}");
     let (_, closed) = dedicated.split_once("UMask = uint32 63\n").unwrap();

@@ -46,7 +46,8 @@ async fn foreign_host_is_refused_also_on_loopback() {
 #[tokio::test]
 async fn action_needs_own_origin_and_form() {
     let mut client = Client::admin().await;
-    let (valid_form, foreign) = (client.own_form().await, Client::signed_in().await.own_form().await);
+    let valid_form = client.own_form().await;
+    let foreign = Client::signed_in().await.own_form().await;
     for form in ["", "csrf=", &foreign] {
         assert_eq!(client.post("/actions/stop/web", form).await.status(), 403);
         assert_eq!(client.post("/logout", form).await.status(), 403);

@@ -59,7 +59,8 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
 async fn check_if_due(BackupApi { server, .. }: &BackupApi, restic: &Restic) -> Result<(), Status> {
     let at = server.clock.wall();
     let due = server.state.read(|state| {
-        let ((tenant, repository), backups) = (state.data.policy.own()?, &state.data.cluster_backup);
+        let (tenant, repository) = state.data.policy.own()?;
+        let backups = &state.data.cluster_backup;
         let status = state.data.upkeep.get(&repository.url);
         let is_due = state.has(Feature::Upkeep)
             && backups.last.is_some()

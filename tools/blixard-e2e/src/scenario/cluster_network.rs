@@ -109,7 +109,8 @@ fn install(test_cluster: &TestCluster, binaries: &Binaries) -> anyhow::Result<()
     test_cluster.on_the_bridge(&["ip", "link", "set", "br0", "address", "02:00:00:00:81:01"])?;
     let first = test_cluster.host(0)?;
     for (number, host) in (1..).zip(test_cluster.hosts()) {
-        let (router, address) = (format!("10.81.{number}.1"), format!("10.81.{number}.2"));
+        let router = format!("10.81.{number}.1");
+        let address = format!("10.81.{number}.2");
         test_cluster.on_the_bridge(&["ip", "address", "add", &format!("{router}/24"), "dev", "br0"])?;
         host.shell(&format!(
             "ip address add {address}/24 dev host0; ip route replace default via {router} src {address}"
@@ -153,7 +154,8 @@ fn forged_source_is_dropped(
 }
 
 fn guest_reaches_outside_but_no_host(test_cluster: &TestCluster, web: &Shell<'_>) -> anyhow::Result<()> {
-    let (local, other) = (test_cluster.host(0)?, test_cluster.host(1)?);
+    let local = test_cluster.host(0)?;
+    let other = test_cluster.host(1)?;
     for host in [local, other] {
         host.shell("mkdir /run/mock; echo page of host > /run/mock/index.html")?;
         host.shell("systemd-run --quiet busybox httpd -f -p 8000 -h /run/mock")?;

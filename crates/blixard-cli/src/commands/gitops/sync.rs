@@ -53,7 +53,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         take_over: args.take_over,
     };
     let mut known = session.gitops().sync(call(request)).await.requires(Feature::Gitops)?;
-    let (request_number, name) = (known.last_request, cell(&name));
+    let request_number = known.last_request;
+    let name = cell(&name);
     if args.no_wait {
         return session.print_line(&repository_json(&known), format_args!("{name}: a poll is requested"));
     }

@@ -98,7 +98,8 @@ impl ClusterState {
             |id: &VmId| self.latest_step(id).filter(|(latest, _, step)| *latest == number && !step.reverts);
         let is_update = vms.iter().filter_map(step_of).any(|(_, _, step)| step.is_update());
         let changed = |id: &VmId| {
-            let (vm, step) = (self.vms.get(id)?, step_of(id)?.2.clone());
+            let vm = self.vms.get(id)?;
+            let step = step_of(id)?.2.clone();
             let back = Step { phase: StepPhase::Waiting, reverts: true, ..step.clone() };
             // An earlier deployment, which this one took over, may have updated the VM already.
             let is_displaced = step.before.is_some_and(|before| before != vm.target)

@@ -62,10 +62,8 @@ impl DataApi {
         let listed = reader.find(&all, id)?;
         let volumes =
             reader.downloads(listed).await?.pop().map(|download| download.volumes).unwrap_or_default();
-        let (source, end) = (
-            FilesSource::Backup(listed.id.clone()),
-            End { backup: listed.id.clone(), taken_at_ms: listed.taken.0 },
-        );
+        let source = FilesSource::Backup(listed.id.clone());
+        let end = End { backup: listed.id.clone(), taken_at_ms: listed.taken.0 };
         Ok(Found { source, volumes, node: reader.node, repository: Some(reader.repository), end })
     }
 }

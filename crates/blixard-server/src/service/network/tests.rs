@@ -53,7 +53,8 @@ async fn watchers_get_whole_map_then_only_change() {
 
 #[tokio::test(start_paused = true)]
 async fn large_cluster_gets_its_first_change_at_once_and_the_next_later() {
-    let (bench, feed) = (Bench::elected(None), MapFeed::default());
+    let bench = Bench::elected(None);
+    let feed = MapFeed::default();
     let mut streams: Vec<_> = (0..30).map(|_| feed.watch(&bench.server)).collect();
     for stream in &mut streams {
         next(stream).await;

@@ -148,12 +148,10 @@ impl DiskCopies {
                 .volumes
                 .get(job.order.stored_name(&name))
                 .filter(|chain| chain.size_bytes <= image.size_mib << 20);
-            let (chain, work_dir) = (
-                chain
-                    .cloned()
-                    .ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?,
-                work.clone(),
-            );
+            let chain = chain
+                .cloned()
+                .ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?;
+            let work_dir = work.clone();
             file::within_space(
                 &work,
                 cancellable(&job.progress, move |pulse| assemble(&chain, &work_dir, &name, pulse)),

@@ -191,8 +191,8 @@ impl SendingHost {
     async fn differing(&self, name: &VolumeName, chunks: &[u64]) -> Result<Vec<u64>, CopyError> {
         let mut differing = Vec::new();
         for batch in chunks.chunks(BATCH) {
-            let (owned_batch, call) =
-                (batch.to_vec(), MoveCall::Digests { volume: name.clone(), chunks: batch.to_vec() });
+            let owned_batch = batch.to_vec();
+            let call = MoveCall::Digests { volume: name.clone(), chunks: batch.to_vec() };
             let (ours, theirs) = tokio::try_join!(
                 self.image(name)?.with("read", move |image| image.digests(&owned_batch)),
                 self.target.call(call, Vec::new())

@@ -40,7 +40,8 @@ fn only_a_share_with_local_data_pins_and_prevents_a_surge() {
     ] {
         let keys = json!({ "placement": { "onPartition": on_partition }, "update": { "strategy": "surge" } });
         let cluster = sharing(Some(reported), is_disposable, keys);
-        let (state, db) = (&cluster.state, cluster.vm("db"));
+        let state = &cluster.state;
+        let db = cluster.vm("db");
         assert_eq!(
             (
                 state.target_share_pin(&vm("db")).is_some(),
