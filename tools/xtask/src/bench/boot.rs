@@ -29,10 +29,8 @@ struct Boot {
 }
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    // The guests do nearly all of the work, so only their agent is optimized.
-    step::build_blixard(workspace)?;
-    step::build_release_programs(workspace, &["blixard-guest"])?;
-    let mut context = Context::with_release_agent(workspace, &Image::ready(workspace, &mut step::say)?);
+    step::build_release(workspace)?;
+    let mut context = Context::released(workspace, &Image::ready(workspace, &mut step::say)?);
     let host = context.host_with_flake("boot", "checks/harness/boot")?;
     let rounds = (0..ROUNDS).map(|round| run_round(host, round)).collect::<anyhow::Result<Vec<_>>>()?;
 

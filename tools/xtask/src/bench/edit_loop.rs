@@ -47,12 +47,11 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         std::env::var_os(variable).map(PathBuf::from).with_context(|| format!("set {variable} to a checkout"))
     };
     let (nixpkgs, microvm) = (checkout("BLIXARD_NIXPKGS")?, checkout("BLIXARD_MICROVM_NIX")?);
-    // Nix does nearly all of the work, so optimized programs would gain little.
-    step::build_blixard(workspace)?;
+    step::build_release(workspace)?;
     let test_cluster =
         TestCluster::start(workspace, &Image::ready(workspace, &mut step::say)?, 1, Lifetime::Attached)?;
     let host = test_cluster.host(0)?;
-    host.install_blixard_with(&Binaries::built(workspace)?, "[evaluation]\njobs = 2\n")?;
+    host.install_blixard_with(&Binaries::released(workspace)?, "[evaluation]\njobs = 2\n")?;
     step::step("copying and locking nixpkgs", || {
         checkouts::prepare_real(host, &nixpkgs, &microvm)?;
         checkouts::prepare_ours(host)?;

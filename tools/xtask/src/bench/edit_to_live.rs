@@ -24,9 +24,8 @@ const GUESTS: [&str; 5] = ["web", "database", "ssh", "proxy", "files"];
 const MIB: f64 = 1_048_576.0;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    // Nix and the guests do nearly all of the work, so optimized programs would gain little.
-    step::build_blixard(workspace)?;
-    let mut context = Context::new(workspace, &Image::ready(workspace, &mut step::say)?);
+    step::build_release(workspace)?;
+    let mut context = Context::released(workspace, &Image::ready(workspace, &mut step::say)?);
     let host = context.editing_host("editBench")?;
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     builds(host, &mut outcome)?;
