@@ -48,8 +48,7 @@ fn boot(machine: EmulatedHost<'_>) -> anyhow::Result<()> {
         "{LOAD_KVM}; sysctl vm.dirty_writeback_centisecs=0
         mount -o remount,commit=3600 /; mount -o commit=3600,noinit_itable {SPARE_DISK} {STATE_DIR}
         systemd-run socat TCP-LISTEN:7001,fork UNIX:{SOCKET}
-        if [ -s {STATE_DIR}/control ]; then echo 'a write without a sync has survived'; exit 1; fi
-        echo unsynced >> {STATE_DIR}/control"
+        if [ -s {STATE_DIR}/control ]; then echo 'a write without a sync has survived'; exit 1; fi"
     ))
 }
 
@@ -57,7 +56,12 @@ fn changes_survive(
     machine: EmulatedHost<'_>,
     guest @ KvmGuest { client, .. }: KvmGuest<'_>,
 ) -> anyhow::Result<()> {
-    let cycle = || machine.cut_power().and_then(|()| boot(machine));
+    let cycle = || {
+        // This shows that the cut loses data. It comes last, because a kernel that is short of memory writes early.
+        machine.shell(&format!("echo unsynced >> {STATE_DIR}/control"))?;
+        machine.cut_power()?;
+        boot(machine)
+    };
     let await_guest = || client.await_success("sleep 5; blixard vm exec -n protected -- true");
     let records = |from: &str| {
         client.await_success(&format!("rm -f copy; blixard volume export protected:second {from} copy"))?;
