@@ -28,7 +28,9 @@ pub(crate) type Interfaces = BTreeMap<String, Interface>;
 pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
     let mut interfaces = Interfaces::new();
     for entry in entries()? {
-        let interface = interfaces.entry(entry.interface_name).or_default();
+        // An address with a label is listed under that, such as `eno1:0`.
+        let name = entry.interface_name.split(':').next().unwrap_or_default();
+        let interface = interfaces.entry(name.to_owned()).or_default();
         interface.is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
         interface.has_carrier = entry.flags.contains(InterfaceFlags::IFF_RUNNING);
         let ipv4 = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
@@ -72,4 +74,8 @@ pub(crate) fn index(interface: &str) -> Option<u32> {
 
 pub(crate) fn attribute(interface: &str, path: &str) -> Option<String> {
     Some(std::fs::read_to_string(format!("{DIRECTORY}/{interface}/{path}")).ok()?.trim().to_owned())
+}
+
+pub(crate) fn name(index: u32) -> Option<String> {
+    nix::net::if_::if_indextoname(index).ok()?.into_string().ok()
 }

@@ -13,7 +13,7 @@ const SEEN: &str = "\"213:213\"";
 pub(super) const MARK_NEW: &str = "ct state new jump mark_seen";
 
 /// One rule for each direction of the guests' links and the tunnel.
-pub(super) fn on_links(statement: &str) -> String {
+fn on_links(statement: &str) -> String {
     let rules = |link: &str| format!("iifname \"{link}\" {statement}; oifname \"{link}\" {statement}; ");
     rules(&format!("{LINK_PREFIX}*")) + &rules(TUNNEL_LINK)
 }

@@ -1,7 +1,7 @@
 //! The packets with which a host tests other programs' firewalls.
 //!
 //! Those firewalls name real interfaces and ports, so the probes use them too. [`table`] notes and drops each probe after
-//! all other chains have seen it, so none reaches a guest or leaves the host.
+//! the other programs' filters have seen it, so none reaches a guest or leaves the host.
 
 mod explain;
 mod tally;
@@ -16,23 +16,24 @@ use blixard_types::NodeId;
 use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::{Egress, Protocol};
 
-pub use self::explain::{UplinkNames, explain};
+pub use self::explain::{UplinkNames, explain, explain_diverted_replies};
 pub use self::tally::Tally;
-use super::guard::on_links;
 use super::map::{MapVm, NetworkMap};
-use super::plan::{TUNNEL_LINK, link_name, probe_addresses};
+use super::plan::{LINK_PREFIX, TUNNEL_LINK, link_name, probe_addresses};
 use super::ports::{Flow, PortEntry, PortTable};
 use super::rules::{PROBE_PORT, list};
 use crate::model::PROXY_PORTS;
 
 /// The name of the table in the family `ip`.
 pub const TABLE: &str = "blixard_probe";
-/// The set in [`TABLE`] that has the source ports of the probes that have passed.
+/// The set in [`TABLE`] that has the source port of each probe that has passed, with the index of its last interface.
 pub const PASSED_SET: &str = "passed";
 /// Each probe gets the next of these, which Linux does not choose by itself.
 pub const SOURCE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 /// RFC 7600's dummy address, which belongs to no machine.
 pub const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+/// What stands for a public address. The second is in the AS112 sink of RFC 7534, which filters of reserved ranges accept.
+const FAR_ADDRESSES: [Ipv4Addr; 2] = [DUMMY_ADDRESS, Ipv4Addr::new(192, 175, 48, 6)];
 /// Only the lowest published ports are tested, so that the cost has a limit.
 pub const PUBLISHED_PORTS_MAX: usize = 100;
 /// HTTPS and NTP stand for the guests' outbound connections.
@@ -133,7 +134,7 @@ pub struct Surroundings {
 pub struct ProbePlan {
     pub probes: BTreeSet<Probe>,
     pub uplink: Option<Uplink>,
-    range: Option<AddressRange>,
+    pub range: Option<AddressRange>,
     tunnel: Option<TunnelEnds>,
     /// A source address for each bridge.
     bridges: BTreeMap<String, Ipv4Addr>,
@@ -253,14 +254,14 @@ impl ProbePlan {
 
     /// The addresses from which probes enter there.
     ///
-    /// A test of the reverse path accepts the router's address even if a VPN's rules divert all others, and a rule against
-    /// private sources may drop only that one. So the uplink has two, and one of them must pass.
+    /// The uplink has two, because a test of the reverse path accepts only the router's while a VPN's rules divert all others.
     #[must_use]
     pub fn sources(&self, origin: &Origin) -> Vec<Ipv4Addr> {
         match origin {
             Origin::Guest => self.range.iter().map(|range| probe_addresses(*range)[0]).collect(),
             Origin::Uplink => {
-                self.uplink.iter().filter_map(|uplink| uplink.router).chain([DUMMY_ADDRESS]).collect()
+                let router = self.uplink.as_ref().and_then(|uplink| uplink.router);
+                [DUMMY_ADDRESS].into_iter().chain(router).collect()
             }
             Origin::Tunnel => self.tunnel.iter().map(|tunnel| tunnel.peer).collect(),
             Origin::Bridge(name) => self.bridges.get(name).copied().into_iter().collect(),
@@ -268,15 +269,33 @@ impl ProbePlan {
     }
 
     /// The packets of a probe. It has passed if [`PASSED_SET`] then has `source_port`.
+    ///
+    /// The first one uses the dummy address. Send the others only after a miss: a firewall may limit the rate of each source.
     #[must_use]
     pub fn packets(&self, probe: &Probe, source_port: u16) -> Vec<Packet> {
-        let sources = self.sources(&probe.traffic.origin()).into_iter();
-        sources.filter_map(|source| self.packet(probe, SocketAddrV4::new(source, source_port))).collect()
+        let mut packets = Vec::new();
+        for source in self.sources(&probe.traffic.origin()) {
+            let source = SocketAddrV4::new(source, source_port);
+            if matches!(probe.traffic, Traffic::PublishedReply(_)) {
+                // Each client needs another port, because the tunnel's address replaces those of both.
+                let clients = FAR_ADDRESSES.into_iter().zip(probe.port..);
+                let replies =
+                    clients.map(|(far, port)| self.packet(probe, source, SocketAddrV4::new(far, port)));
+                packets.extend(replies.flatten());
+            } else {
+                let count = if probe.traffic == Traffic::Outbound { FAR_ADDRESSES.len() } else { 1 };
+                for far in FAR_ADDRESSES.into_iter().take(count) {
+                    packets.extend(self.packet(probe, source, SocketAddrV4::new(far, probe.port)));
+                }
+            }
+        }
+        packets
     }
 
-    fn packet(&self, probe: &Probe, source: SocketAddrV4) -> Option<Packet> {
-        let port = if probe.traffic == Traffic::Dns { 53 } else { probe.port };
-        let destination = SocketAddrV4::new(self.destination(&probe.traffic)?, port);
+    /// `far` is the machine on the Internet, and the port to which the packet goes.
+    fn packet(&self, probe: &Probe, source: SocketAddrV4, far: SocketAddrV4) -> Option<Packet> {
+        let port = if probe.traffic == Traffic::Dns { 53 } else { far.port() };
+        let destination = SocketAddrV4::new(self.destination(&probe.traffic, *far.ip())?, port);
         let request = |client, server| Flow {
             source: SocketAddrV4::new(client, port),
             destination: SocketAddrV4::new(server, source.port()),
@@ -285,7 +304,7 @@ impl ProbePlan {
         };
         let replies_to = match probe.traffic {
             Traffic::OutboundReply => Some(request(probe_addresses(self.range?)[0], *source.ip())),
-            Traffic::PublishedReply(_) => Some(request(DUMMY_ADDRESS, self.uplink.as_ref()?.address)),
+            Traffic::PublishedReply(_) => Some(request(*far.ip(), self.uplink.as_ref()?.address)),
             _ => None,
         };
         let place = if let Traffic::Published(place) = probe.traffic { place } else { Place::Local };
@@ -293,12 +312,12 @@ impl ProbePlan {
         Some(Packet { origin, protocol: probe.protocol, source, destination, ttl: place.ttl(), replies_to })
     }
 
-    fn destination(&self, traffic: &Traffic) -> Option<Ipv4Addr> {
+    fn destination(&self, traffic: &Traffic, far: Ipv4Addr) -> Option<Ipv4Addr> {
         Some(match traffic {
             Traffic::Published(_) | Traffic::OutboundReply | Traffic::Ingress(Origin::Uplink) => {
                 self.uplink.as_ref()?.address
             }
-            Traffic::PublishedReply(Place::Local) | Traffic::Outbound | Traffic::Bridged(_) => DUMMY_ADDRESS,
+            Traffic::PublishedReply(Place::Local) | Traffic::Outbound | Traffic::Bridged(_) => far,
             Traffic::PublishedReply(Place::Remote) | Traffic::Ingress(Origin::Tunnel) => self.tunnel?.local,
             Traffic::BetweenGuests | Traffic::FromTunnel => probe_addresses(self.range?)[1],
             Traffic::ToTunnel => self.tunnel?.peer,
@@ -336,26 +355,30 @@ pub fn removal() -> String {
     format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
 }
 
-/// An `nft` script that replaces the table.
+/// An `nft` script that replaces the table. `leaving` comes just before source NAT, which may change the port.
 #[must_use]
 pub fn table() -> String {
     format!(
-        "{removal}table ip {TABLE} {{
-set {PASSED_SET} {{ type inet_service; flags dynamic, timeout; timeout 10s; }}
-chain note {{ update @{PASSED_SET} {{ th sport }}; drop; }}
-chain of_guests {{ {links}ip daddr {DUMMY_ADDRESS} goto note; }}
-chain through_host {{
-type filter hook forward priority 100000;
+        r#"{removal}table ip {TABLE} {{
+set {PASSED_SET} {{ type inet_service . iface_index; flags dynamic, timeout; timeout 10s; }}
+chain note_leaving {{ update @{PASSED_SET} {{ th sport . meta oif }}; drop; }}
+chain of_guests {{
+oifname "{LINK_PREFIX}*" goto note_leaving
+oifname "{TUNNEL_LINK}" goto note_leaving
+ip daddr {{ {far_addresses} }} goto note_leaving
+}}
+chain leaving {{
+type filter hook postrouting priority 99;
 {signature} goto of_guests
 }}
 chain to_host {{
 type filter hook input priority 100000;
-{signature} th dport {{ {proxy_ports}, {DNS_PORT} }} goto note
+{signature} th dport {{ {proxy_ports}, {DNS_PORT} }} update @{PASSED_SET} {{ th sport . meta iif }} drop
 }}
 }}
-",
+"#,
         removal = removal(),
-        links = on_links("goto note"),
+        far_addresses = list(FAR_ADDRESSES),
         signature = signature(),
         proxy_ports = list(PROXY_PORTS),
     )

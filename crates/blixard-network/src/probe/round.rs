@@ -1,6 +1,6 @@
 //! Sends packets, and finds out which of them have passed the firewall.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ const TRAVEL_TIME: Duration = Duration::from_millis(30);
 /// The source ports of the packets of one round.
 pub(super) struct Outcome {
     pub(super) sent: BTreeSet<u16>,
-    pub(super) passed: BTreeSet<u16>,
+    /// Each has the index of the interface through which its packet would have left.
+    pub(super) passed: BTreeMap<u16, u32>,
 }
 
 pub(super) async fn run(mut packets: Vec<(Namespace, Packet)>) -> Result<Outcome, HostNetworkError> {
@@ -50,7 +51,7 @@ pub(super) async fn run(mut packets: Vec<(Namespace, Packet)>) -> Result<Outcome
     })
     .await?;
     let mut passed = read_passed().await?;
-    if !sent.is_subset(&passed) {
+    if !sent.iter().all(|port| passed.contains_key(port)) {
         tokio::time::sleep(TRAVEL_TIME).await;
         passed = read_passed().await?;
     }
@@ -78,16 +79,16 @@ fn send(packet: &Packet) -> io::Result<()> {
 }
 
 /// Starting `nft` for this would cost more than all the rest.
-async fn read_passed() -> Result<BTreeSet<u16>, HostNetworkError> {
+async fn read_passed() -> Result<BTreeMap<u16, u32>, HostNetworkError> {
     netlink::with_socket(NETFILTER, "read which probes have passed", |netlink| {
         let attributes =
             vec![SetElementList::Table(TABLE.to_owned()), SetElementList::Set(PASSED_SET.to_owned())];
         let request = NfTablesMessage::GetSetElement(SetElementMessage { attributes });
         let header = NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0);
-        let mut ports = BTreeSet::new();
+        let mut ports = BTreeMap::new();
         netlink.dump(NetfilterMessage::new(header, request), |reply| {
             if let NetfilterMessageInner::NfTables(NfTablesMessage::NewSetElement(part)) = reply.inner {
-                ports.extend(part.attributes.iter().flat_map(elements).filter_map(port));
+                ports.extend(part.attributes.iter().flat_map(elements).filter_map(port_and_interface));
             }
         })?;
         Ok(ports)
@@ -99,10 +100,11 @@ fn elements(attribute: &SetElementList) -> &[ListAttribute<SetElementAttribute>]
     if let SetElementList::Elements(elements) = attribute { elements } else { &[] }
 }
 
-fn port(element: &ListAttribute<SetElementAttribute>) -> Option<u16> {
+fn port_and_interface(element: &ListAttribute<SetElementAttribute>) -> Option<(u16, u32)> {
     let ListAttribute::Element(attributes) = element else { return None };
-    attributes.iter().find_map(|attribute| match attribute {
-        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(u16::from_be_bytes(*key.first_chunk()?)),
+    let key = attributes.iter().find_map(|attribute| match attribute {
+        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(key),
         _ => None,
-    })
+    })?;
+    Some((u16::from_be_bytes(*key.first_chunk()?), u32::from_ne_bytes(*key.last_chunk()?)))
 }

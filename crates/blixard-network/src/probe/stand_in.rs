@@ -53,8 +53,7 @@ impl StandIn {
     async fn join_bridge(&self) -> Result<Namespace, HostNetworkError> {
         let Self { link, interface, sources, .. } = self;
         // A bridge also takes the lowest MTU of its ports.
-        let mtu = interfaces::attribute(interface, "mtu").unwrap_or_else(|| "1500".to_owned());
-        let mut commands = link_commands(link, &format!("mtu {mtu} arp off"), sources);
+        let mut commands = link_commands(link, "mtu 65535 arp off", sources);
         if std::path::Path::new("/proc/sys/net/ipv6").exists() {
             // Otherwise it would ask the LAN for routers.
             commands += "link set probe addrgenmode none\n";

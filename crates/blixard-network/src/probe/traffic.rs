@@ -7,7 +7,7 @@ use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::TUNNEL_LINK;
 use blixard_core::network::ports::PortTable;
 use blixard_core::network::probes::{
-    self, Origin, Probe, ProbePlan, SOURCE_PORTS, Surroundings, Tally, UplinkNames,
+    self, Origin, Probe, ProbePlan, SOURCE_PORTS, Surroundings, Tally, Traffic, UplinkNames,
 };
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
@@ -22,8 +22,8 @@ use crate::command::run;
 use crate::firewall::Firewall;
 use crate::interfaces::{self, Interfaces};
 
-/// Slower than what the usual limits on new connections allow, such as six in 30 s.
-const INTERVAL: Duration = Duration::from_secs(6);
+/// A firewall may limit the rate of new connections, often to six in 30 s.
+const INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait after a stand-in could not be created.
 const RETRY_DELAY: Duration = Duration::from_mins(2);
 
@@ -48,6 +48,8 @@ pub(crate) struct TrafficProbe {
     /// When all probes were last sent.
     round_at: Option<Instant>,
     last_source_port: u16,
+    /// The index of the interface through which the last reply of a published port would have left.
+    reply_interface: Option<u32>,
     problems: Vec<String>,
     /// Why the last round has failed.
     failure: Option<HostNetworkError>,
@@ -127,6 +129,9 @@ impl TrafficProbe {
             self.send(&plan, due, &namespaces).await?;
         }
         self.problems = explain(&plan, &self.tally.blocked()).await;
+        if plan.probes.iter().any(|probe| matches!(probe.traffic, Traffic::PublishedReply(_))) {
+            self.problems.extend(diverted_replies(&plan, self.reply_interface).await);
+        }
         Ok(())
     }
 
@@ -137,13 +142,21 @@ impl TrafficProbe {
         namespaces: &BTreeMap<Origin, Namespace>,
     ) -> Result<(), HostNetworkError> {
         let numbered: Vec<_> = due.into_iter().map(|probe| (self.next_source_port(), probe)).collect();
-        let packets = numbered.iter().flat_map(|(source_port, probe)| plan.packets(probe, *source_port));
-        let packets = packets.filter_map(|packet| Some((namespaces.get(&packet.origin)?.clone(), packet)));
-        let outcome = round::run(packets.collect()).await?;
+        let mut packets = Vec::new();
+        for (source_port, probe) in &numbered {
+            let count = if self.tally.has_missed(probe) { usize::MAX } else { 1 };
+            for packet in plan.packets(probe, *source_port).into_iter().take(count) {
+                packets.extend(namespaces.get(&packet.origin).map(|namespace| (namespace.clone(), packet)));
+            }
+        }
+        let outcome = round::run(packets).await?;
         for (source_port, probe) in numbered {
+            let interface = outcome.passed.get(&source_port).copied();
+            if matches!(probe.traffic, Traffic::PublishedReply(_)) {
+                self.reply_interface = interface.or(self.reply_interface);
+            }
             // A packet that could not be sent says nothing about the firewall.
-            let is_missed = outcome.sent.contains(&source_port) && !outcome.passed.contains(&source_port);
-            self.tally.record(probe, !is_missed);
+            self.tally.record(probe, interface.is_some() || !outcome.sent.contains(&source_port));
         }
         Ok(())
     }
@@ -241,8 +254,20 @@ async fn explain(plan: &ProbePlan, blocked: &BTreeSet<Probe>) -> Vec<String> {
         )];
     }
     let outward = match plan.sources(&Origin::Guest).first() {
-        Some(guest) => uplink::outward_interface(*guest).await,
+        Some(guest) => uplink::interface_for_guest(*guest).await,
         None => None,
     };
     probes::explain(blocked, UplinkNames { inward, outward: outward.as_deref().unwrap_or(inward) })
+}
+
+async fn diverted_replies(plan: &ProbePlan, reply_interface: Option<u32>) -> Option<String> {
+    let uplink = plan.uplink.as_ref()?;
+    let outward = interfaces::name(reply_interface?)?;
+    if outward == uplink.interface || !uplink::carries_replies(uplink).await {
+        return None;
+    }
+    Some(probes::explain_diverted_replies(
+        UplinkNames { inward: &uplink.interface, outward: &outward },
+        plan.range?,
+    ))
 }

@@ -35,10 +35,20 @@ fn parse_default_route(line: &str) -> Option<(String, Option<Ipv4Addr>)> {
 }
 
 /// The interface for the packets of the guest with this address. A VPN's rules may choose another than the default route.
-pub(super) async fn outward_interface(guest: Ipv4Addr) -> Option<String> {
+pub(super) async fn interface_for_guest(guest: Ipv4Addr) -> Option<String> {
     let [link, _] = PROBE_LINKS;
-    let routes =
-        run(&format!("ip -json route get {DUMMY_ADDRESS} from {guest} iif {link}"), "").await.ok()?;
+    interface_for(&format!("from {guest} iif {link}")).await
+}
+
+/// Whether the host's own replies from the uplink's address leave there. If not, it expects no distant clients there.
+pub(super) async fn carries_replies(uplink: &Uplink) -> bool {
+    interface_for(&format!("from {}", uplink.address))
+        .await
+        .is_some_and(|interface| interface == uplink.interface)
+}
+
+async fn interface_for(selector: &str) -> Option<String> {
+    let routes = run(&format!("ip -json route get {DUMMY_ADDRESS} {selector}"), "").await.ok()?;
     let routes: Vec<Value> = serde_json::from_str(&routes).ok()?;
     Some(text(routes.first()?, "dev").to_owned())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::network::DNS_PORT;
+use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::Protocol;
 
 use super::{Origin, Probe, Traffic};
@@ -11,7 +11,7 @@ use crate::network::rules::list;
 
 const PORTS_SHOWN: usize = 5;
 const ON_PURPOSE: &str =
-    ", or list the ports that you limit on purpose in the setting `network.restricted_ports`";
+    "; if you limit a port on purpose, list it in the setting `network.restricted_ports`";
 
 /// The interfaces to other machines. They differ if a VPN's rules divert the guests' packets.
 #[derive(Debug, Clone, Copy)]
@@ -38,12 +38,24 @@ pub fn explain(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Vec<String
         .collect();
     problems.extend(bridges.into_iter().map(|name| {
         format!(
-            "the firewall drops packets between the ports of the bridge {name}, because `br_netfilter` is loaded: accept \
-             those forwarded from {name} to {name}; beside Docker, run `iptables -I DOCKER-USER -i {name} -o {name} -j \
-             ACCEPT` after each of its starts"
+            "the firewall drops packets between the ports of the bridge {name}: accept those from and to {name}; beside Docker, \
+             run `for way in -i -o; do iptables -I DOCKER-USER $way {name} -j ACCEPT; done` after each of its starts"
         )
     }));
     problems
+}
+
+/// The problem of a host whose own replies leave through the uplink, while those of its published ports do not.
+#[must_use]
+pub fn explain_diverted_replies(
+    UplinkNames { inward, outward }: UplinkNames<'_>,
+    range: AddressRange,
+) -> String {
+    format!(
+        "a routing rule sends the replies of published ports to {outward}, so clients beyond the router of {inward} get \
+         none: run `ip rule add from {range} lookup main priority 100`, which also takes the VMs' own connections out of \
+         {outward}{ON_PURPOSE}"
+    )
 }
 
 fn forwarded(blocked: &BTreeSet<Probe>, UplinkNames { inward, outward }: UplinkNames<'_>) -> Option<String> {
@@ -84,7 +96,7 @@ fn forwarded(blocked: &BTreeSet<Probe>, UplinkNames { inward, outward }: UplinkN
     let dropped = if others.is_empty() { last.clone() } else { format!("{}, and {last}", list(others)) };
     Some(format!(
         "the firewall does not forward {dropped}: accept the packets from and to the interfaces {LINK_PREFIX}* and \
-         {TUNNEL_LINK}{alternative}"
+         {TUNNEL_LINK}, and remove any NAT or routing rule that diverts them{alternative}"
     ))
 }
 

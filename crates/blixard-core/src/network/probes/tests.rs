@@ -59,16 +59,20 @@ fn probes_use_the_real_addresses_and_ports() {
     let mut plan = plan(&map, 1, &host(&map));
     plan.add_bridge("br0", Ipv4Addr::new(198, 51, 100, 0));
     insta::assert_snapshot!(describe(&plan), @r#"
-    Uplink: tcp 192.0.2.254:61000 > 192.0.2.1:8080, TTL 2
     Uplink: tcp 192.0.0.8:61000 > 192.0.2.1:8080, TTL 2
-    Uplink: tcp 192.0.2.254:61000 > 192.0.2.1:8080, TTL 3
+    Uplink: tcp 192.0.2.254:61000 > 192.0.2.1:8080, TTL 2
     Uplink: tcp 192.0.0.8:61000 > 192.0.2.1:8080, TTL 3
+    Uplink: tcp 192.0.2.254:61000 > 192.0.2.1:8080, TTL 3
     Guest: udp 10.213.0.0:61000 > 192.0.0.8:9, TTL 2, reply to 192.0.0.8:9 > 192.0.2.1:61000
+    Guest: udp 10.213.0.0:61000 > 192.175.48.6:10, TTL 2, reply to 192.175.48.6:10 > 192.0.2.1:61000
     Tunnel: udp 10.213.0.102:61000 > 10.213.0.101:9, TTL 2, reply to 192.0.0.8:9 > 192.0.2.1:61000
+    Tunnel: udp 10.213.0.102:61000 > 10.213.0.101:10, TTL 2, reply to 192.175.48.6:10 > 192.0.2.1:61000
     Guest: tcp 10.213.0.0:61000 > 192.0.0.8:443, TTL 2
+    Guest: tcp 10.213.0.0:61000 > 192.175.48.6:443, TTL 2
     Guest: udp 10.213.0.0:61000 > 192.0.0.8:123, TTL 2
-    Uplink: udp 192.0.2.254:61000 > 192.0.2.1:9, TTL 2, reply to 10.213.0.0:9 > 192.0.2.254:61000
+    Guest: udp 10.213.0.0:61000 > 192.175.48.6:123, TTL 2
     Uplink: udp 192.0.0.8:61000 > 192.0.2.1:9, TTL 2, reply to 10.213.0.0:9 > 192.0.0.8:61000
+    Uplink: udp 192.0.2.254:61000 > 192.0.2.1:9, TTL 2, reply to 10.213.0.0:9 > 192.0.2.254:61000
     Guest: tcp 10.213.0.0:61000 > 10.213.255.255:9, TTL 2
     Guest: tcp 10.213.0.0:61000 > 10.213.0.102:9, TTL 2
     Guest: udp 10.213.0.0:61000 > 10.213.0.102:9, TTL 2
@@ -150,10 +154,10 @@ fn each_fix_is_one_problem() {
     let mut plan = plan(&map, 1, &host(&map));
     plan.add_bridge("br0", DUMMY_ADDRESS);
     insta::assert_snapshot!(explain(&plan.probes, NAMES).join("\n"), @"
-    the firewall does not forward requests from eno1 to published ports (8080/tcp), replies from published ports to vpn0, connections from VMs to vpn0 (123/udp, 443/tcp), replies from eno1 to VMs, TCP between VMs, packets from VMs to blixard-wg, and packets from blixard-wg to VMs: accept the packets from and to the interfaces bx* and blixard-wg, or list the ports that you limit on purpose in the setting `network.restricted_ports`
-    the firewall drops requests to the ingress (80/tcp, 443/tcp) from blixard-wg, bx*, eno1: open those ports, or list the ports that you limit on purpose in the setting `network.restricted_ports`
+    the firewall does not forward requests from eno1 to published ports (8080/tcp), replies from published ports to vpn0, connections from VMs to vpn0 (123/udp, 443/tcp), replies from eno1 to VMs, TCP between VMs, packets from VMs to blixard-wg, and packets from blixard-wg to VMs: accept the packets from and to the interfaces bx* and blixard-wg, and remove any NAT or routing rule that diverts them; if you limit a port on purpose, list it in the setting `network.restricted_ports`
+    the firewall drops requests to the ingress (80/tcp, 443/tcp) from blixard-wg, bx*, eno1: open those ports; if you limit a port on purpose, list it in the setting `network.restricted_ports`
     the firewall drops the VMs' DNS queries over TCP: accept TCP and UDP port 7453 from the interfaces bx*
-    the firewall drops packets between the ports of the bridge br0, because `br_netfilter` is loaded: accept those forwarded from br0 to br0; beside Docker, run `iptables -I DOCKER-USER -i br0 -o br0 -j ACCEPT` after each of its starts
+    the firewall drops packets between the ports of the bridge br0: accept those from and to br0; beside Docker, run `for way in -i -o; do iptables -I DOCKER-USER $way br0 -j ACCEPT; done` after each of its starts
     ");
     assert!(explain(&BTreeSet::new(), NAMES).is_empty());
 }

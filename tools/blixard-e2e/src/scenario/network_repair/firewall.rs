@@ -75,7 +75,7 @@ pub(super) fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result
     home.await_success("blixard network check")?;
 
     narrow_rules_are_problems(home)?;
-    one_source_is_enough(nodes)?;
+    one_address_is_enough(nodes)?;
     diverted_guests_name_their_interface(home)?;
     restricted_port_is_no_problem(home)?;
     home.shell("nft delete table ip other; ip route delete default").map(drop)
@@ -100,12 +100,16 @@ fn narrow_rules_are_problems(home: &Host) -> anyhow::Result<()> {
         load(home, "accept")?;
         home.await_success("blixard network check")?;
     }
-    Ok(())
+    home.shell(
+        "nft 'table ip other { chain p { type filter hook postrouting priority 10; tcp dport 443 drop; }; }'",
+    )?;
+    await_problem(home, "connections from VMs to host0 (443/tcp)")
 }
 
-fn one_source_is_enough(Nodes { home, server, .. }: Nodes<'_>) -> anyhow::Result<()> {
-    for rule in ["ip saddr 10.0.0.0/8".to_owned(), format!("ip saddr != {}", server.address())] {
-        load(home, &format!("iifname host0 {rule} drop"))?;
+fn one_address_is_enough(Nodes { home, server, .. }: Nodes<'_>) -> anyhow::Result<()> {
+    let only_router = format!("iifname host0 ip saddr != {}", server.address());
+    for rule in ["iifname host0 ip saddr 10.0.0.0/8", &only_router, "oifname host0 ip daddr 192.0.0.0/24"] {
+        load(home, &format!("{rule} drop"))?;
         home.await_success("blixard network check")?;
     }
     Ok(())
@@ -118,7 +122,15 @@ fn diverted_guests_name_their_interface(home: &Host) -> anyhow::Result<()> {
     )?;
     load(home, "oifname exit0 ct state new drop")?;
     await_problem(home, "does not forward connections from VMs to exit0 (123/udp, 443/tcp): accept")?;
-    home.shell("ip rule delete priority 6000; ip link delete exit0").map(drop)
+    load(home, "accept")?;
+    let fix = "ip rule add from 10.213.0.0/16 lookup main priority 100";
+    await_problem(home, &format!("to exit0, so clients beyond the router of host0 get none: run `{fix}`"))?;
+    home.shell(fix)?;
+    home.await_success("blixard network check")?;
+    home.shell(
+        "ip rule delete from 10.213.0.0/16 priority 100; ip rule delete priority 6000; ip link delete exit0",
+    )
+    .map(drop)
 }
 
 fn restricted_port_is_no_problem(home: &Host) -> anyhow::Result<()> {
@@ -130,7 +142,7 @@ fn restricted_port_is_no_problem(home: &Host) -> anyhow::Result<()> {
 
 /// Docker's policy also applies to a bridge, which needs no cluster network.
 pub(super) fn filtered_bridge_is_a_problem(home: &Host) -> anyhow::Result<()> {
-    home.shell("ip link add lan7 up mtu 9000 type bridge nf_call_iptables 1")?;
+    home.shell("ip link add lan7 up type bridge nf_call_iptables 1")?;
     let spec = format!(
         r#"interfaces = [ {{ kind = "tap"; id = "vm-lan7"; mac = "02:00:00:00:00:01"; bridge = "lan7"; }} ];
         placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{}" ]; }} ];"#,
@@ -140,6 +152,7 @@ pub(super) fn filtered_bridge_is_a_problem(home: &Host) -> anyhow::Result<()> {
     home.shell(&format!("blixard deploy {flake}"))?;
     home.await_success("ip link show master lan7 | grep bx-probe")?;
     home.shell("ip link show lan7 | grep \"$(cat /sys/class/net/vm-lan7/address)\"; blixard network check")?;
+    home.shell("ip link set vm-lan7 mtu 9000; ip link show lan7 | grep 'mtu 9000'")?;
     load(home, "policy drop")?;
     await_problem(home, "between the ports of the bridge lan7")?;
     home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*lan7'")?;
