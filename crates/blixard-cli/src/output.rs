@@ -1,6 +1,7 @@
 //! Standard output: its format, its width and colours, and the time against which ages are measured.
 
 pub(crate) mod json;
+pub(crate) mod repeats;
 pub(crate) mod table;
 
 use std::fmt::Display;

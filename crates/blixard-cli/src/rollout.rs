@@ -6,7 +6,6 @@ mod outcome;
 pub(crate) mod progress;
 pub(crate) mod promotion;
 pub(crate) mod record;
-mod repeats;
 pub(crate) mod rollback;
 pub(crate) mod stopwatch;
 pub(crate) mod unlisted;

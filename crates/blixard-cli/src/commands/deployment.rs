@@ -8,6 +8,7 @@ use blixard_api::v1::{
     ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest,
 };
 use blixard_model::Feature;
+use blixard_model::alike::{self, Alike};
 use blixard_types::TenantName;
 use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
 use clap::{Args, Subcommand};
@@ -223,12 +224,20 @@ fn write_record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result<()> 
     }
     writeln!(out)?;
     let mut table = Table::new(["NAME", "GENERATION", "STATUS", "REASON"]);
-    for step in &record.steps {
+    let key = |step: &&DeploymentStep| {
+        let group = alike::without_replica(&step.vm);
+        format!("{:?}", (group, step.generation_before, step.generation, step.status, &step.reason))
+    };
+    for Alike { first: step, others } in alike::group(record.steps.iter().collect(), out.wide, key) {
+        let name = match others.len() {
+            0 => step.vm.clone(),
+            more => format!("{} and {more} more", step.vm),
+        };
         let generation = match step.generation_before {
             Some(before) => format!("{before} -> {}", step.generation),
             None => format!("{} (new)", step.generation),
         };
-        table.row([step.vm.clone(), generation, step.status().label().to_owned(), cell(&step.reason)]);
+        table.row([name, generation, step.status().label().to_owned(), cell(&step.reason)]);
     }
     table.write(out)
 }

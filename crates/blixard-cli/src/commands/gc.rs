@@ -1,13 +1,12 @@
 //! `blixard gc`.
 
-use std::io::Write as _;
-
 use blixard_api::v1::{CollectGarbageRequest, CollectGarbageResponse};
 use blixard_view::{count, one_line, size};
 use clap::Args;
 use serde::Serialize;
 
 use crate::error::{ErrorKind, Failure, Result};
+use crate::output::repeats::{VmLine, write_condensed};
 use crate::output::table::Table;
 use crate::output::{NOTHING, Out, json, or_nothing};
 use crate::session::{Session, request_id, waiting_call};
@@ -135,9 +134,11 @@ fn collected(response: CollectGarbageResponse, args: &GcArgs) -> Collected {
 fn write(out: &mut Out<'_>, collected: &Collected) -> std::io::Result<()> {
     let Collected { dry_run, forgotten, paths, bytes, stores, .. } = collected;
     let (forgets, removes) = if *dry_run { ("would delete", "WOULD REMOVE") } else { ("deleted", "REMOVED") };
-    for Forgotten { vm, generation, nar_size, .. } in forgotten {
-        writeln!(out, "{forgets} generation {generation} of {vm} (closure of {})", size(*nar_size))?;
-    }
+    let lines = forgotten.iter().map(|Forgotten { vm, generation, nar_size, .. }| {
+        let text = format!("{forgets} generation {generation} of {vm} (closure of {})", size(*nar_size));
+        VmLine { vm, node: "", text }
+    });
+    write_condensed(out, lines.collect())?;
     let mut table = Table::new(["NODE", removes, "SIZE", "KEPT", "FREE", "NOTE"]);
     for store in stores {
         table.row(match &store.failed {
@@ -192,6 +193,7 @@ fn failure(collected: &Collected) -> Option<Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
 
     use super::*;
 

@@ -146,7 +146,7 @@ impl NetworkCheck {
         let failures =
             self.hosts.iter().flat_map(|host| host.problems.iter().map(|problem| (&host.node, problem)));
         for group in
-            alike::group(failures.collect(), false, |(node, problem)| alike::pattern(problem, &[node]))
+            alike::group_always(failures.collect(), |(node, problem)| alike::pattern(problem, &[node]))
         {
             let (node, problem) = group.first;
             write_result(out, "failed", node, problem)?;
@@ -177,7 +177,7 @@ impl NetworkCheck {
             write_result(out, "ok", &count(times.len(), "probe"), &detail)?;
         }
         let key = |tunnel: &FailedTunnel<'_>| alike::pattern(tunnel.problem, &[tunnel.from, tunnel.to]);
-        for Alike { first, others } in alike::group(failures, false, key) {
+        for Alike { first, others } in alike::group_always(failures, key) {
             write_result(out, "failed", &format!("{} -> {}", first.from, first.to), first.problem)?;
             if !others.is_empty() {
                 let ends = describe_ends(&first, &others);

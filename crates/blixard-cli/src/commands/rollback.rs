@@ -11,6 +11,7 @@ use crate::args::deployment_number;
 use crate::compatibility::{UPGRADE_HINT, lacks_method};
 use crate::error::{Failure, Result};
 use crate::flake::is_source_of;
+use crate::output::repeats::{VmLine, condense_equal};
 use crate::output::{Format, Out, json, or_nothing};
 use crate::resources::deployment::summary_json;
 use crate::rollout::rollback::{self, RollbackWait, Scope};
@@ -127,16 +128,17 @@ fn preview_lines(out: &Out<'_>, preview: &RollbackPreview) -> Vec<String> {
         } else {
             format!(", renamed back from {}", one_line(&step.renamed_from))
         };
-        format!(
+        let text = format!(
             "{}: generation {} -> {}{renamed}",
             one_line(&step.vm),
             or_nothing(step.generation_before),
             step.generation
-        )
+        );
+        VmLine { vm: &step.vm, node: "", text }
     });
     let left = preview.not_restored.iter().map(|change| format!("not restored: {}", one_line(change)));
     std::iter::once(undone(out, "would undo", preview))
-        .chain(steps)
+        .chain(condense_equal(steps.collect(), out.wide))
         .chain(preview.changes.iter().map(|change| one_line(change)))
         .chain(left)
         .collect()

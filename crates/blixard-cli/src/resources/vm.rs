@@ -15,6 +15,7 @@ use super::generation::Generation;
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
+use crate::output::repeats::VmLine;
 use crate::session::{Session, call};
 
 /// The JSON output of `blixard vm list`.
@@ -98,11 +99,12 @@ impl Vm {
     }
 
     /// The VM's status as one line: `shop/web: starting on n1: REASON`.
-    pub(crate) fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> VmLine<'_> {
         let node = self.node.as_ref().filter(|_| self.status != "pending");
         let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
         let reason = self.reason.as_ref().map(|reason| format!(": {}", cell(reason))).unwrap_or_default();
-        format!("{}: {}{on}{reason}", self.vm, self.status)
+        let text = format!("{}: {}{on}{reason}", self.vm, self.status);
+        VmLine { vm: &self.vm, node: node.map_or("", String::as_str), text }
     }
 }
 

@@ -11,8 +11,8 @@ use blixard_view::{Label as _, count, indent_below, one_line};
 use serde::Serialize;
 
 use super::progress::{Operation, is_good};
-use super::repeats::{VmLine, condense};
 use super::unlisted::Unlisted;
+use crate::output::repeats::{VmLine, condense};
 use crate::resources::vm::Port;
 
 /// The JSON output of `blixard deploy`.

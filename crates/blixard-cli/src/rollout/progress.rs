@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use super::board::{Board, Report, State};
 use super::outcome::{self, Deployment, Outcome, stage_line};
 use super::promotion::{self, Unfinished};
-use super::repeats::{Repeats, VmLine, condense};
 use super::stopwatch::Stopwatch;
 use super::unlisted::Unlisted;
 use crate::output::json;
+use crate::output::repeats::{Repeats, VmLine, condense};
 use crate::resources::operation::OperationProgress;
 use crate::resources::vm::Port;
 use crate::terminal::progress::{Reporter, bar};
@@ -146,7 +146,7 @@ impl RolloutProgress {
                 reporter.line(line);
             }
         }
-        if let Some(note) = self.repeats.take_note() {
+        for note in self.repeats.take_notes() {
             reporter.line(note);
         }
     }
@@ -324,7 +324,9 @@ impl RolloutProgress {
         } else {
             self.failed.remove(&reached.vm);
         }
+        let mut deployed = self.accepted.iter().flat_map(|accepted| &accepted.vms);
         if self.board.is_none()
+            && deployed.any(|vm| vm.change() != VmChange::Unchanged)
             && let Some(line) = self.repeats.progress(self.done.len(), self.failed.len(), vms)
         {
             self.line(reporter, line);

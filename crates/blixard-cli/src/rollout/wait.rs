@@ -89,6 +89,9 @@ pub(crate) async fn timed_out(
     let good = progress.are_all_good();
     let outcome = progress.end(good);
     if good {
+        session
+            .reporter
+            .warning("the timeout has ended the checks of ports and certificates; run `blixard status`");
         return finish(session, outcome).await;
     }
     let mut report = outcome.report("");

@@ -13,7 +13,7 @@ async fn gc_accepts_large_response() {
         CollectGarbageResponse { forgotten: vec![one; 5 << 10], ..CollectGarbageResponse::default() };
     let daemon = Daemon::start(Script { collected, ..Script::default() });
     let ran = daemon.blixard("gc --keep 1").await;
-    assert_eq!(ran.out.matches("deleted generation").count(), 5 << 10, "{}", ran.err);
+    assert!(ran.out.contains("and 5119 more like it"), "{}{}", ran.out, ran.err);
     assert_eq!(ran.code, 0, "{}", ran.err);
 }
 

@@ -1,7 +1,7 @@
 //! The output of a deployment of many VMs.
 
 use blixard_api::v1::deploy_event::{Accepted, Event, Finished};
-use blixard_api::v1::{DeployedVm, Stage, VmChange};
+use blixard_api::v1::{DeployEvent, DeployedVm, Stage, VmChange};
 
 use super::deploy::{Events, deploy, event, stage};
 use super::nix::FakeNix;
@@ -39,6 +39,16 @@ async fn equal_vms_share_a_line_and_a_different_one_keeps_its_own() {
     ] {
         assert!(printed.contains(expected), "no {expected:?} in {printed}");
     }
+}
+
+#[tokio::test]
+async fn unchanged_vms_have_no_progress_to_count() {
+    let mut events = events();
+    if let Some(Ok(DeployEvent { event: Some(Event::Accepted(accepted)) })) = events.first_mut() {
+        accepted.vms.iter_mut().for_each(|vm| vm.change = VmChange::Unchanged.into());
+    }
+    let printed = deploy(events, &FakeNix::new(), "").await.err;
+    assert!(!printed.contains("VMs are done"), "{printed}");
 }
 
 #[tokio::test]

@@ -81,7 +81,7 @@ async fn deleting_by_selector_requires_confirm() {
 async fn more_vms_than_parallel_limit_keep_their_order() {
     let names: Vec<String> = (0..70).map(|number| format!("default/vm-{number}")).collect();
     let vms = names.iter().map(|name| vm(name, VmStatus::Stopped)).collect();
-    let ran = Daemon::start(Script { vms, ..Script::default() }).blixard("vm stop -l !keep").await;
+    let ran = Daemon::start(Script { vms, ..Script::default() }).blixard("vm stop -l !keep -o wide").await;
     assert_eq!(ran.out.lines().map(|line| line.trim_end_matches(": stopped")).collect::<Vec<_>>(), names);
 }
 

@@ -186,7 +186,9 @@ fn duties(view: &ClusterView<'_>, found: &mut Problems) {
         found.undecided(Kind::Duty, duty);
     }
     for (duty, error) in &view.observed.failing_duties {
-        let summary = format!("the leader's duty {duty} keeps failing: {error}");
+        let summary = format!(
+            "the leader's duty {duty} keeps failing: {error}; see `journalctl -u blixardd` on the leader"
+        );
         let problem = Problem::new(Kind::Duty, Subject::Cluster, summary, "cluster status");
         found.add(problem.about(duty).held(LASTING_MS));
     }

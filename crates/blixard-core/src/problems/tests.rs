@@ -90,7 +90,10 @@ fn observed_problems_last_as_long_as_their_observation() {
     .into();
     for (kind, expected) in [
         (Kind::Quorum, "no quorum"),
-        (Kind::Duty, "the leader's duty gitops keeps failing: no builder"),
+        (
+            Kind::Duty,
+            "the leader's duty gitops keeps failing: no builder; see `journalctl -u blixardd` on the leader",
+        ),
         (Kind::Node, "node n2 does not respond"),
         (Kind::Replication, "node n1 runs, but receives no log: the leader cannot reach it"),
         (Kind::Disk, "node n1 has only 0 MiB free in /nix"),

@@ -60,6 +60,7 @@ transcripts![
     guests,
     ingress,
     join,
+    large_group,
     network,
     notifications,
     placement,

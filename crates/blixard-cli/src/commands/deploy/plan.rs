@@ -6,6 +6,7 @@ use blixard_api::compat::with_restart;
 use blixard_api::v1::deploy_event::Planned;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
 use blixard_model::Feature;
+use blixard_model::alike::{self, Alike};
 use blixard_view::{Label as _, one_line};
 use clap::Args;
 use serde::Serialize;
@@ -14,6 +15,7 @@ use tonic::{Status, Streaming};
 use super::{CacheArgs, DeployArgs};
 use crate::error::Result;
 use crate::flake::FlakeReference;
+use crate::output::repeats::{VmLine, condense_equal};
 use crate::output::{Format, json};
 use crate::resources::diff::Changes;
 use crate::rollout::unlisted::Unlisted;
@@ -163,7 +165,10 @@ pub(super) fn write(session: &mut Session<'_>, planned: Planned, unlisted: Vec<U
                     "to apply exactly this plan, run `blixard deploy --plan {id}` with the same arguments"
                 )
             });
-            let lines = vms.iter().flat_map(Vm::lines).chain(unlisted.iter().map(Unlisted::line));
+            let groups = alike::group(vms.iter().collect(), session.out.wide, |vm| vm.key());
+            let removed = unlisted.iter().map(|vm| VmLine { vm: &vm.vm, node: "", text: vm.line() });
+            let removed = condense_equal(removed.collect(), session.out.wide);
+            let lines = groups.iter().flat_map(group_lines).chain(removed);
             lines.chain(apply).try_for_each(|line| Ok(writeln!(session.out, "{line}")?))
         }
     }
@@ -200,7 +205,27 @@ impl From<PlannedVm> for Vm {
     }
 }
 
+fn group_lines(group: &Alike<&Vm>) -> Vec<String> {
+    let last_wave = group.others.iter().filter_map(|vm| vm.wave).max();
+    let waves = match last_wave {
+        Some(wave) if last_wave != group.first.wave => format!(" (up to wave {wave})"),
+        _ => String::new(),
+    };
+    let others = group.others_text(|vm| &vm.vm).map(|others| format!("  {}{waves}", one_line(&others)));
+    group.first.lines().into_iter().chain(others).collect()
+}
+
 impl Vm {
+    /// Equal for the VMs that differ only in their names, nodes and waves.
+    fn key(&self) -> String {
+        let Self {
+            vm, change, generation_before, generation, builds, action, detail, canary, warnings, ..
+        } = self;
+        let texts: Vec<_> = detail.iter().chain(warnings).map(|text| text.replace(vm, "*")).collect();
+        let changes: Vec<_> = self.changes.lines().into_iter().collect();
+        format!("{:?}", (change, generation_before, generation, builds, action, canary, texts, changes))
+    }
+
     fn lines(&self) -> Vec<String> {
         let warnings = self.warnings.iter().map(|warning| format!("  warning: {}", one_line(warning)));
         std::iter::once(self.line()).chain(self.changes.lines()).chain(warnings).collect()

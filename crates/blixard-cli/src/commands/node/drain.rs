@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::{NodeArg, cordon};
 use crate::args::time::parse_duration;
 use crate::error::{Failure, Result};
+use crate::output::repeats::{Repeats, VmLine, condense_equal};
 use crate::output::{Format, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::{node, spec};
@@ -128,13 +129,19 @@ pub(super) async fn drain(session: &mut Session<'_>, request: SetAdmissionReques
         duration(wait),
         count(started.vms, "VM")
     ));
-    for staying in &started.staying {
-        session.reporter.line(format_args!("{} stays for now: {}", staying.vm, cell(&staying.reason)));
+    let staying = started.staying.iter().map(|staying| {
+        let text = format!("{} stays for now: {}", staying.vm, cell(&staying.reason));
+        VmLine { vm: &staying.vm, node: "", text }
+    });
+    for line in condense_equal(staying.collect(), session.out.wide) {
+        session.reporter.line(line);
     }
     let mut progress = DrainProgress {
         node: &name,
         has_deadline: deadline.is_some(),
         lines: BTreeMap::new(),
+        vms: usize::try_from(started.vms).unwrap_or(usize::MAX),
+        repeats: Repeats::new(session.out.wide),
         blocked_polls: 0,
     };
     let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
@@ -184,6 +191,9 @@ struct DrainProgress<'a> {
     has_deadline: bool,
     /// The last status line of each VM that was on the draining node.
     lines: BTreeMap<String, String>,
+    /// The number of VMs that were on the node at first.
+    vms: usize,
+    repeats: Repeats,
     blocked_polls: u32,
 }
 
@@ -224,9 +234,10 @@ impl DrainProgress<'_> {
             return;
         }
         let line = vm.progress();
-        if self.lines.insert(vm.vm.clone(), line.clone()).map_or(vm.status == "stopping", |last| last != line)
-        {
-            session.reporter.line(line);
+        let last = self.lines.insert(vm.vm.clone(), line.text.clone());
+        let is_new = last.map_or(vm.status == "stopping", |last| last != line.text);
+        if is_new && self.repeats.admits_stage(&line, self.vms) {
+            session.reporter.line(line.text);
         }
     }
 

@@ -1,7 +1,6 @@
 //! `blixard vm start`, `stop` and `restart`.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{self, Desired, RestartVmRequest, SetDesiredRequest};
@@ -10,7 +9,8 @@ use tonic::Status;
 
 use super::targets::{self, ChangeArgs, Target};
 use crate::error::{Failure, Result};
-use crate::output::Format;
+use crate::output::repeats::{VmLine, write_condensed};
+use crate::output::{Format, Out};
 use crate::resources::spec;
 use crate::resources::vm::Vm;
 use crate::session::{Session, millis, request_id, waiting_call};
@@ -97,15 +97,19 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Ac
     }
     let written = match session.format {
         Format::Json => targets::write_json(session.out, args, &vms),
-        Format::Table => vms.iter().filter(is_done).try_for_each(|vm| {
-            let node = vm.node.as_ref().filter(|_| !action.stops());
-            let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
-            let status = session.out.status(vm.status);
-            Ok(writeln!(session.out, "{}: {status}{on}", vm.vm)?)
-        }),
+        Format::Table => {
+            let lines = vms.iter().filter(is_done).map(|vm| result_line(session.out, vm, action)).collect();
+            write_condensed(session.out, lines).map_err(Failure::from)
+        }
     };
     // A failure to start or stop a VM takes precedence over an error in writing the output.
     Failure::all(failures).and(written)
+}
+
+fn result_line<'a>(out: &Out<'_>, vm: &'a Vm, action: Action) -> VmLine<'a> {
+    let node = vm.node.as_deref().unwrap_or_default();
+    let on = if node.is_empty() || action.stops() { String::new() } else { format!(" on {node}") };
+    VmLine { vm: &vm.vm, node, text: format!("{}: {}{on}", vm.vm, out.status(vm.status)) }
 }
 
 /// Rejects `--no-wait` for a group, whose replicas would then all be down at once.

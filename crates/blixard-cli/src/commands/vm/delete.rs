@@ -1,6 +1,5 @@
 //! `blixard vm delete`.
 
-use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{DeleteVmRequest, DeleteVmResponse};
@@ -13,7 +12,8 @@ use serde::Serialize;
 
 use super::targets::{self, ChangeArgs, Target};
 use crate::error::{Failure, Result};
-use crate::output::{Format, NOTHING, Out, json};
+use crate::output::repeats::{VmLine, condense_equal, write_condensed};
+use crate::output::{Format, NOTHING, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::volume::{self, CEPH, Volume};
 use crate::session::{Session, millis, request_id, unconfirmed, waiting_call};
@@ -71,14 +71,17 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     for (target, result) in targets.iter().zip(results) {
         match result.map(tonic::Response::into_inner) {
             Ok(response) => {
-                warn_of_references(session, &target.id, &response.warnings);
+                warn_of_references(session, args, &target.id, &response.warnings);
                 deleted.push(outcome(&target.id, response, &kept));
             }
             Err(status) => failures.push(status.into()),
         }
     }
+    let kept_files = deleted.iter().filter_map(kept_lines).collect();
+    for lines in condense_equal(kept_files, session.out.wide) {
+        lines.lines().for_each(|line| session.reporter.line(line));
+    }
     for vm in &deleted {
-        report_kept(session, vm);
         if !vm.gone && !no_wait {
             let failure = Failure::unfinished(format!("VM {} is still stopping", vm.vm));
             failures.push(
@@ -88,15 +91,21 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     }
     let written = match session.format {
         Format::Json => targets::write_json(session.out, &args.change, &deleted),
-        Format::Table => deleted.iter().filter(|vm| vm.gone || no_wait).try_for_each(|vm| {
-            Ok(writeln!(session.out, "{}: {}", vm.vm, if vm.gone { "deleted" } else { "deleting" })?)
-        }),
+        Format::Table => {
+            let lines = deleted.iter().filter(|vm| vm.gone || no_wait).map(|Deleted { vm, gone, .. }| {
+                VmLine { vm, node: "", text: format!("{vm}: {}", if *gone { "deleted" } else { "deleting" }) }
+            });
+            write_condensed(session.out, lines.collect()).map_err(Failure::from)
+        }
     };
     Failure::all(failures).and(written)
 }
 
-fn warn_of_references(session: &mut Session<'_>, vm: &VmId, warnings: &[String]) {
-    for warning in warnings {
+/// A warning begins with the VM or group that refers to this one. It is void if the command also deletes that.
+fn warn_of_references(session: &mut Session<'_>, args: &DeleteArgs, vm: &VmId, warnings: &[String]) {
+    let is_void =
+        |warning: &str| args.change.vms.iter().any(|other| warning.starts_with(&format!("{other} ")));
+    for warning in warnings.iter().filter(|warning| !is_void(warning)) {
         session.reporter.warning(format_args!("{vm}: {}", one_line(warning)));
     }
 }
@@ -138,21 +147,20 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
     }
 }
 
-/// Prints the files that remain after a VM is deleted. The path is relative if their host is unreachable or runs an
+/// The files that remain after a VM is deleted. The path is relative if their host is unreachable or runs an
 /// older version.
-fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
+fn kept_lines(deleted: &Deleted) -> Option<VmLine<'_>> {
     let vm = &deleted.vm;
+    let mut lines = Vec::new();
     if let Some(node) = &deleted.kept_on {
         let dir =
             deleted.kept_directory.clone().unwrap_or_else(|| format!("vms/{vm} of the state directory"));
-        session.reporter.line(format_args!("kept on {node}: any files in {}", one_line(&dir)));
+        lines.push(format!("kept on {node}: any files in {}", one_line(&dir)));
     }
     for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
         if Backing::decode(image).is_in_place() {
             let release = format!("release it with `blixard volume delete {volume} --confirm`");
-            session
-                .reporter
-                .line(format_args!("kept volume {volume} on {node}: {}; {release}", one_line(image)));
+            lines.push(format!("kept volume {volume} on {node}: {}; {release}", one_line(image)));
             continue;
         }
         let unknown = || {
@@ -165,11 +173,13 @@ fn report_kept(session: &mut Session<'_>, deleted: &Deleted) {
             }
         };
         let path = path.clone().unwrap_or_else(unknown);
-        session.reporter.line(format_args!(
+        lines.push(format!(
             "kept volume {volume} on {node}: {}; delete it with `blixard volume delete {volume} --confirm`, which destroys its data",
             one_line(&path)
         ));
     }
+    let node = deleted.kept_on.as_deref().unwrap_or_default();
+    (!lines.is_empty()).then(|| VmLine { vm, node, text: lines.join("\n") })
 }
 
 /// Shows what deleting the VMs would remove.
@@ -180,7 +190,7 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     warn_of_snapshots(session, args, &targets).await?;
     for target in targets {
         let vm = vm::get(session, &target.id, false).await?;
-        warn_of_references(session, &target.id, &vm.deletion_warnings);
+        warn_of_references(session, args, &target.id, &vm.deletion_warnings);
         let prefix = format!("{}:", target.id);
         vms.push((
             vm.into(),
@@ -193,9 +203,10 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
                 vms.iter().map(|(vm, removed)| WouldDelete::of(vm, args.volumes, removed)).collect();
             targets::write_json(session.out, &args.change, &previews)
         }
-        Format::Table => Ok(vms
-            .iter()
-            .try_for_each(|(vm, removed)| write_preview(session.out, vm, args.volumes, removed))?),
+        Format::Table => {
+            let previews = vms.iter().map(|(vm, removed)| preview_lines(vm, args.volumes, removed));
+            Ok(write_condensed(session.out, previews.collect())?)
+        }
     }
 }
 
@@ -263,40 +274,41 @@ impl<'a> WouldDelete<'a> {
     }
 }
 
-/// Writes the text output of `blixard vm delete --dry-run`.
-fn write_preview(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) -> io::Result<()> {
+/// The text output of `blixard vm delete --dry-run`.
+fn preview_lines<'a>(vm: &'a Vm, volumes: bool, removed: &[Volume]) -> VmLine<'a> {
     let name = &vm.vm;
-    match (vm.running_generation, &vm.node) {
+    let mut lines = vec![match (vm.running_generation, &vm.node) {
         (Some(generation), Some(node)) => {
-            writeln!(out, "{name}: would be stopped on {node} (running generation {generation})")?;
+            format!("{name}: would be stopped on {node} (running generation {generation})")
         }
-        _ => writeln!(out, "{name}: is not running")?,
-    }
+        _ => format!("{name}: is not running"),
+    }];
     let numbers: Vec<String> =
         vm.generations.iter().map(|generation| generation.number.to_string()).collect();
     let numbers = if numbers.is_empty() { NOTHING.to_owned() } else { numbers.join(", ") };
-    writeln!(out, "{name}: would be deleted (generations: {numbers})")?;
+    lines.push(format!("{name}: would be deleted (generations: {numbers})"));
     if volumes {
-        write_removed(out, name, removed)
+        lines.extend(removed_lines(name, removed));
     } else {
-        writeln!(out, "{name}: its volumes would be kept")
+        lines.push(format!("{name}: its volumes would be kept"));
     }
+    VmLine { vm: name, node: vm.node.as_deref().unwrap_or_default(), text: lines.join("\n") }
 }
 
-fn write_removed(out: &mut Out<'_>, vm: &str, removed: &[Volume]) -> io::Result<()> {
+fn removed_lines(vm: &str, removed: &[Volume]) -> Vec<String> {
     let keeps_files = |volume: &Volume| volume.backing().is_in_place();
-    if removed.iter().any(keeps_files) {
-        writeln!(out, "{vm}: its files would be deleted, except for the volumes at absolute paths")?;
+    let mut lines = vec![if removed.iter().any(keeps_files) {
+        format!("{vm}: its files would be deleted, except for the volumes at absolute paths")
     } else {
-        writeln!(out, "{vm}: its volumes would be deleted, with all other files of the VM")?;
-    }
+        format!("{vm}: its volumes would be deleted, with all other files of the VM")
+    }];
     for volume in removed {
         let detail = if keeps_files(volume) {
             format!("would be released; {} stays", one_line(&volume.image))
         } else {
             volume.size_text()
         };
-        writeln!(out, "  {}: {detail} on {}", volume.volume, volume.node)?;
+        lines.push(format!("  {}: {detail} on {}", volume.volume, volume.node));
     }
-    Ok(())
+    lines
 }

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use crate::args::selector::Selector;
 use crate::error::{ErrorKind, Failure, Result};
+use crate::output::repeats::Repeats;
 use crate::output::{Out, json};
 use crate::resources::group::Group;
 use crate::resources::spec;
@@ -172,6 +173,7 @@ pub(super) async fn call_all<T: Send + 'static>(
     let mut running = JoinSet::new();
     let mut waiting = BTreeMap::new();
     let mut results = BTreeMap::new();
+    let mut repeats = Repeats::new(session.out.wide);
     loop {
         for (index, (target, call)) in queued.by_ref().take(PARALLEL_MAX - running.len()) {
             waiting.insert(index, Waiting { id: &target.id, last_line: String::new() });
@@ -180,7 +182,7 @@ pub(super) async fn call_all<T: Send + 'static>(
         let joined = tokio::select! {
             biased;
             joined = running.join_next() => joined,
-            () = report_progress(session, &mut waiting) => continue,
+            () = report_progress(session, &mut waiting, &mut repeats, targets.len()) => continue,
         };
         let Some(joined) = joined else { return Ok(results.into_values().collect()) };
         let (index, result) = joined.map_err(Failure::internal)?;
@@ -196,17 +198,23 @@ struct Waiting<'a> {
     last_line: String,
 }
 
-async fn report_progress(session: &mut Session<'_>, waiting: &mut BTreeMap<usize, Waiting<'_>>) {
+async fn report_progress(
+    session: &mut Session<'_>,
+    waiting: &mut BTreeMap<usize, Waiting<'_>>,
+    repeats: &mut Repeats,
+    vms: usize,
+) {
     tokio::time::sleep(session.poll_interval).await;
     for Waiting { id, last_line } in waiting.values_mut() {
         // Ignore a failure to read the VM's progress. If there is a real problem, the call that changes the VM reports
         // it.
         let Ok(vm) = vm::get(session, id, true).await else { continue };
-        let line = Vm::from(vm).progress();
-        if line != *last_line {
-            session.reporter.line(&line);
-            *last_line = line;
+        let vm = Vm::from(vm);
+        let line = vm.progress();
+        if line.text != *last_line && repeats.admits_stage(&line, vms) {
+            session.reporter.line(&line.text);
         }
+        *last_line = line.text;
     }
 }
 

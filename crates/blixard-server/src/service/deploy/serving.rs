@@ -20,7 +20,8 @@ use crate::{ConsoleAccess, Server};
 /// A port that is published without a restart is checked in the VM's next round.
 const CHECK_WAIT: Duration = Duration::from_secs(10);
 const ROUTES_WAIT: Duration = Duration::from_secs(5);
-const WARNINGS_MAX: usize = 20;
+/// The CLI counts those that say the same.
+const WARNINGS_MAX: usize = 1000;
 
 pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[DeployedVm], events: &Events) {
     let mut changes = server.state.changes();
@@ -39,11 +40,8 @@ pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[De
         let used: BTreeSet<NodeId> =
             vms.iter().filter_map(|deployed| state.vms.get(&deployed.vm)?.run.host()).collect();
         let of_memory = used.into_iter().filter_map(|node| memory_warning(state, node));
-        vms.iter()
-            .flat_map(|deployed| guest_warnings(state, &deployed.vm))
-            .chain(of_hosts)
-            .chain(of_memory)
-            .collect()
+        let of_guests = vms.iter().flat_map(|deployed| guest_warnings(state, &deployed.vm));
+        of_hosts.chain(of_memory).chain(of_guests).collect()
     });
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.split_off(WARNINGS_MAX).len();

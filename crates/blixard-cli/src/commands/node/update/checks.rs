@@ -123,7 +123,7 @@ impl Cluster {
                 && !matches!(vm.status, "healthy" | "deleting")
         };
         let mut missing = self.vms.iter().filter(is_missing);
-        let first = missing.next()?.progress();
+        let first = missing.next()?.progress().text;
         Some(match missing.count() {
             0 => format!("a VM to be healthy ({first})"),
             others => format!("{} to be healthy ({first})", count(others + 1, "VM")),
