@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 use crate::api_client::{Bearer, request};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRIES_MAX: u32 = 10;
 
 /// The result of a call.
 pub(super) struct Response {
@@ -28,8 +29,24 @@ impl Response {
     }
 }
 
-/// Sends one message, and reads the response to its end.
+/// Waits and repeats the call while the rate limit refuses it, which depends on the machine's speed.
 pub(super) async fn call(channel: &Channel, bearer: &Bearer, path: &str, message: &[u8]) -> Response {
+    let mut response = call_once(channel, bearer, path, message).await;
+    for _ in 0..RETRIES_MAX {
+        let Some(delay) = retry_delay(&response.status) else { break };
+        tokio::time::sleep(delay).await;
+        response = call_once(channel, bearer, path, message).await;
+    }
+    response
+}
+
+fn retry_delay(status: &Status) -> Option<Duration> {
+    let milliseconds = status.metadata().get("retry-after-ms")?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_millis(milliseconds))
+}
+
+/// Sends one message, and reads the response to its end.
+async fn call_once(channel: &Channel, bearer: &Bearer, path: &str, message: &[u8]) -> Response {
     let mut bytes = Vec::new();
     let exchange = async {
         let mut client = Grpc::new(channel.clone());
