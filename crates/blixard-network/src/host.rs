@@ -115,16 +115,15 @@ impl Applied {
             Some(_) if forwarding == Forwarding::Pending => return false,
             Some(map @ NetworkMap { range: Some(range), .. }) if forwarding == Forwarding::Works => {
                 let ports = &PortTable::new(map, settings.node, *range, &self.conflicts);
-                let NetworkSettings { node, ref restricted_ports, .. } = *settings;
-                let cluster = ClusterProbes { map, node, ports, restricted_ports, forwarding: &self.probe };
-                self.traffic_probe.poll(Some(cluster)).await;
+                let cluster = ClusterProbes { map, node: settings.node, ports, forwarding: &self.probe };
+                self.traffic_probe.poll(Some(cluster), &settings.restricted_ports).await;
             }
             _ => {
                 // A firewall that separates the guests has one fix for all their traffic on the cluster network.
                 if forwarding == Forwarding::Blocked {
                     self.separation = Some(inspect::blocked_forwarding().await.0);
                 }
-                self.traffic_probe.poll(None).await;
+                self.traffic_probe.poll(None, &settings.restricted_ports).await;
             }
         }
         !self.traffic_probe.is_pending()

@@ -2,11 +2,12 @@
 //!
 //! Sockets in empty network namespaces stand in for guests and for other machines.
 
-mod bridges;
 mod forwarding;
+mod guest_interfaces;
 mod namespace;
 mod peer;
 mod round;
+mod sets;
 mod stand_in;
 mod traffic;
 mod uplink;

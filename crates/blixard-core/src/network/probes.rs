@@ -1,9 +1,10 @@
 //! The packets with which a host tests other programs' firewalls.
 //!
-//! Those firewalls name real interfaces and ports, so the probes use them too. [`table`] notes and drops each probe after
+//! Those firewalls name real interfaces and ports, so the probes use them too. [`table()`] notes and drops each probe after
 //! the other programs' filters have seen it, so none reaches a guest or leaves the host.
 
 mod explain;
+mod table;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -17,17 +18,14 @@ use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::{Egress, Protocol};
 
 pub use self::explain::{UplinkNames, explain, explain_diverted_replies};
+pub(super) use self::table::signature;
+pub use self::table::{PASSED_SET, SENDERS_SET, TABLE, removal, table};
 pub use self::tally::Tally;
 use super::map::{MapVm, NetworkMap};
-use super::plan::{LINK_PREFIX, TUNNEL_LINK, link_name, probe_addresses};
+use super::plan::{TUNNEL_LINK, link_name, probe_addresses};
 use super::ports::{Flow, PortEntry, PortTable};
-use super::rules::{PROBE_PORT, list};
-use crate::model::PROXY_PORTS;
+use super::rules::PROBE_PORT;
 
-/// The name of the table in the family `ip`.
-pub const TABLE: &str = "blixard_probe";
-/// The set in [`TABLE`] that has the source port of each probe that has passed, with the index of its last interface.
-pub const PASSED_SET: &str = "passed";
 /// Each probe gets the next of these, which Linux does not choose by itself.
 pub const SOURCE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 /// RFC 7600's dummy address, which belongs to no machine.
@@ -38,6 +36,8 @@ const FAR_ADDRESSES: [Ipv4Addr; 2] = [DUMMY_ADDRESS, Ipv4Addr::new(192, 175, 48,
 pub const PUBLISHED_PORTS_MAX: usize = 100;
 /// HTTPS and NTP stand for the guests' outbound connections.
 const OUTBOUND_PORTS: [(Protocol, u16); 2] = [(Protocol::Tcp, 443), (Protocol::Udp, 123)];
+/// How many addresses stand for the guests behind one routed interface.
+const ROUTED_SOURCES_MAX: u16 = 3;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
 /// Where a probe enters the host.
@@ -50,6 +50,8 @@ pub enum Origin {
     Tunnel,
     /// A port of the bridge with this name.
     Bridge(String),
+    /// The bridge or tap with this name, whose guests use the host as their router.
+    Routed(String),
 }
 
 /// Where the VM behind a published port runs.
@@ -90,6 +92,9 @@ pub enum Traffic {
     Ingress(Origin),
     /// Between two ports of a bridge.
     Bridged(String),
+    /// From a guest behind this bridge or tap to another machine.
+    Routed(String),
+    RoutedReply(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,6 +143,8 @@ pub struct ProbePlan {
     tunnel: Option<TunnelEnds>,
     /// A source address for each bridge.
     bridges: BTreeMap<String, Ipv4Addr>,
+    /// The addresses of some guests behind each routed interface.
+    routed: BTreeMap<String, Vec<Ipv4Addr>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,7 +182,7 @@ impl ProbePlan {
             plan.add_published(ports, host);
             let may_leave = |vm: &&MapVm| vm.limits.iter().all(|limit| limit.egress != Egress::None);
             if local_vms.iter().any(may_leave) {
-                plan.add_outbound(host);
+                plan.add_outbound(&Traffic::Outbound, &Traffic::OutboundReply, &host.restricted_ports);
             }
         }
         let proxy = map.nodes.get(&node).and_then(|known| known.report.proxy.as_ref());
@@ -187,6 +194,19 @@ impl ProbePlan {
             }
         }
         plan
+    }
+
+    #[must_use]
+    pub fn without_cluster_network(uplink: Option<Uplink>) -> Self {
+        Self { uplink, ..Self::default() }
+    }
+
+    /// `senders` have used the host as their router. Their addresses pass a test of the reverse path, and rules for a subnet.
+    pub fn add_routed(&mut self, name: &str, senders: &BTreeSet<Ipv4Addr>, restricted_ports: &BTreeSet<u16>) {
+        self.routed
+            .insert(name.to_owned(), senders.iter().copied().take(ROUTED_SOURCES_MAX.into()).collect());
+        let reply = Traffic::RoutedReply(name.to_owned());
+        self.add_outbound(&Traffic::Routed(name.to_owned()), &reply, restricted_ports);
     }
 
     /// `source` is an address that the host expects on the bridge.
@@ -233,11 +253,11 @@ impl ProbePlan {
         }
     }
 
-    fn add_outbound(&mut self, host: &Surroundings) {
+    fn add_outbound(&mut self, request: &Traffic, reply: &Traffic, restricted_ports: &BTreeSet<u16>) {
         for (protocol, port) in OUTBOUND_PORTS {
-            if !host.restricted_ports.contains(&port) {
-                self.add(Traffic::Outbound, protocol, port);
-                self.add(Traffic::OutboundReply, Protocol::Udp, PROBE_PORT);
+            if !restricted_ports.contains(&port) {
+                self.add(request.clone(), protocol, port);
+                self.add(reply.clone(), Protocol::Udp, PROBE_PORT);
             }
         }
     }
@@ -265,6 +285,7 @@ impl ProbePlan {
             }
             Origin::Tunnel => self.tunnel.iter().map(|tunnel| tunnel.peer).collect(),
             Origin::Bridge(name) => self.bridges.get(name).copied().into_iter().collect(),
+            Origin::Routed(name) => self.routed.get(name).cloned().unwrap_or_default(),
         }
     }
 
@@ -276,23 +297,34 @@ impl ProbePlan {
         let mut packets = Vec::new();
         for source in self.sources(&probe.traffic.origin()) {
             let source = SocketAddrV4::new(source, source_port);
-            if matches!(probe.traffic, Traffic::PublishedReply(_)) {
-                // Each client needs another port, because the tunnel's address replaces those of both.
-                let clients = FAR_ADDRESSES.into_iter().zip(probe.port..);
-                let replies =
-                    clients.map(|(far, port)| self.packet(probe, source, SocketAddrV4::new(far, port)));
-                packets.extend(replies.flatten());
-            } else {
-                let count = if probe.traffic == Traffic::Outbound { FAR_ADDRESSES.len() } else { 1 };
-                for far in FAR_ADDRESSES.into_iter().take(count) {
-                    packets.extend(self.packet(probe, source, SocketAddrV4::new(far, probe.port)));
-                }
+            for end in self.other_ends(probe) {
+                packets.extend(self.packet(probe, source, end));
             }
         }
         packets
     }
 
-    /// `far` is the machine on the Internet, and the port to which the packet goes.
+    /// The clients that a reply returns to, or the servers on the Internet that a request goes to.
+    fn other_ends(&self, probe: &Probe) -> Vec<SocketAddrV4> {
+        // Each client needs another port, because one translated address replaces those of all.
+        let clients = |addresses: &[Ipv4Addr]| {
+            addresses
+                .iter()
+                .zip(probe.port..)
+                .map(|(address, port)| SocketAddrV4::new(*address, port))
+                .collect()
+        };
+        match &probe.traffic {
+            Traffic::PublishedReply(_) => clients(&FAR_ADDRESSES),
+            Traffic::RoutedReply(name) => clients(&self.sources(&Origin::Routed(name.clone()))),
+            Traffic::Outbound | Traffic::Routed(_) => {
+                FAR_ADDRESSES.map(|address| SocketAddrV4::new(address, probe.port)).into()
+            }
+            _ => vec![SocketAddrV4::new(DUMMY_ADDRESS, probe.port)],
+        }
+    }
+
+    /// `far` is one of the probe's [other ends](Self::other_ends).
     fn packet(&self, probe: &Probe, source: SocketAddrV4, far: SocketAddrV4) -> Option<Packet> {
         let port = if probe.traffic == Traffic::Dns { 53 } else { far.port() };
         let destination = SocketAddrV4::new(self.destination(&probe.traffic, *far.ip())?, port);
@@ -304,6 +336,7 @@ impl ProbePlan {
         };
         let replies_to = match probe.traffic {
             Traffic::OutboundReply => Some(request(probe_addresses(self.range?)[0], *source.ip())),
+            Traffic::RoutedReply(_) => Some(request(*far.ip(), *source.ip())),
             Traffic::PublishedReply(_) => Some(request(*far.ip(), self.uplink.as_ref()?.address)),
             _ => None,
         };
@@ -314,10 +347,14 @@ impl ProbePlan {
 
     fn destination(&self, traffic: &Traffic, far: Ipv4Addr) -> Option<Ipv4Addr> {
         Some(match traffic {
-            Traffic::Published(_) | Traffic::OutboundReply | Traffic::Ingress(Origin::Uplink) => {
-                self.uplink.as_ref()?.address
-            }
-            Traffic::PublishedReply(Place::Local) | Traffic::Outbound | Traffic::Bridged(_) => far,
+            Traffic::Published(_)
+            | Traffic::OutboundReply
+            | Traffic::RoutedReply(_)
+            | Traffic::Ingress(Origin::Uplink) => self.uplink.as_ref()?.address,
+            Traffic::PublishedReply(Place::Local)
+            | Traffic::Outbound
+            | Traffic::Bridged(_)
+            | Traffic::Routed(_) => far,
             Traffic::PublishedReply(Place::Remote) | Traffic::Ingress(Origin::Tunnel) => self.tunnel?.local,
             Traffic::BetweenGuests | Traffic::FromTunnel => probe_addresses(self.range?)[1],
             Traffic::ToTunnel => self.tunnel?.peer,
@@ -330,7 +367,7 @@ impl Traffic {
     #[must_use]
     pub fn origin(&self) -> Origin {
         match self {
-            Self::Published(_) | Self::OutboundReply => Origin::Uplink,
+            Self::Published(_) | Self::OutboundReply | Self::RoutedReply(_) => Origin::Uplink,
             Self::PublishedReply(Place::Remote) | Self::FromTunnel => Origin::Tunnel,
             Self::PublishedReply(Place::Local)
             | Self::Outbound
@@ -339,47 +376,7 @@ impl Traffic {
             | Self::Dns => Origin::Guest,
             Self::Ingress(origin) => origin.clone(),
             Self::Bridged(name) => Origin::Bridge(name.clone()),
+            Self::Routed(name) => Origin::Routed(name.clone()),
         }
     }
-}
-
-/// Matches every probe. Real packets rarely have both such a port and such a TTL.
-pub(super) fn signature() -> String {
-    let ttl = Place::Remote.ttl();
-    format!("ip ttl <= {ttl} meta l4proto {{ tcp, udp }} th sport >= {}", SOURCE_PORTS.start())
-}
-
-/// Removes the table. Declaring it first makes that succeed if it does not exist.
-#[must_use]
-pub fn removal() -> String {
-    format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
-}
-
-/// An `nft` script that replaces the table. `leaving` comes just before source NAT, which may change the port.
-#[must_use]
-pub fn table() -> String {
-    format!(
-        r#"{removal}table ip {TABLE} {{
-set {PASSED_SET} {{ type inet_service . iface_index; flags dynamic, timeout; timeout 10s; }}
-chain note_leaving {{ update @{PASSED_SET} {{ th sport . meta oif }}; drop; }}
-chain of_guests {{
-oifname "{LINK_PREFIX}*" goto note_leaving
-oifname "{TUNNEL_LINK}" goto note_leaving
-ip daddr {{ {far_addresses} }} goto note_leaving
-}}
-chain leaving {{
-type filter hook postrouting priority 99;
-{signature} goto of_guests
-}}
-chain to_host {{
-type filter hook input priority 100000;
-{signature} th dport {{ {proxy_ports}, {DNS_PORT} }} update @{PASSED_SET} {{ th sport . meta iif }} drop
-}}
-}}
-"#,
-        removal = removal(),
-        far_addresses = list(FAR_ADDRESSES),
-        signature = signature(),
-        proxy_ports = list(PROXY_PORTS),
-    )
 }

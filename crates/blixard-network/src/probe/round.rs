@@ -4,20 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use blixard_core::network::probes::{PASSED_SET, Packet, TABLE};
+use blixard_core::network::probes::Packet;
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::spec::Protocol;
-use netlink_packet_netfilter::nftables::{
-    DataAttribute, ListAttribute, NfTablesMessage, SetElementAttribute, SetElementList, SetElementMessage,
-};
-use netlink_packet_netfilter::{
-    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
-};
-use rustix::net::netlink::NETFILTER;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType};
 
 use super::namespace::{Namespace, on_new_thread};
-use crate::{conntrack, netlink};
+use super::sets;
+use crate::conntrack;
 
 /// The kernel usually handles a packet before the call that sends it returns.
 const TRAVEL_TIME: Duration = Duration::from_millis(30);
@@ -50,10 +44,10 @@ pub(super) async fn run(mut packets: Vec<(Namespace, Packet)>) -> Result<Outcome
         Ok(sent)
     })
     .await?;
-    let mut passed = read_passed().await?;
+    let mut passed = sets::passed().await?;
     if !sent.iter().all(|port| passed.contains_key(port)) {
         tokio::time::sleep(TRAVEL_TIME).await;
-        passed = read_passed().await?;
+        passed = sets::passed().await?;
     }
     Ok(Outcome { sent, passed })
 }
@@ -76,35 +70,4 @@ fn send(packet: &Packet) -> io::Result<()> {
         rustix::net::send(&socket, &[0], SendFlags::empty())?;
     }
     Ok(())
-}
-
-/// Starting `nft` for this would cost more than all the rest.
-async fn read_passed() -> Result<BTreeMap<u16, u32>, HostNetworkError> {
-    netlink::with_socket(NETFILTER, "read which probes have passed", |netlink| {
-        let attributes =
-            vec![SetElementList::Table(TABLE.to_owned()), SetElementList::Set(PASSED_SET.to_owned())];
-        let request = NfTablesMessage::GetSetElement(SetElementMessage { attributes });
-        let header = NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0);
-        let mut ports = BTreeMap::new();
-        netlink.dump(NetfilterMessage::new(header, request), |reply| {
-            if let NetfilterMessageInner::NfTables(NfTablesMessage::NewSetElement(part)) = reply.inner {
-                ports.extend(part.attributes.iter().flat_map(elements).filter_map(port_and_interface));
-            }
-        })?;
-        Ok(ports)
-    })
-    .await
-}
-
-fn elements(attribute: &SetElementList) -> &[ListAttribute<SetElementAttribute>] {
-    if let SetElementList::Elements(elements) = attribute { elements } else { &[] }
-}
-
-fn port_and_interface(element: &ListAttribute<SetElementAttribute>) -> Option<(u16, u32)> {
-    let ListAttribute::Element(attributes) = element else { return None };
-    let key = attributes.iter().find_map(|attribute| match attribute {
-        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(key),
-        _ => None,
-    })?;
-    Some((u16::from_be_bytes(*key.first_chunk()?), u32::from_ne_bytes(*key.last_chunk()?)))
 }

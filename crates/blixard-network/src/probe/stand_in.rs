@@ -1,4 +1,4 @@
-//! Namespaces whose packets the host takes for those of other machines, or of guests on a bridge.
+//! Namespaces whose packets the host takes for those of other machines, or of guests with their own taps.
 
 use std::net::Ipv4Addr;
 

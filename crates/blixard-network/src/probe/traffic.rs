@@ -7,17 +7,17 @@ use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::TUNNEL_LINK;
 use blixard_core::network::ports::PortTable;
 use blixard_core::network::probes::{
-    self, Origin, Probe, ProbePlan, SOURCE_PORTS, Surroundings, Tally, Traffic, UplinkNames,
+    self, Origin, Probe, ProbePlan, SOURCE_PORTS, Surroundings, Tally, Traffic, Uplink, UplinkNames,
 };
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
 use tokio::time::Instant;
 
 use super::ForwardingProbe;
-use super::bridges::Bridges;
+use super::guest_interfaces::GuestInterfaces;
 use super::namespace::Namespace;
 use super::stand_in::StandIn;
-use super::{round, uplink};
+use super::{round, sets, uplink};
 use crate::command::run;
 use crate::firewall::Firewall;
 use crate::interfaces::{self, Interfaces};
@@ -33,7 +33,6 @@ pub(crate) struct ClusterProbes<'a> {
     pub(crate) map: &'a NetworkMap,
     pub(crate) node: NodeId,
     pub(crate) ports: &'a PortTable,
-    pub(crate) restricted_ports: &'a BTreeSet<u16>,
     /// Its sender stands in for a guest.
     pub(crate) forwarding: &'a ForwardingProbe,
 }
@@ -42,7 +41,7 @@ pub(crate) struct ClusterProbes<'a> {
 pub(crate) struct TrafficProbe {
     /// `None` while the host needs no probes.
     table: Option<Firewall>,
-    bridges: Bridges,
+    guest_interfaces: GuestInterfaces,
     stand_ins: BTreeMap<Origin, Created>,
     tally: Tally,
     /// When all probes were last sent.
@@ -81,15 +80,19 @@ impl TrafficProbe {
         !self.tally.doubtful().is_empty()
     }
 
-    /// Sends all probes if they are due, and otherwise repeats the doubtful ones. Bridges need no cluster network.
-    pub(crate) async fn poll(&mut self, cluster: Option<ClusterProbes<'_>>) {
+    /// Sends all probes if they are due, and otherwise repeats the doubtful ones. Guests with their own taps need no cluster network.
+    pub(crate) async fn poll(
+        &mut self,
+        cluster: Option<ClusterProbes<'_>>,
+        restricted_ports: &BTreeSet<u16>,
+    ) {
         let is_due = self.round_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if is_due {
             self.round_at = Some(Instant::now());
         } else if !self.is_pending() {
             return;
         }
-        let failure = self.test(cluster, is_due).await.err();
+        let failure = self.test(cluster, restricted_ports, is_due).await.err();
         if let Some(error) = &failure {
             self.tally = Tally::default();
             self.problems.clear();
@@ -103,29 +106,30 @@ impl TrafficProbe {
     async fn test(
         &mut self,
         cluster: Option<ClusterProbes<'_>>,
+        restricted_ports: &BTreeSet<u16>,
         is_due: bool,
     ) -> Result<(), HostNetworkError> {
         let interfaces = interfaces::read()?;
-        let mut plan = cluster.map(|cluster| cluster.plan(&interfaces)).unwrap_or_default();
-        for (bridge, source) in self.bridges.find(&interfaces).await {
-            plan.add_bridge(&bridge, source);
+        let uplink = uplink::read(&interfaces);
+        let mut plan = match cluster {
+            Some(cluster) => cluster.plan(&interfaces, uplink, restricted_ports),
+            None => ProbePlan::without_cluster_network(uplink),
+        };
+        self.guest_interfaces.update(&interfaces).await;
+        for (bridge, source) in self.guest_interfaces.filtered_bridges(&interfaces) {
+            plan.add_bridge(bridge, source);
         }
+        let routable = self.guest_interfaces.routable(&interfaces, plan.uplink.as_ref());
+        self.load_table(&plan, !routable.is_empty()).await?;
+        add_routed(&mut plan, &routable, restricted_ports).await?;
         let mut namespaces = self.namespaces(&plan, &interfaces).await;
         if let Some(guest) = cluster.and_then(|cluster| cluster.forwarding.sender()) {
             namespaces.insert(Origin::Guest, guest);
         }
         plan.probes.retain(|probe| namespaces.contains_key(&probe.traffic.origin()));
         self.tally.retain(&plan.probes);
-        if plan.probes.is_empty() {
-            if self.table.take().is_some() {
-                run("nft -f -", &probes::removal()).await?;
-            }
-        } else {
-            self.table
-                .get_or_insert_default()
-                .apply(&format!("ip {}", probes::TABLE), probes::table())
-                .await?;
-            let due = if is_due { plan.probes.clone() } else { self.tally.doubtful() };
+        let due = if is_due { plan.probes.clone() } else { self.tally.doubtful() };
+        if !due.is_empty() {
             self.send(&plan, due, &namespaces).await?;
         }
         self.problems = explain(&plan, &self.tally.blocked()).await;
@@ -133,6 +137,21 @@ impl TrafficProbe {
             self.problems.extend(diverted_replies(&plan, self.reply_interface).await);
         }
         Ok(())
+    }
+
+    async fn load_table(&mut self, plan: &ProbePlan, notes_senders: bool) -> Result<(), HostNetworkError> {
+        if plan.probes.is_empty() && !notes_senders {
+            if self.table.take().is_some() {
+                run("nft -f -", &probes::removal()).await?;
+            }
+            return Ok(());
+        }
+        let uplink_index = match &plan.uplink {
+            Some(uplink) if notes_senders => interfaces::index(&uplink.interface),
+            _ => None,
+        };
+        let table = self.table.get_or_insert_default();
+        table.apply(&format!("ip {}", probes::TABLE), probes::table(uplink_index)).await.map(drop)
     }
 
     async fn send(
@@ -190,13 +209,15 @@ impl TrafficProbe {
 }
 
 impl ClusterProbes<'_> {
-    fn plan(self, interfaces: &Interfaces) -> ProbePlan {
+    fn plan(
+        self,
+        interfaces: &Interfaces,
+        uplink: Option<Uplink>,
+        restricted_ports: &BTreeSet<u16>,
+    ) -> ProbePlan {
         let links = interfaces.iter().filter(|(_, interface)| interface.is_up).map(|(name, _)| name.clone());
-        let host = Surroundings {
-            uplink: uplink::read(interfaces),
-            links: links.collect(),
-            restricted_ports: self.restricted_ports.clone(),
-        };
+        let host =
+            Surroundings { uplink, links: links.collect(), restricted_ports: restricted_ports.clone() };
         ProbePlan::of_cluster_network(self.map, self.node, self.ports, &host)
     }
 }
@@ -220,17 +241,36 @@ impl Created {
     }
 }
 
+/// Tests the way out only for guests that have tried it. The others may have another router, or need none.
+async fn add_routed(
+    plan: &mut ProbePlan,
+    routable: &[String],
+    restricted_ports: &BTreeSet<u16>,
+) -> Result<(), HostNetworkError> {
+    if routable.is_empty() {
+        return Ok(());
+    }
+    let senders = sets::senders().await?;
+    for name in routable {
+        if let Some(addresses) = interfaces::index(name).and_then(|index| senders.get(&index)) {
+            plan.add_routed(name, addresses, restricted_ports);
+        }
+    }
+    Ok(())
+}
+
 fn stand_in(plan: &ProbePlan, origin: &Origin) -> Option<StandIn> {
     let interface = match origin {
         Origin::Guest => return None,
         Origin::Uplink => plan.uplink.as_ref()?.interface.as_str(),
         Origin::Tunnel => TUNNEL_LINK,
-        Origin::Bridge(name) => name,
+        Origin::Bridge(name) | Origin::Routed(name) => name,
     };
     let interface_index = interfaces::index(interface)?;
     let link = match origin {
         Origin::Uplink => "bx-probe2".to_owned(),
         Origin::Tunnel => "bx-probe3".to_owned(),
+        Origin::Routed(_) => format!("bx-prober{interface_index:x}"),
         _ => format!("bx-probeb{interface_index:x}"),
     };
     Some(StandIn {

@@ -5,6 +5,7 @@
 mod dns;
 mod firewall;
 mod ports;
+mod taps;
 pub(super) mod traffic;
 
 use anyhow::ensure;
@@ -72,7 +73,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     home.shell("blixard vm delete --yes shell web steady pair")?;
     home.await_success("! ip rule | grep 10.213")?;
-    firewall::filtered_bridge_is_a_problem(home)
+    taps::filtered_bridge_is_a_problem(home)?;
+    taps::blocked_way_out_is_a_problem(home)
 }
 
 /// Returns the output of `deploy`.

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::spec::Protocol;
 
-use super::{Origin, Probe, Traffic};
+use super::{DUMMY_ADDRESS, Origin, Probe, Traffic};
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::network::rules::list;
 
 const PORTS_SHOWN: usize = 5;
+/// The hint must fit into a host's report. Once these are accepted, the problem names the next ones.
+const INTERFACES_SHOWN: usize = 8;
 const ON_PURPOSE: &str =
     "; if you limit a port on purpose, list it in the setting `network.restricted_ports`";
 
@@ -42,7 +44,37 @@ pub fn explain(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Vec<String
              run `for way in -i -o; do iptables -I DOCKER-USER $way {name} -j ACCEPT; done` after each of its starts"
         )
     }));
+    problems.extend(routed(blocked, uplink.inward));
     problems
+}
+
+fn routed(blocked: &BTreeSet<Probe>, uplink: &str) -> Option<String> {
+    let mut interfaces = BTreeSet::new();
+    let mut requests = Vec::new();
+    for probe in blocked {
+        if let Traffic::Routed(name) | Traffic::RoutedReply(name) = &probe.traffic {
+            interfaces.insert(name.as_str());
+        }
+        if matches!(probe.traffic, Traffic::Routed(_)) {
+            requests.push(probe);
+        }
+    }
+    if interfaces.is_empty() {
+        return None;
+    }
+    let shown: Vec<_> = interfaces.iter().copied().take(INTERFACES_SHOWN).collect();
+    let names = with_rest(list(&shown), interfaces.len() - shown.len());
+    let dropped = if requests.is_empty() {
+        format!("replies from {uplink} to the VMs on {names}")
+    } else {
+        format!("connections from the VMs on {names} to {uplink} ({})", ports(&requests))
+    };
+    Some(format!(
+        "the firewall does not forward {dropped}: accept the packets from and to those interfaces; beside Docker, run `for \
+         link in {}; do for way in -i -o; do iptables -I DOCKER-USER $way $link -j ACCEPT; done; done` after each of its \
+         starts; to isolate the VMs on purpose, accept only their packets from and to {DUMMY_ADDRESS}",
+        shown.join(" ")
+    ))
 }
 
 /// The problem of a host whose own replies leave through the uplink, while those of its published ports do not.
@@ -110,7 +142,7 @@ fn ingress(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Option<String>
         Origin::Guest => format!("{LINK_PREFIX}*"),
         Origin::Uplink => uplink.inward.to_owned(),
         Origin::Tunnel => TUNNEL_LINK.to_owned(),
-        Origin::Bridge(name) => name,
+        Origin::Bridge(name) | Origin::Routed(name) => name,
     };
     Some(format!(
         "the firewall drops requests to the ingress ({}) from {}: open those ports{ON_PURPOSE}",
@@ -122,8 +154,9 @@ fn ingress(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Option<String>
 fn ports(probes: &[&Probe]) -> String {
     let ports: BTreeSet<_> = probes.iter().map(|probe| (probe.port, probe.protocol)).collect();
     let shown = list(ports.iter().take(PORTS_SHOWN).map(|(port, protocol)| format!("{port}/{protocol}")));
-    match ports.len().saturating_sub(PORTS_SHOWN) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    with_rest(shown, ports.len().saturating_sub(PORTS_SHOWN))
+}
+
+fn with_rest(shown: String, rest: usize) -> String {
+    if rest == 0 { shown } else { format!("{shown} and {rest} more") }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::model::{PortConflict, ProxyReport};
+use crate::model::{PROXY_PORTS, PortConflict, ProxyReport};
 use crate::network::map::{OutboundLimit, Published};
 use crate::network::plan::{example, example_with_replicas};
 use crate::network::sites::MapSite;
@@ -175,4 +175,40 @@ fn third_miss_in_a_row_counts_and_one_arrival_ends_it() {
     assert!(tally.blocked().contains(&probe) && tally.doubtful().is_empty());
     tally.retain(&BTreeSet::new());
     assert!(tally.blocked().is_empty());
+}
+
+fn routed_plan(names: impl IntoIterator<Item = String>, restricted_ports: &BTreeSet<u16>) -> ProbePlan {
+    let mut uplink = host(&example()).uplink.unwrap();
+    uplink.router = None;
+    let mut plan = ProbePlan::without_cluster_network(Some(uplink));
+    let senders = (2..9).map(|last| Ipv4Addr::new(198, 51, 100, last)).collect();
+    for name in names {
+        plan.add_routed(&name, &senders, restricted_ports);
+    }
+    plan
+}
+
+#[test]
+fn three_guests_stand_for_a_routed_interface() {
+    insta::assert_snapshot!(describe(&routed_plan(["br0".to_owned()], &[123].into())), @r#"
+    Routed("br0"): tcp 198.51.100.2:61000 > 192.0.0.8:443, TTL 2
+    Routed("br0"): tcp 198.51.100.2:61000 > 192.175.48.6:443, TTL 2
+    Routed("br0"): tcp 198.51.100.3:61000 > 192.0.0.8:443, TTL 2
+    Routed("br0"): tcp 198.51.100.3:61000 > 192.175.48.6:443, TTL 2
+    Routed("br0"): tcp 198.51.100.4:61000 > 192.0.0.8:443, TTL 2
+    Routed("br0"): tcp 198.51.100.4:61000 > 192.175.48.6:443, TTL 2
+    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:9, TTL 2, reply to 198.51.100.2:9 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:10, TTL 2, reply to 198.51.100.3:10 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:11, TTL 2, reply to 198.51.100.4:11 > 192.0.0.8:61000
+    "#);
+    assert!(table(None).contains("udp dport 9-11 goto note_leaving"));
+    assert!(routed_plan(["br0".to_owned()], &[123, 443].into()).probes.is_empty());
+}
+
+#[test]
+fn routed_interfaces_are_one_problem() {
+    let mut blocked = routed_plan((0..10).map(|number| format!("vm{number}")), &BTreeSet::new()).probes;
+    insta::assert_snapshot!(explain(&blocked, NAMES).join("\n"), @"the firewall does not forward connections from the VMs on vm0, vm1, vm2, vm3, vm4, vm5, vm6, vm7 and 2 more to eno1 (123/udp, 443/tcp): accept the packets from and to those interfaces; beside Docker, run `for link in vm0 vm1 vm2 vm3 vm4 vm5 vm6 vm7; do for way in -i -o; do iptables -I DOCKER-USER $way $link -j ACCEPT; done; done` after each of its starts; to isolate the VMs on purpose, accept only their packets from and to 192.0.0.8");
+    blocked.retain(|probe| probe.traffic == Traffic::RoutedReply("vm9".to_owned()));
+    assert!(explain(&blocked, NAMES)[0].contains("forward replies from eno1 to the VMs on vm9: accept"));
 }

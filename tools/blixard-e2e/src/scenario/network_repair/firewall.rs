@@ -4,7 +4,6 @@ use anyhow::ensure;
 
 use super::{Nodes, deploy, fetch};
 use crate::host::Host;
-use crate::runners::{self, Runner};
 
 /// The rule names the guests' links and has no policy, so only a packet shows what it does.
 pub(super) fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> {
@@ -28,7 +27,7 @@ pub(super) fn dropping_firewall_is_a_problem(home: &Host) -> anyhow::Result<()> 
 }
 
 /// Replaces the rules of the other program's chain for forwarding.
-fn load(host: &Host, rules: &str) -> anyhow::Result<()> {
+pub(super) fn load(host: &Host, rules: &str) -> anyhow::Result<()> {
     host.shell(&format!(
         "nft 'table ip other; delete table ip other; \
          table ip other {{ chain c {{ type filter hook forward priority 5; {rules}; }}; }}'"
@@ -36,7 +35,7 @@ fn load(host: &Host, rules: &str) -> anyhow::Result<()> {
     .map(drop)
 }
 
-fn await_problem(host: &Host, text: &str) -> anyhow::Result<()> {
+pub(super) fn await_problem(host: &Host, text: &str) -> anyhow::Result<()> {
     host.await_success(&format!(
         "report=$(blixard network check || true); echo \"$report\"; grep -F '{text}' <<<\"$report\""
     ))
@@ -76,6 +75,8 @@ pub(super) fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result
 
     narrow_rules_are_problems(home)?;
     one_address_is_enough(nodes)?;
+    router_gets_probes_only_after_a_miss(nodes)?;
+    labelled_address_is_probed(home)?;
     diverted_guests_name_their_interface(home)?;
     restricted_port_is_no_problem(home)?;
     home.shell("nft delete table ip other; ip route delete default").map(drop)
@@ -115,6 +116,28 @@ fn one_address_is_enough(Nodes { home, server, .. }: Nodes<'_>) -> anyhow::Resul
     Ok(())
 }
 
+/// Otherwise the probes would use up the router's share of a rate limit.
+fn router_gets_probes_only_after_a_miss(Nodes { home, server, .. }: Nodes<'_>) -> anyhow::Result<()> {
+    let count = |source: &str| format!("iifname host0 ip saddr {source} ip ttl < 4 counter");
+    load(home, &format!("{}; {}", count("192.0.0.8"), count(server.address())))?;
+    home.shell("blixard network check")?;
+    let counters = home.shell("nft list table ip other | grep -o 'packets [0-9]*'")?;
+    let is_zero: Vec<_> = counters.lines().map(|line| line == "packets 0").collect();
+    ensure!(is_zero == [false, true], "{counters}");
+    Ok(())
+}
+
+/// The kernel lists such an address under its label, and not under its interface.
+fn labelled_address_is_probed(home: &Host) -> anyhow::Result<()> {
+    home.shell(
+        "ip link add up0 up type veth peer name up1; ip link set up1 up; \
+         ip address add 198.51.100.2/24 dev up0 label up0:a; ip route prepend default via 198.51.100.1",
+    )?;
+    load(home, "iifname up0 tcp dport 80 drop")?;
+    await_problem(home, "requests from up0 to published ports (8080/tcp)")?;
+    home.shell("ip link delete up0").map(drop)
+}
+
 fn diverted_guests_name_their_interface(home: &Host) -> anyhow::Result<()> {
     home.shell(
         "ip link add exit0 up type veth peer name exit1; ip link set exit1 up; \
@@ -138,26 +161,4 @@ fn restricted_port_is_no_problem(home: &Host) -> anyhow::Result<()> {
     await_problem(home, "(5300/udp, 8080/tcp)")?;
     home.shell("printf '[network]\\nrestricted_ports = [5300]\\n' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
     await_problem(home, "published ports (8080/tcp): accept")
-}
-
-/// Docker's policy also applies to a bridge, which needs no cluster network.
-pub(super) fn filtered_bridge_is_a_problem(home: &Host) -> anyhow::Result<()> {
-    home.shell("ip link add lan7 up type bridge nf_call_iptables 1")?;
-    let spec = format!(
-        r#"interfaces = [ {{ kind = "tap"; id = "vm-lan7"; mac = "02:00:00:00:00:01"; bridge = "lan7"; }} ];
-        placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{}" ]; }} ];"#,
-        home.name()
-    );
-    let flake = runners::write(home, &[Runner::sleeper("bridged").with_spec(&spec)])?;
-    home.shell(&format!("blixard deploy {flake}"))?;
-    home.await_success("ip link show master lan7 | grep bx-probe")?;
-    home.shell("ip link show lan7 | grep \"$(cat /sys/class/net/vm-lan7/address)\"; blixard network check")?;
-    home.shell("ip link set vm-lan7 mtu 9000; ip link show lan7 | grep 'mtu 9000'")?;
-    load(home, "policy drop")?;
-    await_problem(home, "between the ports of the bridge lan7")?;
-    home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*lan7'")?;
-    home.shell("nft add rule ip other c iifname lan7 oifname lan7 accept")?;
-    home.await_success("blixard network check")?;
-    home.shell("blixard vm delete --yes bridged")?;
-    home.await_success("! ip link | grep bx-probe && ! nft list tables | grep blixard").map(drop)
 }
