@@ -193,16 +193,27 @@ lib.mapAttrs (_: plain) {
   "blixard-fence.service" = unit (units { }).blixard-fence;
   "docker-rules.json" =
     let
-      machine = (node { }).extendModules {
-        modules = [
-          {
-            virtualisation.docker.enable = true;
-            services.blixard.settings.host.bridge = "br0";
-          }
-        ];
+      rules =
+        services:
+        ((node { }).extendModules {
+          modules = [
+            {
+              inherit services;
+              virtualisation.docker.enable = true;
+            }
+          ];
+        }).config.systemd.services.blixard-docker-rules;
+      withNat = rules {
+        blixard.bridge = {
+          enable = true;
+          addresses = [ "10.0.0.1/24" ];
+        };
       };
     in
-    text { inherit (machine.config.systemd.services.blixard-docker-rules) wantedBy partOf after script; };
+    text {
+      inherit (rules { blixard.settings.host.bridge = "br0"; }) wantedBy partOf after script;
+      scriptWithNat = withNat.script;
+    };
   "network.json" = text (network joined);
   "network-alone.json" = text (network {
     bridge = {

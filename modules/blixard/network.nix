@@ -7,7 +7,7 @@
 }:
 let
   cfg = config.services.blixard;
-  inherit (config.networking) nftables;
+  inherit (config.networking) nat nftables;
 
   # One veth per VM, and the tunnel to the other hosts.
   links = [
@@ -19,7 +19,18 @@ let
   tunnelPort = lib.defaultTo 7441 cfg.settings.network.port;
   # With `br_netfilter`, which Docker may load, a bridge's packets pass the rules for forwarding.
   bridge = cfg.settings.host.bridge or null;
-  onBridge = lib.optionalString (bridge != null) " ${lib.escapeShellArg "-i ${bridge} -o ${bridge}"}";
+  # A bridge that the host masquerades for also needs its way out. Any other may have a LAN, which Docker must still filter.
+  bridgeMatches =
+    if bridge == null then
+      [ ]
+    else if nat.enable && lib.elem bridge nat.internalInterfaces then
+      [
+        "-i ${bridge}"
+        "-o ${bridge} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"
+      ]
+    else
+      [ "-i ${bridge} -o ${bridge}" ];
+  onBridge = lib.concatMapStrings (match: " ${lib.escapeShellArg match}") bridgeMatches;
 
   programs = [
     pkgs.nftables

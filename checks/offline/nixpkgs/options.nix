@@ -52,6 +52,8 @@ in
 
     networking = {
       hostName = withDefault types.str "nixos";
+      nat.enable = flag false;
+      nat.internalInterfaces = withDefault (types.listOf types.str) [ ];
       networkmanager.enable = flag false;
       nftables.enable = flag false;
       proxy.envVars = freeform;
