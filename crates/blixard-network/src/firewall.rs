@@ -28,8 +28,8 @@ impl Firewall {
         let options = if table.ends_with(probes::TABLE) { "--terse " } else { "" };
         let list = &format!("nft {options}list table {table}");
         let before = generation().await?;
-        let is_intact = self.intact_at == Some(before)
-            || self.listing.is_some() && self.listing == run(list, "").await.ok();
+        let is_intact =
+            self.intact_at == Some(before) || self.listing.is_some() && self.listing == listing(list).await;
         if is_intact && self.script == script {
             self.intact_at = Some(before);
             return Ok(false);
@@ -39,12 +39,24 @@ impl Firewall {
         }
         *self = Self::default();
         run("nft -f -", &script).await?;
-        let (listing, after) = (run(list, "").await.ok(), generation().await?);
+        let listing = listing(list).await;
+        let after = generation().await?;
         if after == before.wrapping_add(1) {
             *self = Self { script, listing, intact_at: Some(after) };
         }
         Ok(!is_intact)
     }
+}
+
+async fn listing(command: &str) -> Option<String> {
+    run(command, "").await.ok().map(|listing| without_counts(&listing))
+}
+
+/// Newer versions of `nft` print the number of a set's elements in a comment, even with `--terse`.
+fn without_counts(listing: &str) -> String {
+    let lines =
+        listing.lines().map(|line| line.split_once("# count ").map_or(line, |(start, _)| start).trim_end());
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The kernel counts the transactions of all tables.
@@ -64,4 +76,15 @@ async fn generation() -> Result<u32, HostNetworkError> {
             .ok_or_else(|| std::io::Error::other("the reply has no generation"))
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn noted_probes_are_no_change_of_the_table() {
+        let listing = |comment| without_counts(&format!("set passed {{\n\tsize 65535{comment}\n}}\n"));
+        assert_eq!(listing("\t# count 7"), listing(""));
+    }
 }
