@@ -18,7 +18,7 @@ use crate::fencing::assignment::mac_text;
 use crate::host::paths::HostLayout;
 use crate::network::ipv6;
 use crate::network::plan::link_name;
-use crate::ports::taps::add_tap_arguments;
+use crate::ports::taps::{add_tap_arguments, bridge_port_arguments};
 use crate::ports::units::GuestNamespace;
 
 /// The host's end of every link has this address, so that a guest's neighbour table stays valid when it moves live.
@@ -172,16 +172,15 @@ fn further_links(namespace: &str, spec: &Spec, layout: &HostLayout) -> Result<Ve
             setup.extend(on_lan(namespace, [id, &outer], mac, &macvtap.link, macvtap.mode));
         } else {
             // The host's end has the tap's name, so that the host's own network configuration finds it.
-            let master = bridge
-                .as_ref()
-                .or(layout.bridge.as_ref())
-                .map(|name| format!(" master {name}"))
-                .unwrap_or_default();
+            let bridge = bridge.as_ref().or(layout.bridge.as_ref());
+            let mut up = vec!["ip", "link", "set", "dev", id];
+            up.extend(bridge.into_iter().flat_map(|name| bridge_port_arguments(name)));
+            up.push("up");
             setup.extend([
                 words(&format!("ip link add name {id} type veth peer name {outer} netns {namespace}")),
                 join_links(namespace, [id, &outer], &format!("fwd to {outer};")),
                 words(&format!("ip -n {namespace} link set {outer} addrgenmode none up")),
-                words(&format!("ip link set dev {id}{master} up")),
+                up.into_iter().map(str::to_owned).collect(),
             ]);
         }
         links.push(setup);

@@ -39,6 +39,15 @@ pub fn add_tap_arguments(name: &str, account: Option<&Account>, multi_queue: boo
     add
 }
 
+/// The arguments of `ip link set` that add the host's end of a guest's interface to a bridge.
+///
+/// A bridge without a MAC address of its own takes the lowest of its ports. Every guest's port has the same high one, so
+/// that starting or stopping a guest does not outdate its neighbours' ARP caches.
+#[must_use]
+pub const fn bridge_port_arguments(bridge: &str) -> [&str; 4] {
+    ["address", "fe:ff:ff:ff:ff:fd", "master", bridge]
+}
+
 /// Why a network interface could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {

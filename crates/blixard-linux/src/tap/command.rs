@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use blixard_core::ports::taps::{NetworkError, Tap, add_tap_arguments};
+use blixard_core::ports::taps::{NetworkError, Tap, add_tap_arguments, bridge_port_arguments};
 use blixard_types::spec::Macvtap;
 use blixard_types::{STORE_DIR, VmId};
 
@@ -46,7 +46,7 @@ impl Ip {
             .map_err(refused("name"))?;
         let mut up = vec!["link", "set", "dev", tap.id.as_str()];
         if let Some(bridge) = &tap.bridge {
-            up.extend(["master", bridge]);
+            up.extend(bridge_port_arguments(bridge));
         }
         if tap.macvtap.is_some() {
             give_device(tap).map_err(Failure::Other).map_err(refused("hand over"))?;
