@@ -22,6 +22,18 @@ pub(crate) struct Interface {
     pub(crate) subnets: BTreeSet<Ipv4Net>,
 }
 
+impl Interface {
+    /// The subnets that have room for other machines.
+    pub(crate) fn shared_subnets(&self) -> impl Iterator<Item = &Ipv4Net> {
+        self.subnets.iter().filter(|subnet| subnet.prefix_len() < 31)
+    }
+
+    /// Whether a machine behind the interface may have this address. Without a subnet, any may be routed there.
+    pub(crate) fn expects(&self, address: Ipv4Addr) -> bool {
+        self.shared_subnets().next().is_none() || self.subnets.iter().any(|subnet| subnet.contains(&address))
+    }
+}
+
 /// The interfaces by name.
 pub(crate) type Interfaces = BTreeMap<String, Interface>;
 

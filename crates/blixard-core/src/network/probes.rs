@@ -38,6 +38,8 @@ pub const PUBLISHED_PORTS_MAX: usize = 100;
 const OUTBOUND_PORTS: [(Protocol, u16); 2] = [(Protocol::Tcp, 443), (Protocol::Udp, 123)];
 /// How many addresses stand for the guests behind one routed interface.
 const ROUTED_SOURCES_MAX: u16 = 3;
+/// Each reply to such an address needs its own flow.
+const ROUTED_REPLY_PORTS: RangeInclusive<u16> = PROBE_PORT..=PROBE_PORT + 2 * ROUTED_SOURCES_MAX - 1;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
 /// Where a probe enters the host.
@@ -297,34 +299,42 @@ impl ProbePlan {
         let mut packets = Vec::new();
         for source in self.sources(&probe.traffic.origin()) {
             let source = SocketAddrV4::new(source, source_port);
-            for end in self.other_ends(probe) {
-                packets.extend(self.packet(probe, source, end));
+            match &probe.traffic {
+                Traffic::RoutedReply(name) => packets.extend(self.routed_replies(name, source)),
+                _ => packets
+                    .extend(probe.far_ends().into_iter().filter_map(|far| self.packet(probe, source, far))),
             }
         }
         packets
     }
 
-    /// The clients that a reply returns to, or the servers on the Internet that a request goes to.
-    fn other_ends(&self, probe: &Probe) -> Vec<SocketAddrV4> {
-        // Each client needs another port, because one translated address replaces those of all.
-        let clients = |addresses: &[Ipv4Addr]| {
-            addresses
-                .iter()
-                .zip(probe.port..)
-                .map(|(address, port)| SocketAddrV4::new(*address, port))
-                .collect()
-        };
-        match &probe.traffic {
-            Traffic::PublishedReply(_) => clients(&FAR_ADDRESSES),
-            Traffic::RoutedReply(name) => clients(&self.sources(&Origin::Routed(name.clone()))),
-            Traffic::Outbound | Traffic::Routed(_) => {
-                FAR_ADDRESSES.map(|address| SocketAddrV4::new(address, probe.port)).into()
+    /// Each guest gets a plain reply and a masqueraded one. A host without NAT forwards only the first, and a filter of
+    /// private addresses on the uplink accepts only the second.
+    fn routed_replies(&self, name: &str, server: SocketAddrV4) -> Vec<Packet> {
+        let guests = self.routed.get(name).map(Vec::as_slice).unwrap_or_default();
+        let plain = guests.iter().map(|guest| (*guest, *guest));
+        let masqueraded = guests.iter().filter_map(|guest| Some((*guest, self.uplink.as_ref()?.address)));
+        let reply = |((guest, public_address), port)| {
+            let destination = SocketAddrV4::new(public_address, port);
+            let request = Flow {
+                source: SocketAddrV4::new(guest, port),
+                destination: server,
+                translated_source: destination,
+                translated_destination: server,
+            };
+            Packet {
+                origin: Origin::Uplink,
+                protocol: Protocol::Udp,
+                source: server,
+                destination,
+                ttl: Place::Local.ttl(),
+                replies_to: Some(request),
             }
-            _ => vec![SocketAddrV4::new(DUMMY_ADDRESS, probe.port)],
-        }
+        };
+        plain.chain(masqueraded).zip(ROUTED_REPLY_PORTS).map(reply).collect()
     }
 
-    /// `far` is one of the probe's [other ends](Self::other_ends).
+    /// `far` is the machine on the Internet, and the port to which the packet goes.
     fn packet(&self, probe: &Probe, source: SocketAddrV4, far: SocketAddrV4) -> Option<Packet> {
         let port = if probe.traffic == Traffic::Dns { 53 } else { far.port() };
         let destination = SocketAddrV4::new(self.destination(&probe.traffic, *far.ip())?, port);
@@ -336,7 +346,6 @@ impl ProbePlan {
         };
         let replies_to = match probe.traffic {
             Traffic::OutboundReply => Some(request(probe_addresses(self.range?)[0], *source.ip())),
-            Traffic::RoutedReply(_) => Some(request(*far.ip(), *source.ip())),
             Traffic::PublishedReply(_) => Some(request(*far.ip(), self.uplink.as_ref()?.address)),
             _ => None,
         };
@@ -360,6 +369,24 @@ impl ProbePlan {
             Traffic::ToTunnel => self.tunnel?.peer,
             Traffic::Dns | Traffic::Ingress(_) => self.range?.gateway(),
         })
+    }
+}
+
+impl Probe {
+    /// What stands for the machines on the Internet, each with the port to which the packet goes.
+    fn far_ends(&self) -> Vec<SocketAddrV4> {
+        match self.traffic {
+            // Each client needs another port, because the tunnel's address replaces those of both.
+            Traffic::PublishedReply(_) => FAR_ADDRESSES
+                .into_iter()
+                .zip(self.port..)
+                .map(|(far, port)| SocketAddrV4::new(far, port))
+                .collect(),
+            Traffic::Outbound | Traffic::Routed(_) => {
+                FAR_ADDRESSES.map(|far| SocketAddrV4::new(far, self.port)).into()
+            }
+            _ => vec![SocketAddrV4::new(DUMMY_ADDRESS, self.port)],
+        }
     }
 }
 

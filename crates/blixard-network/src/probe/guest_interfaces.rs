@@ -45,8 +45,7 @@ impl GuestInterfaces {
                 continue;
             };
             if filters_all.starts_with(b"1") || filters_itself == "1" {
-                let mut subnets = interfaces.get(name).into_iter().flat_map(|bridge| &bridge.subnets);
-                let subnet = subnets.find(|subnet| subnet.prefix_len() < 31);
+                let subnet = interfaces.get(name).and_then(|bridge| bridge.shared_subnets().next());
                 bridges.push((name.as_str(), subnet.map_or(FALLBACK_SOURCE, ipnet::Ipv4Net::network)));
             }
         }

@@ -121,7 +121,7 @@ impl TrafficProbe {
         }
         let routable = self.guest_interfaces.routable(&interfaces, plan.uplink.as_ref());
         self.load_table(&plan, !routable.is_empty()).await?;
-        add_routed(&mut plan, &routable, restricted_ports).await?;
+        add_routed(&mut plan, &routable, &interfaces, restricted_ports).await?;
         let mut namespaces = self.namespaces(&plan, &interfaces).await;
         if let Some(guest) = cluster.and_then(|cluster| cluster.forwarding.sender()) {
             namespaces.insert(Origin::Guest, guest);
@@ -245,15 +245,19 @@ impl Created {
 async fn add_routed(
     plan: &mut ProbePlan,
     routable: &[String],
+    interfaces: &Interfaces,
     restricted_ports: &BTreeSet<u16>,
 ) -> Result<(), HostNetworkError> {
     if routable.is_empty() {
         return Ok(());
     }
-    let senders = sets::senders().await?;
+    let mut senders = sets::senders().await?;
     for name in routable {
-        if let Some(addresses) = interfaces::index(name).and_then(|index| senders.get(&index)) {
-            plan.add_routed(name, addresses, restricted_ports);
+        let mut addresses =
+            interfaces::index(name).and_then(|index| senders.remove(&index)).unwrap_or_default();
+        addresses.retain(|address| interfaces.get(name).is_some_and(|interface| interface.expects(*address)));
+        if !addresses.is_empty() {
+            plan.add_routed(name, &addresses, restricted_ports);
         }
     }
     Ok(())
@@ -287,17 +291,28 @@ async fn explain(plan: &ProbePlan, blocked: &BTreeSet<Probe>) -> Vec<String> {
         return Vec::new();
     }
     let inward = plan.uplink.as_ref().map_or("", |uplink| &uplink.interface);
-    if blocked.iter().any(|probe| probe.traffic.origin() == Origin::Uplink) && !interfaces::forwards(inward) {
-        return vec![format!(
-            "forwarding is off for {inward}, so its packets cannot reach VMs: run `sysctl -w \
-             net/ipv4/conf/{inward}/forwarding=1`, and correct the setting that turns it off"
-        )];
+    if let Some(problem) = blocked.iter().find_map(|probe| forwarding_off(probe.traffic.origin(), inward)) {
+        return vec![problem];
     }
     let outward = match plan.sources(&Origin::Guest).first() {
         Some(guest) => uplink::interface_for_guest(*guest).await,
         None => None,
     };
     probes::explain(blocked, UplinkNames { inward, outward: outward.as_deref().unwrap_or(inward) })
+}
+
+fn forwarding_off(origin: Origin, uplink: &str) -> Option<String> {
+    let (name, effect) = match origin {
+        Origin::Uplink => (uplink.to_owned(), "its packets cannot reach VMs"),
+        Origin::Routed(name) => (name, "its VMs cannot reach other machines"),
+        Origin::Guest | Origin::Tunnel | Origin::Bridge(_) => return None,
+    };
+    (!interfaces::forwards(&name)).then(|| {
+        format!(
+            "forwarding is off for {name}, so {effect}: run `sysctl -w net/ipv4/conf/{name}/forwarding=1`, and correct \
+             the setting that turns it off"
+        )
+    })
 }
 
 async fn diverted_replies(plan: &ProbePlan, reply_interface: Option<u32>) -> Option<String> {

@@ -40,15 +40,15 @@ pub fn explain(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Vec<String
         .collect();
     problems.extend(bridges.into_iter().map(|name| {
         format!(
-            "the firewall drops packets between the ports of the bridge {name}: accept those from and to {name}; beside Docker, \
-             run `for way in -i -o; do iptables -I DOCKER-USER $way {name} -j ACCEPT; done` after each of its starts"
+            "the firewall drops packets between the ports of the bridge {name}: accept those that enter and leave through \
+             {name}; beside Docker, run `iptables -I DOCKER-USER -i {name} -o {name} -j ACCEPT` after each of its starts"
         )
     }));
-    problems.extend(routed(blocked, uplink.inward));
+    problems.extend(routed(blocked));
     problems
 }
 
-fn routed(blocked: &BTreeSet<Probe>, uplink: &str) -> Option<String> {
+fn routed(blocked: &BTreeSet<Probe>) -> Option<String> {
     let mut interfaces = BTreeSet::new();
     let mut requests = Vec::new();
     for probe in blocked {
@@ -65,14 +65,16 @@ fn routed(blocked: &BTreeSet<Probe>, uplink: &str) -> Option<String> {
     let shown: Vec<_> = interfaces.iter().copied().take(INTERFACES_SHOWN).collect();
     let names = with_rest(list(&shown), interfaces.len() - shown.len());
     let dropped = if requests.is_empty() {
-        format!("replies from {uplink} to the VMs on {names}")
+        format!("replies to the VMs on {names}")
     } else {
-        format!("connections from the VMs on {names} to {uplink} ({})", ports(&requests))
+        format!("outbound connections of the VMs on {names} ({})", ports(&requests))
     };
+    let alternative = if requests.is_empty() { "" } else { ON_PURPOSE };
     Some(format!(
-        "the firewall does not forward {dropped}: accept the packets from and to those interfaces; beside Docker, run `for \
-         link in {}; do for way in -i -o; do iptables -I DOCKER-USER $way $link -j ACCEPT; done; done` after each of its \
-         starts; to isolate the VMs on purpose, accept only their packets from and to {DUMMY_ADDRESS}",
+        "the firewall does not forward {dropped}: accept the packets from those interfaces, and the replies; beside \
+         Docker, run `for link in {}; do iptables -I DOCKER-USER -i $link -j ACCEPT; iptables -I DOCKER-USER -o $link -m \
+         conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT; done` after each of its starts; to isolate the VMs on \
+         purpose, accept only their packets from and to {DUMMY_ADDRESS}{alternative}",
         shown.join(" ")
     ))
 }

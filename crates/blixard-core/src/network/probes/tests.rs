@@ -157,7 +157,7 @@ fn each_fix_is_one_problem() {
     the firewall does not forward requests from eno1 to published ports (8080/tcp), replies from published ports to vpn0, connections from VMs to vpn0 (123/udp, 443/tcp), replies from eno1 to VMs, TCP between VMs, packets from VMs to blixard-wg, and packets from blixard-wg to VMs: accept the packets from and to the interfaces bx* and blixard-wg, and remove any NAT or routing rule that diverts them; if you limit a port on purpose, list it in the setting `network.restricted_ports`
     the firewall drops requests to the ingress (80/tcp, 443/tcp) from blixard-wg, bx*, eno1: open those ports; if you limit a port on purpose, list it in the setting `network.restricted_ports`
     the firewall drops the VMs' DNS queries over TCP: accept TCP and UDP port 7453 from the interfaces bx*
-    the firewall drops packets between the ports of the bridge br0: accept those from and to br0; beside Docker, run `for way in -i -o; do iptables -I DOCKER-USER $way br0 -j ACCEPT; done` after each of its starts
+    the firewall drops packets between the ports of the bridge br0: accept those that enter and leave through br0; beside Docker, run `iptables -I DOCKER-USER -i br0 -o br0 -j ACCEPT` after each of its starts
     ");
     assert!(explain(&BTreeSet::new(), NAMES).is_empty());
 }
@@ -197,18 +197,21 @@ fn three_guests_stand_for_a_routed_interface() {
     Routed("br0"): tcp 198.51.100.3:61000 > 192.175.48.6:443, TTL 2
     Routed("br0"): tcp 198.51.100.4:61000 > 192.0.0.8:443, TTL 2
     Routed("br0"): tcp 198.51.100.4:61000 > 192.175.48.6:443, TTL 2
-    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:9, TTL 2, reply to 198.51.100.2:9 > 192.0.0.8:61000
-    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:10, TTL 2, reply to 198.51.100.3:10 > 192.0.0.8:61000
-    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:11, TTL 2, reply to 198.51.100.4:11 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 198.51.100.2:9, TTL 2, reply to 198.51.100.2:9 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 198.51.100.3:10, TTL 2, reply to 198.51.100.3:10 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 198.51.100.4:11, TTL 2, reply to 198.51.100.4:11 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:12, TTL 2, reply to 198.51.100.2:12 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:13, TTL 2, reply to 198.51.100.3:13 > 192.0.0.8:61000
+    Uplink: udp 192.0.0.8:61000 > 192.0.2.1:14, TTL 2, reply to 198.51.100.4:14 > 192.0.0.8:61000
     "#);
-    assert!(table(None).contains("udp dport 9-11 goto note_leaving"));
+    assert!(table(None).contains("udp dport 9-14 goto note_leaving"));
     assert!(routed_plan(["br0".to_owned()], &[123, 443].into()).probes.is_empty());
 }
 
 #[test]
 fn routed_interfaces_are_one_problem() {
     let mut blocked = routed_plan((0..10).map(|number| format!("vm{number}")), &BTreeSet::new()).probes;
-    insta::assert_snapshot!(explain(&blocked, NAMES).join("\n"), @"the firewall does not forward connections from the VMs on vm0, vm1, vm2, vm3, vm4, vm5, vm6, vm7 and 2 more to eno1 (123/udp, 443/tcp): accept the packets from and to those interfaces; beside Docker, run `for link in vm0 vm1 vm2 vm3 vm4 vm5 vm6 vm7; do for way in -i -o; do iptables -I DOCKER-USER $way $link -j ACCEPT; done; done` after each of its starts; to isolate the VMs on purpose, accept only their packets from and to 192.0.0.8");
+    insta::assert_snapshot!(explain(&blocked, NAMES).join("\n"), @"the firewall does not forward outbound connections of the VMs on vm0, vm1, vm2, vm3, vm4, vm5, vm6, vm7 and 2 more (123/udp, 443/tcp): accept the packets from those interfaces, and the replies; beside Docker, run `for link in vm0 vm1 vm2 vm3 vm4 vm5 vm6 vm7; do iptables -I DOCKER-USER -i $link -j ACCEPT; iptables -I DOCKER-USER -o $link -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT; done` after each of its starts; to isolate the VMs on purpose, accept only their packets from and to 192.0.0.8; if you limit a port on purpose, list it in the setting `network.restricted_ports`");
     blocked.retain(|probe| probe.traffic == Traffic::RoutedReply("vm9".to_owned()));
-    assert!(explain(&blocked, NAMES)[0].contains("forward replies from eno1 to the VMs on vm9: accept"));
+    assert!(explain(&blocked, NAMES)[0].contains("forward replies to the VMs on vm9: accept"));
 }
