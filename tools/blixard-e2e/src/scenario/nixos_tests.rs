@@ -117,8 +117,21 @@ fn run_real(context: &mut Context, test: &Test) -> anyhow::Result<()> {
     let machines: Vec<String> = test.machines.iter().map(|machine| format!("{set}.{machine}")).collect();
     let machines: Vec<&str> = machines.iter().map(String::as_str).collect();
     let hosts = context.nixos_cluster(&systems, &machines)?.hosts();
+    if test.name == "data" {
+        hosts.iter().try_for_each(move_state_to_tmpfs)?;
+    }
     drive(hosts, test).with_context(|| format!("checks/nixos/{}/test.py", test.name))?;
     context.end_clusters()
+}
+
+/// A test host's root is an overlay, on which the daemon cannot notice a replaced image.
+fn move_state_to_tmpfs(host: &Host) -> anyhow::Result<()> {
+    host.await_success("systemctl is-active blixardd")?;
+    host.shell(
+        "systemctl stop blixardd; cp -a /var/lib/blixard /root/state; mount -t tmpfs tmpfs /var/lib/blixard; \
+         cp -aT /root/state /var/lib/blixard; systemctl start blixardd",
+    )
+    .map(drop)
 }
 
 fn selected(is_real: bool) -> anyhow::Result<Vec<&'static Test>> {
