@@ -146,7 +146,10 @@ impl Agent {
                 }
                 let now = self.host.clock.boot();
                 for (vm, slot) in &mut self.slots {
-                    slot.memory.observe(self.units.get(vm), now);
+                    // The unit may be from before the action. A stopped one would count as started, and then as exited.
+                    if !self.observation.finished.contains(vm) {
+                        slot.memory.observe(self.units.get(vm), now);
+                    }
                 }
                 self.end_obsolete_checks();
                 self.connect_guests();
@@ -186,7 +189,14 @@ impl Agent {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use blixard_core::ports::units::UnitState;
+    use blixard_types::{Epoch, GenerationNumber};
+
     use super::*;
+    use crate::execute::Outcome;
+    use crate::fixture::idle_host;
 
     fn vm(name: &str) -> VmId {
         name.parse().unwrap()
@@ -220,6 +230,29 @@ mod tests {
         assert_eq!(observation.begin(), Some(Scope::Of([vm("a")].into())));
         observation.note(UnitChange::Unit(vm("a")));
         assert_eq!(observation.begin(), Some(Scope::Of([vm("a")].into())), "later changes count again");
+    }
+
+    #[tokio::test]
+    async fn query_of_another_vm_does_not_revive_a_stopped_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut agent = Agent::new(idle_host(dir.path()), Arc::default());
+        let observed = |scope, units| Some(Observed { scope, units: Ok((units, BTreeMap::new())) });
+        let unit = ObservedUnit {
+            vm: vm("a"),
+            epoch: Some(Epoch(1)),
+            generation: Some(GenerationNumber(1)),
+            state: UnitState::Active,
+            last_exit: None,
+            restarts: 0,
+            main_pid: Some(100),
+            environment: BTreeMap::new(),
+        };
+        agent.on_observed(observed(Scope::All, vec![unit]));
+        assert!(agent.slot(&vm("a")).memory.running.is_some());
+
+        agent.on_outcomes(Ok((vm("a"), Outcome::Stopped)));
+        agent.on_observed(observed(Scope::Of([vm("b")].into()), Vec::new()));
+        assert_eq!(agent.slot(&vm("a")).memory.running, None);
     }
 
     #[test]
