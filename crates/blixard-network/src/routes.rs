@@ -67,7 +67,10 @@ pub(crate) async fn apply(
         links.extend(probes);
     }
     let (routes, rules) = (list(&format!("route show root {range}")).await?, list("rule show").await?);
-    let commands = rule_commands(&rules, range) + &link_commands(&links, &interfaces::read()?, &routes);
+    let interfaces = interfaces::read()?;
+    let commands = rule_commands(&rules, range)
+        + &link_commands(&links, &interfaces, &routes)
+        + &mtu_commands(&links, &interfaces);
     if !commands.is_empty() {
         run("ip -force -batch -", &commands).await?;
     }
@@ -113,6 +116,18 @@ fn link_commands(links: &[LinkRoutes], interfaces: &interfaces::Interfaces, rout
                 "address replace {address}/32 dev {name}\nlink set {name} mtu {GUEST_MTU} up\n\
                  route replace {route} dev {name} src {address}\n{ipv6}"
             );
+        }
+    }
+    commands
+}
+
+/// No probe would notice a smaller MTU, because the kernel fragments the host's own packets.
+fn mtu_commands(links: &[LinkRoutes], interfaces: &interfaces::Interfaces) -> String {
+    let mut commands = String::new();
+    for LinkRoutes { name, .. } in links {
+        let is_up = interfaces.get(name).is_some_and(|found| found.is_up);
+        if is_up && interfaces::attribute(name, "mtu").is_some_and(|mtu| mtu.parse() != Ok(GUEST_MTU)) {
+            commands += &format!("link set {name} mtu {GUEST_MTU}\n");
         }
     }
     commands

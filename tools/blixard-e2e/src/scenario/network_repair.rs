@@ -162,6 +162,7 @@ fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {
         format!("{IN_GUEST} {}", fetch(&steady)),
         format!("{IN_GUEST} dig +short +tries=1 +timeout=2 @10.213.0.1 web | grep {web}"),
         format!("! {IN_GUEST} {}", fetch("10.213.0.1:8000")),
+        "ip link show blixard-wg | grep 'mtu 1420'".to_owned(),
     ];
     for damage in [
         "nft flush table ip blixard",
@@ -170,6 +171,7 @@ fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {
         "nft insert rule ip blixard guest_to_host accept; nft flush chain ip blixard published",
         "ip link set blixard-wg down; ip link set blixard-wg up",
         "ip link set blixard-wg down",
+        "ip link set blixard-wg mtu 1300",
         "systemctl restart blixard-wireguard",
         "wg set blixard-wg peer $(wg show blixard-wg peers) remove",
         &format!("link={link}; ip link set $link down; ip link set $link up"),
