@@ -17,7 +17,7 @@ use crate::terminal::{Terminal, has_colour, paint};
 pub(crate) enum OutputFormat {
     /// Aligned columns for people; may change between versions.
     Table,
-    /// A table with more columns, never truncated.
+    /// More columns, never truncated, and a line for each of many equal entries.
     Wide,
     /// JSON with stable keys; streams print one object per line.
     Json,

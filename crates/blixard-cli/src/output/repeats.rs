@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
 use blixard_model::alike::{self, Alike, LISTED_MAX};
+use blixard_types::VmId;
 use blixard_view::{count, one_line};
 
 use super::Out;
@@ -15,7 +16,11 @@ pub(crate) struct VmLine<'a> {
     pub(crate) text: String,
 }
 
-impl VmLine<'_> {
+impl<'a> VmLine<'a> {
+    pub(crate) fn about_first_vm(text: &'a str) -> Self {
+        Self { vm: vm_in(text), node: "", text: text.to_owned() }
+    }
+
     /// Console lines follow the first line, and differ between equal guests. So only replicas are taken to share a cause.
     fn key(&self) -> String {
         let names = [self.vm, self.node];
@@ -29,7 +34,7 @@ impl VmLine<'_> {
 
     /// For settings and sizes, whose every digit counts.
     fn exact_key(&self) -> String {
-        let text = self.text.replace(self.vm, "*");
+        let text = if self.vm.is_empty() { self.text.clone() } else { self.text.replace(self.vm, "*") };
         if self.node.is_empty() { text } else { text.replace(&format!(" on {}", self.node), " on *") }
     }
 }
@@ -48,6 +53,12 @@ pub(crate) fn write_condensed(out: &mut Out<'_>, lines: Vec<VmLine<'_>>) -> io::
     condense_equal(lines, out.wide).iter().try_for_each(|line| writeln!(out, "{line}"))
 }
 
+/// Like [`write_condensed`], below a heading.
+pub(crate) fn write_indented(out: &mut Out<'_>, lines: Vec<VmLine<'_>>) -> io::Result<()> {
+    let entries = condense_equal(lines, out.wide);
+    entries.iter().flat_map(|entry| entry.lines()).try_for_each(|line| writeln!(out, "  {line}"))
+}
+
 fn describe(group: Alike<VmLine<'_>>) -> String {
     match group.others_text(|line| line.vm) {
         Some(others) => format!("{}\n  {}", group.first.text, one_line(&others)),
@@ -61,6 +72,7 @@ pub(crate) struct Repeats {
     pub(crate) shows_all: bool,
     seen: BTreeMap<String, usize>,
     left_out: usize,
+    has_announced_omission: bool,
     /// The messages beyond the limit of their kind.
     held_back: Vec<String>,
     tenths_done: usize,
@@ -80,6 +92,15 @@ impl Repeats {
         let is_admitted = !self.condenses(vms) || self.count(line.key()) == 1;
         self.left_out += usize::from(!is_admitted);
         is_admitted
+    }
+
+    /// What to print for a stage, in a command that does not end with [`Self::take_notes`].
+    pub(crate) fn stage(&mut self, line: VmLine<'_>, vms: usize) -> Option<String> {
+        if self.admits_stage(&line, vms) {
+            return Some(line.text);
+        }
+        let is_first = !std::mem::replace(&mut self.has_announced_omission, true);
+        is_first.then(|| "leaving out lines like those above; `-o wide` prints all".to_owned())
     }
 
     /// Messages arrive before the number of VMs is known.
@@ -115,7 +136,7 @@ impl Repeats {
             alike::group_always(std::mem::take(&mut self.held_back), |text| alike::pattern(text, &[]));
         let mut notes = Vec::new();
         for kind in kinds {
-            let others = kind.others_text(|_| "").map(|others| format!("  {others}"));
+            let others = kind.others_text(|text| vm_in(text)).map(|others| format!("  {others}"));
             notes.extend([kind.first].into_iter().chain(others));
         }
         let left_out = std::mem::take(&mut self.left_out);
@@ -125,6 +146,12 @@ impl Repeats {
         }
         notes
     }
+}
+
+/// The VM that a message is about, or an empty name.
+fn vm_in(message: &str) -> &str {
+    let is_vm = |word: &&str| word.contains('/') && word.parse::<VmId>().is_ok();
+    message.split([' ', ':', ',']).find(is_vm).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -156,7 +183,10 @@ mod tests {
         let mut repeats = Repeats::default();
         let printed = (0..24).filter(|index| repeats.admits_message(&format!("a/web-{index}: deleting")));
         assert_eq!(printed.count(), 12);
-        assert_eq!(repeats.take_notes(), ["a/web-12: deleting", "  and 11 more like it"]);
+        assert_eq!(
+            repeats.take_notes(),
+            ["a/web-12: deleting", "  and 11 more like it: a/web-13, a/web-14, a/web-15, …"]
+        );
         assert!(repeats.take_notes().is_empty());
     }
 }

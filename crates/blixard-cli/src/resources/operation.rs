@@ -79,6 +79,8 @@ impl From<v1::Operation> for Operation {
 /// Shows the progress of operations: a bar on a terminal, and otherwise one line for each phase.
 #[derive(Debug, Default)]
 pub(crate) struct OperationProgress {
+    /// Whether a log gets no line for each phase.
+    pub(crate) hides_phases: bool,
     phase: Option<(u64, OperationPhase)>,
     reason: String,
 }
@@ -94,8 +96,8 @@ impl OperationProgress {
         }
         let (phase, head) =
             (operation.phase(), format!("{}: {} {}", operation.vm, operation.kind().label(), operation.id));
-        if self.phase.replace((operation.id, phase)) != Some((operation.id, phase)) && !reporter.is_terminal()
-        {
+        let is_new = self.phase.replace((operation.id, phase)) != Some((operation.id, phase));
+        if is_new && !self.hides_phases && !reporter.is_terminal() {
             reporter.line(format_args!("{head}: {}", phase.label()));
         }
         if operation.ended_at_ms.is_none() && !operation.reason.is_empty() && operation.reason != self.reason

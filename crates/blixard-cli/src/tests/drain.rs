@@ -113,3 +113,46 @@ async fn dry_run_shows_moves_and_changes_nothing() {
     --- exit 0
     "#);
 }
+
+fn replicas(node: &str, status: VmStatus) -> Vec<Vm> {
+    (0..14).map(|index| Vm { node: node.to_owned(), ..vm(&format!("shop/db-{index}"), status) }).collect()
+}
+
+fn many_pinned(frames: Vec<Vec<Vm>>) -> Daemon {
+    let mut script = pinned(frames);
+    let staying = |vm: Vm| StayingVm { vm: vm.vm, reason: "its volume is on a".to_owned() };
+    script.admitted.staying = replicas("a", VmStatus::Healthy).into_iter().map(staying).collect();
+    script.admitted.vms = 14;
+    let refusal = Some(Verdict::Refusal("its volume is on a".to_owned()));
+    let verdict = |node| NodeVerdict { node, name: format!("n{node}"), verdict: refusal.clone() };
+    script.explained.verdicts = (2..40).map(verdict).collect();
+    Daemon::start(script)
+}
+
+#[tokio::test]
+async fn equal_vms_and_nodes_share_a_line() {
+    let daemon = many_pinned(vec![replicas("a", VmStatus::Healthy)]);
+    insta::assert_snapshot!(daemon.polling("node drain a").await.out, @"
+    a: draining, 14 VMs
+      shop/db-0 stays: its volume is on a
+        and 13 more like it: shop/db-1, shop/db-2, shop/db-3, …
+    ");
+    insta::assert_snapshot!(daemon.blixard("node drain a --dry-run").await.out, @"
+    a: would be drained, 14 VMs
+      shop/db-0 would stay: n2: its volume is on a (and 37 more like it: n3, n4, n5, …)
+        and 13 more like it: shop/db-1, shop/db-2, shop/db-3, …
+    ");
+    assert!(daemon.blixard("node drain a --dry-run --json").await.out.contains("n39: its volume"));
+}
+
+#[tokio::test]
+async fn vms_that_a_deadline_stops_are_counted() {
+    let frames = [("a", VmStatus::Healthy), ("a", VmStatus::Stopping), ("", VmStatus::Pending)]
+        .map(|(node, status)| replicas(node, status));
+    let printed = many_pinned(frames.into()).polling("node drain a --deadline 1m").await.err;
+    assert!(printed.contains("shop/db-0: stopping on a\nleaving out lines like those above"), "{printed}");
+    assert!(
+        printed.ends_with("14 VMs left a, now pending: shop/db-0, shop/db-1, shop/db-10, …\n"),
+        "{printed}"
+    );
+}

@@ -83,7 +83,7 @@ async fn help_lists_commands_and_exit_codes() {
 
               Possible values:
               - table: Aligned columns for people; may change between versions
-              - wide:  A table with more columns, never truncated
+              - wide:  More columns, never truncated, and a line for each of many equal entries
               - json:  JSON with stable keys; streams print one object per line
 
               [default: table]
@@ -214,7 +214,7 @@ async fn commands_have_examples_in_help() {
 
               Possible values:
               - table: Aligned columns for people; may change between versions
-              - wide:  A table with more columns, never truncated
+              - wide:  More columns, never truncated, and a line for each of many equal entries
               - json:  JSON with stable keys; streams print one object per line
 
               [default: table]

@@ -14,6 +14,7 @@ use super::{next_command, record_json, write_record};
 use crate::args::{deployment_number, time};
 use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
+use crate::output::repeats::Repeats;
 use crate::output::{Format, json};
 use crate::rollout::record::{awaits_promotion, changes, status_line};
 use crate::rollout::wait::Deadline;
@@ -59,6 +60,7 @@ pub(super) async fn watch(session: &mut Session<'_>, mut record: DeploymentRecor
         Format::Json => json::write_line(session.out, &record_json(&record))?,
         Format::Table => write_record(session.out, &record)?,
     }
+    let mut repeats = Repeats::new(session.out.wide);
     while record.ended_at_ms.is_none() {
         session.out.flush()?;
         let next = next(session, &record, stale).await?;
@@ -66,7 +68,7 @@ pub(super) async fn watch(session: &mut Session<'_>, mut record: DeploymentRecor
             json::write_line(session.out, &record_json(&next))?;
         } else {
             let end = next.ended_at_ms.map(|_| status_line(&next));
-            for line in changes(&record, &next).into_iter().chain(end) {
+            for line in changes(&record, &next, &mut repeats).into_iter().chain(end) {
                 writeln!(session.out, "{line}")?;
             }
         }
@@ -81,8 +83,9 @@ pub(super) async fn wait(session: &mut Session<'_>, args: &WaitArgs) -> Result {
     let is_reached = |record: &DeploymentRecord| {
         record.ended_at_ms.is_some() || args.until_promotion && awaits_promotion(record)
     };
+    let mut repeats = Repeats::new(session.out.wide);
     while !is_reached(&record) {
-        for line in changes(&before, &record) {
+        for line in changes(&before, &record, &mut repeats) {
             session.reporter.line(line);
         }
         tokio::select! {

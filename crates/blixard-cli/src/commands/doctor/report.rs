@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::connect::Channel;
 use crate::machine::Platform;
 use crate::output::Out;
+use crate::output::repeats::{VmLine, write_indented};
 use crate::resources::problem::Problem;
 use crate::session::call;
 
@@ -58,7 +59,10 @@ impl BugReport {
             match lines.as_deref() {
                 None => out.field(title, "unknown")?,
                 Some([]) => out.field(title, "none")?,
-                Some(lines) => writeln!(out, "{title}:\n  {}", lines.join("\n  "))?,
+                Some(lines) => {
+                    writeln!(out, "{title}:")?;
+                    write_indented(out, lines.iter().map(|line| VmLine::about_first_vm(line)).collect())?;
+                }
             }
         }
         Ok(())

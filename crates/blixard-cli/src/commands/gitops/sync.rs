@@ -14,6 +14,7 @@ use crate::args::time::parse_duration;
 use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
+use crate::output::repeats::Repeats;
 use crate::rollout::record::{awaits_promotion, changes};
 use crate::rollout::wait::Deadline;
 use crate::session::{Session, call, millis, request_id, waiting_call};
@@ -59,6 +60,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         return session.print_line(&repository_json(&known), format_args!("{name}: a poll is requested"));
     }
     let (mut shown, mut noted) = (String::new(), 0);
+    let mut repeats = Repeats::new(session.out.wide);
     loop {
         let is_served = known.served_request >= request_number;
         let is_reached = match known.status() {
@@ -102,7 +104,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         if let Some(record) =
             next.record.as_ref().filter(|_| is_served && known.deployment == next.deployment)
         {
-            for line in changes(&known.record.unwrap_or_default(), record) {
+            for line in changes(&known.record.unwrap_or_default(), record, &mut repeats) {
                 session.reporter.line(line);
             }
         }

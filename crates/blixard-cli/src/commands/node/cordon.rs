@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::error::Result;
 use crate::output::Out;
+use crate::output::repeats::{VmLine, write_indented};
 use crate::session::{Session, call, request_id};
 
 pub(super) async fn run(session: &mut Session<'_>, node: String, admission: Admission) -> Result {
@@ -78,16 +79,17 @@ impl From<SetAdmissionResponse> for Eligibility {
 
 fn write_text(out: &mut Out<'_>, result: &Eligibility) -> io::Result<()> {
     writeln!(out, "{}: {}, {}", result.node, node_status(result.state, result.vms), count(result.vms, "VM"))?;
+    let mut lines = Vec::new();
     for StuckVm { vm, reason } in &result.sole_copies {
-        writeln!(
-            out,
-            "  {vm} cannot start while {} is off, which has its only closure: {}",
-            result.node,
+        let node = &result.node;
+        let text = format!(
+            "{vm} cannot start while {node} is off, which has its only closure: {}",
             one_line(reason)
-        )?;
+        );
+        lines.push(VmLine { vm, node: "", text });
     }
-    result
-        .staying
-        .iter()
-        .try_for_each(|stuck| writeln!(out, "  {} stays: {}", stuck.vm, one_line(&stuck.reason)))
+    for StuckVm { vm, reason } in &result.staying {
+        lines.push(VmLine { vm, node: "", text: format!("{vm} stays: {}", one_line(reason)) });
+    }
+    write_indented(out, lines)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use blixard_api::v1::node_verdict::Verdict;
 use blixard_api::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_model::alike;
 use blixard_view::{cell, count, duration};
 use clap::Args;
 use serde::Serialize;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use super::{NodeArg, cordon};
 use crate::args::time::parse_duration;
 use crate::error::{Failure, Result};
-use crate::output::repeats::{Repeats, VmLine, condense_equal};
+use crate::output::repeats::{Repeats, VmLine, condense_equal, write_indented};
 use crate::output::{Format, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::{node, spec};
@@ -139,12 +140,13 @@ pub(super) async fn drain(session: &mut Session<'_>, request: SetAdmissionReques
     let mut progress = DrainProgress {
         node: &name,
         has_deadline: deadline.is_some(),
-        lines: BTreeMap::new(),
+        seen: BTreeMap::new(),
         vms: usize::try_from(started.vms).unwrap_or(usize::MAX),
         repeats: Repeats::new(session.out.wide),
         blocked_polls: 0,
     };
     let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
+    progress.sum_up(session);
     let result = match end {
         End::Empty => {
             let result = cordon::submit(session, &request).await?;
@@ -172,13 +174,16 @@ async fn await_copies(
     let deadline = Instant::now() + WAIT;
     let mut shown = Vec::new();
     while result.copying && Instant::now() < deadline {
+        let mut lines = Vec::new();
         for copy in result.sole_copies.iter().filter(|copy| !shown.contains(*copy)) {
             let vm = &copy.vm;
             let node = &result.node;
             let reason = cell(&copy.reason);
-            session.reporter.line(format_args!(
-                "waiting for a copy of the closure of {vm}, which only {node} has: {reason}"
-            ));
+            let text = format!("waiting for a copy of the closure of {vm}, which only {node} has: {reason}");
+            lines.push(VmLine { vm, node: "", text });
+        }
+        for line in condense_equal(lines, session.out.wide) {
+            session.reporter.line(line);
         }
         shown.clone_from(&result.sole_copies);
         result = cordon::submit(session, &request).await?;
@@ -189,8 +194,8 @@ async fn await_copies(
 struct DrainProgress<'a> {
     node: &'a str,
     has_deadline: bool,
-    /// The last status line of each VM that was on the draining node.
-    lines: BTreeMap<String, String>,
+    /// The last state of each VM that was on the draining node.
+    seen: BTreeMap<String, Vm>,
     /// The number of VMs that were on the node at first.
     vms: usize,
     repeats: Repeats,
@@ -230,14 +235,31 @@ impl DrainProgress<'_> {
 
     /// Prints the status changes of a VM that is on the draining node, or was on it earlier in this drain.
     fn report(&mut self, session: &mut Session<'_>, vm: &Vm) {
-        if !vm.occupies(self.node) && !self.lines.contains_key(&vm.vm) {
+        if !vm.occupies(self.node) && !self.seen.contains_key(&vm.vm) {
             return;
         }
         let line = vm.progress();
-        let last = self.lines.insert(vm.vm.clone(), line.text.clone());
-        let is_new = last.map_or(vm.status == "stopping", |last| last != line.text);
-        if is_new && self.repeats.admits_stage(&line, self.vms) {
-            session.reporter.line(line.text);
+        let last = self.seen.insert(vm.vm.clone(), vm.clone());
+        let is_new = last.map_or(vm.status == "stopping", |last| last.progress().text != line.text);
+        if is_new && let Some(text) = self.repeats.stage(line, self.vms) {
+            session.reporter.line(text);
+        }
+    }
+
+    /// The progress of many VMs names only a few. A deadline may have stopped the others, so this says where all are.
+    fn sum_up(&self, session: &mut Session<'_>) {
+        if !self.repeats.condenses(self.vms) {
+            return;
+        }
+        let gone = self.seen.values().filter(|vm| !vm.occupies(self.node));
+        let groups = alike::group_always(gone.collect(), |vm| vm.status.to_owned());
+        for group in groups {
+            let vms: Vec<_> = [group.first].iter().chain(&group.others).map(|vm| vm.vm.as_str()).collect();
+            let (node, status) = (self.node, group.first.status);
+            let names = alike::abridge(&vms);
+            session
+                .reporter
+                .line(format_args!("{} left {node}, now {status}: {names}", count(vms.len(), "VM")));
         }
     }
 
@@ -267,11 +289,26 @@ async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove>
     // The scheduler lists eligible nodes first, by descending score, so the first eligible one is the best.
     for other in verdicts.into_iter().filter(|other| other.name != node) {
         match other.verdict {
-            Some(Verdict::Refusal(refusal)) => refusals.push(format!("{}: {refusal}", other.name)),
+            Some(Verdict::Refusal(refusal)) => refusals.push((other.name, refusal)),
             _ => return Ok(PlannedMove { vm: vm.vm.clone(), to: Some(other.name), reason: None }),
         }
     }
-    Ok(stays(if refusals.is_empty() { "there is no other node".to_owned() } else { refusals.join("; ") }))
+    let shows_all = session.out.wide || session.format == Format::Json;
+    Ok(stays(describe_refusals(refusals, shows_all)))
+}
+
+/// Each refusal is a node's name and its reason.
+fn describe_refusals(refusals: Vec<(String, String)>, shows_all: bool) -> String {
+    if refusals.is_empty() {
+        return "there is no other node".to_owned();
+    }
+    let mut parts = Vec::new();
+    for group in alike::group(refusals, shows_all, |(_, reason)| alike::pattern(reason, &[])) {
+        let others = group.others_text(|(node, _)| node).map(|others| format!(" ({others})"));
+        let (node, reason) = group.first;
+        parts.push(format!("{node}: {reason}{}", others.unwrap_or_default()));
+    }
+    parts.join("; ")
 }
 
 /// Runs `node drain --dry-run`, which shows where each VM of the node would move.
@@ -293,13 +330,14 @@ pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result {
         );
     }
     writeln!(session.out, "{name}: would be drained, {}", count(moves.len(), "VM"))?;
-    for PlannedMove { vm, to, reason } in moves {
-        match to {
-            Some(to) => writeln!(session.out, "  {vm} would move to {to}")?,
-            None => writeln!(session.out, "  {vm} would stay: {}", cell(&reason.unwrap_or_default()))?,
-        }
-    }
-    Ok(())
+    let lines = moves.iter().map(|PlannedMove { vm, to, reason }| {
+        let text = match to {
+            Some(to) => format!("{vm} would move to {to}"),
+            None => format!("{vm} would stay: {}", cell(reason.as_deref().unwrap_or_default())),
+        };
+        VmLine { vm, node: "", text }
+    });
+    Ok(write_indented(session.out, lines.collect())?)
 }
 
 /// One VM and its destination in the output of `node drain --dry-run`.

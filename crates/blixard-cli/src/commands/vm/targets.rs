@@ -211,10 +211,11 @@ async fn report_progress(
         let Ok(vm) = vm::get(session, id, true).await else { continue };
         let vm = Vm::from(vm);
         let line = vm.progress();
-        if line.text != *last_line && repeats.admits_stage(&line, vms) {
-            session.reporter.line(&line.text);
+        if std::mem::replace(last_line, line.text.clone()) != line.text
+            && let Some(text) = repeats.stage(line, vms)
+        {
+            session.reporter.line(text);
         }
-        *last_line = line.text;
     }
 }
 

@@ -13,6 +13,7 @@ use crate::commands::node::cordon;
 use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::json::some;
+use crate::output::repeats::{Repeats, VmLine, write_indented};
 use crate::resources::operation::{self, OperationProgress};
 use crate::session::{Session, call, millis, request_id};
 
@@ -33,7 +34,10 @@ pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: Drai
     if args.dry_run || args.no_wait {
         return print(session, &node, &found, args.dry_run);
     }
-    let (mut progress, mut blocked_polls) = (VolumeDrainProgress::default(), 0);
+    let repeats = Repeats::new(session.out.wide);
+    let mut progress =
+        VolumeDrainProgress { repeats, vms: found.vms.len(), ..VolumeDrainProgress::default() };
+    let mut blocked_polls = 0;
     let background =
         format!("the drain continues in the background; cancel it with `blixard node uncordon {node}`");
     while !found.vms.is_empty() {
@@ -75,6 +79,9 @@ struct VolumeDrainProgress {
     /// The last reason that was shown for each VM that stays.
     reasons: BTreeMap<String, String>,
     failures: BTreeMap<String, u32>,
+    /// The number of VMs that were on the node at first.
+    vms: usize,
+    repeats: Repeats,
 }
 
 impl VolumeDrainProgress {
@@ -82,23 +89,43 @@ impl VolumeDrainProgress {
         let open = found.vms.iter().filter_map(|vm| vm.operation.as_ref()).filter(|open| open.id > 0);
         let open: BTreeMap<u64, Operation> = open.map(|open| (open.id, open.clone())).collect();
         let before = std::mem::replace(&mut self.moves, open);
-        for ended in before.values().filter(|earlier| !self.moves.contains_key(&earlier.id)) {
-            let ended = crate::operation::next(&session.channel, ended.id, session.poll_interval).await?;
-            if crate::operation::check(&ended).is_err() {
-                *self.failures.entry(ended.vm.clone()).or_default() += 1;
+        let mut lines = Vec::new();
+        for earlier in before.values().filter(|earlier| !self.moves.contains_key(&earlier.id)) {
+            let ended = crate::operation::next(&session.channel, earlier.id, session.poll_interval).await?;
+            let text = one_line(&operation::outcome(&ended));
+            if crate::operation::check(&ended).is_ok() {
+                lines.push(VmLine { vm: &earlier.vm, node: &earlier.to_node, text });
+            } else {
+                *self.failures.entry(ended.vm).or_default() += 1;
+                // The text has the operation's number, so it differs even if the cause is the same.
+                let cause = VmLine { vm: &earlier.vm, node: &earlier.to_node, text: one_line(&ended.reason) };
+                if self.repeats.admits_stage(&cause, self.vms) {
+                    session.reporter.line(text);
+                }
             }
-            session.reporter.line(one_line(&operation::outcome(&ended)));
         }
         for begun in self.moves.values().filter(|open| !before.contains_key(&open.id)) {
-            session.reporter.line(one_line(&format!("{}: moving {}", begun.vm, move_route(begun))));
-        }
-        if let Some(first) = self.moves.values().next() {
-            self.bar.show(&mut session.reporter, first);
+            let text = one_line(&format!("{}: moving {}", begun.vm, move_route(begun)));
+            lines.push(VmLine { vm: &begun.vm, node: &begun.to_node, text });
         }
         for RemainingVm { vm, reason, .. } in found.vms.iter().filter(|vm| vm.blocked) {
             if self.reasons.insert(vm.clone(), reason.clone()).as_ref() != Some(reason) {
-                session.reporter.line(format_args!("{vm} stays for now: {}", one_line(reason)));
+                lines.push(VmLine {
+                    vm,
+                    node: "",
+                    text: format!("{vm} stays for now: {}", one_line(reason)),
+                });
             }
+        }
+        let mut texts: Vec<_> =
+            lines.into_iter().filter_map(|line| self.repeats.stage(line, self.vms)).collect();
+        texts.extend(self.repeats.progress(self.vms.saturating_sub(found.vms.len()), 0, self.vms));
+        for text in texts {
+            session.reporter.line(text);
+        }
+        if let Some(first) = self.moves.values().next() {
+            self.bar.hides_phases = self.repeats.condenses(self.vms);
+            self.bar.show(&mut session.reporter, first);
         }
         Ok(())
     }
@@ -121,16 +148,19 @@ fn print(session: &mut Session<'_>, node: &str, found: &MoveVolumesResponse, is_
     };
     session.print(&json!({ "node": node, "dryRun": is_dry_run, "moves": moves }), |out| {
         writeln!(out, "{node}: {state}, {}", count(found.vms.len(), "VM"))?;
-        found.vms.iter().try_for_each(|RemainingVm { vm, operation, reason, .. }| match operation {
-            // A move that has begun has an ID.
-            Some(planned) if is_dry_run && planned.id == 0 => writeln!(
-                out,
-                "  {vm} {moves_verb} {}; downtime: {}",
-                one_line(&move_route(planned)),
-                move_downtime(planned)
-            ),
-            Some(operation) => writeln!(out, "  {vm} {moves_verb} {}", one_line(&move_route(operation))),
-            None => writeln!(out, "  {vm} {stays}: {}", one_line(reason)),
-        })
+        let lines = found.vms.iter().map(|RemainingVm { vm, operation, reason, .. }| {
+            let text = match operation {
+                // A move that has begun has an ID.
+                Some(planned) if is_dry_run && planned.id == 0 => format!(
+                    "{vm} {moves_verb} {}; downtime: {}",
+                    one_line(&move_route(planned)),
+                    move_downtime(planned)
+                ),
+                Some(operation) => format!("{vm} {moves_verb} {}", one_line(&move_route(operation))),
+                None => format!("{vm} {stays}: {}", one_line(reason)),
+            };
+            VmLine { vm, node: "", text }
+        });
+        write_indented(out, lines.collect())
     })
 }
