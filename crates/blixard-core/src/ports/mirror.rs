@@ -25,6 +25,14 @@ pub enum MirrorScope {
     NewWrites,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MirrorSpeed {
+    /// For a copy to another host, which only reads the guest's disk.
+    Full,
+    /// The copy rests half of the time while the guest uses its disks, because it also writes to them.
+    Half,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MirrorProgress {
     pub done_bytes: u64,
@@ -91,11 +99,12 @@ pub trait Mirrors: ChangedBlocks {
         targets: Vec<MirrorTarget>,
     ) -> BoxFuture<'_, Result<(), HypervisorError>>;
 
-    /// Fails unless `count` mirrors are running.
+    /// Fails unless `count` mirrors are running. Regular calls keep them at `speed`.
     fn progress(
         &self,
         guest: RunningGuest,
         count: usize,
+        speed: MirrorSpeed,
     ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
 
     /// Ends `count` mirrors at one instant. The guest may be paused for that, and is resumed even if the daemon dies.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
-use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget, Mirrors, NO_DISK};
+use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors, NO_DISK};
 use blixard_core::ports::sandbox::{Input, Sandbox};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -76,8 +76,11 @@ impl Mirrors for QmpMirrors {
         &self,
         guest: RunningGuest,
         count: usize,
+        speed: MirrorSpeed,
     ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| session.mirror_progress(count).await))
+        Box::pin(
+            self.qmp.call(guest, TIMEOUT, async move |session| session.mirror_progress(count, speed).await),
+        )
     }
 
     fn seal(
@@ -221,7 +224,7 @@ impl QmpSession {
         }
     }
 
-    async fn mirror_progress(&mut self, count: usize) -> io::Result<MirrorProgress> {
+    async fn mirror_progress(&mut self, count: usize, speed: MirrorSpeed) -> io::Result<MirrorProgress> {
         let jobs = self.jobs().await?;
         if jobs.len() != count || jobs.iter().any(Job::has_ended) {
             return Err(broken());
@@ -241,9 +244,11 @@ impl QmpSession {
             )
             .await?;
         }
-        // A copy takes most of the disk's time. So while the guest uses a disk, each call pauses or resumes it in turn.
-        let rests =
-            !is_near_end && jobs.iter().all(|job| job.status != "paused") && self.is_guest_busy().await?;
+        // While the guest uses a disk, each call pauses or resumes a slow copy in turn.
+        let rests = speed == MirrorSpeed::Half
+            && !is_near_end
+            && jobs.iter().all(|job| job.status != "paused")
+            && self.is_guest_busy().await?;
         for job in &jobs {
             match job.status.as_str() {
                 "running" if rests => drop(self.order("job-pause", json!({ "id": job.device })).await),

@@ -13,7 +13,7 @@ use blixard_core::model::data::Image;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::HypervisorError;
-use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorTarget};
+use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget};
 use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeId, VolumeName};
 use futures_util::future::try_join_all;
@@ -149,7 +149,7 @@ impl DiskCopies {
                 .await?;
                 progress = Arc::new(|_, _| ());
             }
-            self.catch_up(job, disks.len(), &progress).await?;
+            self.catch_up(job, disks.len(), MirrorSpeed::Half, &progress).await?;
             if shares.is_empty() {
                 Ok(self.mirrors.seal(guest, disks.len(), None).await?)
             } else {
@@ -164,9 +164,10 @@ impl DiskCopies {
         &self,
         job: &Job,
         count: usize,
+        speed: MirrorSpeed,
         report: &ProgressSink,
     ) -> Result<(), CopyError> {
-        await_ready(report, || self.mirrors.progress(self.guest(&job.vm), count)).await
+        await_ready(report, || self.mirrors.progress(self.guest(&job.vm), count, speed)).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
 use blixard_core::model::data::{Image, OperationPhase};
-use blixard_core::ports::mirror::{ChangeTarget, ChangedBlocks, MirrorProgress, MirrorTarget};
+use blixard_core::ports::mirror::{ChangeTarget, ChangedBlocks, MirrorProgress, MirrorSpeed, MirrorTarget};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_core::time::UnixMillis;
 use blixard_fakes::migration::FakeMigrations;
@@ -53,7 +53,7 @@ impl ChangedBlocks for NoHypervisor {
         guest: RunningGuest,
         count: usize,
     ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        self.progress(guest, count)
+        self.progress(guest, count, MirrorSpeed::Full)
     }
 }
 
@@ -62,7 +62,12 @@ impl Mirrors for NoHypervisor {
         self.remove(guest)
     }
 
-    fn progress(&self, _: RunningGuest, _: usize) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
+    fn progress(
+        &self,
+        _: RunningGuest,
+        _: usize,
+        _: MirrorSpeed,
+    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
         Box::pin(async { Err(HypervisorError::NoSocket) })
     }
 

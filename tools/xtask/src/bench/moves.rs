@@ -38,6 +38,7 @@ struct Round {
     restarting: Writes,
     small: Writes,
     large: Writes,
+    idle: Writes,
     hypervisor_ms: f64,
     convert_s: f64,
 }
@@ -81,6 +82,11 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         (round.restarting.longest_gap_ms, round.restart.longest_gap_ms)
     });
     add("move of 1 GiB / qemu-img", "s", [4.0, 1.2], |round| (round.large.seconds, round.convert_s));
+    let pairs = results.iter().map(|round| (round.large.per_second, round.idle.per_second)).collect();
+    outcome.add_figures(
+        &Rounds { metric: "writes in a move / idle", unit: "/s", pairs, must: 0.5, goal: 0.8 },
+        Better::Higher,
+    );
     test_cluster.end()?;
     if rounds == ROUNDS {
         let mut context = Context::released(workspace, &image);
@@ -108,9 +114,18 @@ impl Mover<'_> {
         let restart = earlier.map_or_else(|| self.restart(), Ok)?;
         refill(self.ledger, 1024)?;
         let earlier = is_reversed.then(|| self.convert()).transpose()?;
+        let idle = self.measure("sleep 3")?;
         let large = self.move_with("--live")?;
         let convert_s = earlier.map_or_else(|| self.convert(), Ok)?;
-        Ok(Round { restart, restarting, small, large, hypervisor_ms: downtime.trim().parse()?, convert_s })
+        Ok(Round {
+            restart,
+            restarting,
+            small,
+            large,
+            idle,
+            hypervisor_ms: downtime.trim().parse()?,
+            convert_s,
+        })
     }
 
     fn measure(&self, script: &str) -> anyhow::Result<Writes> {

@@ -11,7 +11,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::GuestState;
-use blixard_core::ports::mirror::{MirrorScope, MirrorTarget, NO_DISK};
+use blixard_core::ports::mirror::{MirrorScope, MirrorSpeed, MirrorTarget, NO_DISK};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
 use blixard_model::codec::reason::MoveFailure;
 use blixard_types::{VolumeId, VolumeName};
@@ -144,7 +144,7 @@ impl SendingHost {
         );
         let mirrors: Vec<_> = mirrors.collect();
         self.copies.mirrors.start(self.guest(), try_join_all(mirrors).await?).await.map_err(unmirrored)?;
-        self.copies.catch_up(&self.job, attached.len(), progress).await
+        self.copies.catch_up(&self.job, attached.len(), MirrorSpeed::Full, progress).await
     }
 
     /// Opens the images, and records that the hypervisor must be cleaned up if the move ends early.
@@ -229,7 +229,7 @@ impl SendingHost {
         }
         let part = part_of(&self.job)?;
         if !part.attached.is_empty() {
-            self.copies.mirrors.progress(self.guest(), part.attached.len()).await?;
+            self.copies.mirrors.progress(self.guest(), part.attached.len(), MirrorSpeed::Full).await?;
         }
         match part.method {
             MoveMethod::Offline => self.seal().await,
