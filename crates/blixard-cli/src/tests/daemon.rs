@@ -5,6 +5,7 @@ mod deployment;
 
 use blixard_api::v1;
 use blixard_api::v1::local_service_server::{LocalService, LocalServiceServer};
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -15,6 +16,7 @@ use blixard_api::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_api::v1::guest_service_server::GuestServiceServer;
 use blixard_api::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_api::v1::network_service_server::NetworkServiceServer;
+use blixard_api::v1::operation_service_server::OperationServiceServer;
 use blixard_api::v1::placement_service_server::{PlacementService, PlacementServiceServer};
 use blixard_api::v1::snapshot_service_server::SnapshotServiceServer;
 use blixard_api::v1::store_service_server::{StoreService, StoreServiceServer};
@@ -68,6 +70,8 @@ pub(super) struct Script {
     pub(super) status: StatusResponse,
     pub(super) removed: RemoveNodeResponse,
     pub(super) admitted: SetAdmissionResponse,
+    /// The responses that precede `admitted`.
+    pub(super) admitted_first: Mutex<VecDeque<SetAdmissionResponse>>,
     pub(super) rebalanced: RebalanceResponse,
     pub(super) collected: CollectGarbageResponse,
     pub(super) explained: ExplainVmResponse,
@@ -91,6 +95,10 @@ pub(super) struct Script {
     pub(super) network: Option<super::network::Network>,
     /// Without them, the daemon predates `SnapshotService`.
     pub(super) snapshots: Option<super::restore::Snapshots>,
+    /// Without them, the daemon predates `OperationService`.
+    pub(super) moves: Option<super::moves::Moves>,
+    /// Instead of `monitoring`, a service that has only the cluster's health.
+    pub(super) problems: Option<super::doctor::Problems>,
 }
 
 pub(super) struct Daemon {
@@ -114,6 +122,8 @@ impl Daemon {
             .add_optional_service(has_history.then(|| DeploymentServiceServer::new(services.clone())))
             .add_optional_service(services.script.monitoring.map(MonitoringServiceServer::new))
             .add_optional_service(services.script.snapshots.map(SnapshotServiceServer::new))
+            .add_optional_service(services.script.moves.clone().map(OperationServiceServer::new))
+            .add_optional_service(services.script.problems.clone().map(MonitoringServiceServer::new))
             .add_service(VolumeServiceServer::new(services.clone()))
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))
@@ -291,6 +301,15 @@ impl VolumeService for Services {
         let volume = self.script.volumes.iter().find(|volume| volume.volume == id).cloned();
         let volume = Some(volume.ok_or_else(|| Status::not_found(format!("volume {id} not found")))?);
         Ok(Response::new(DeleteVolumeResponse { volume, gone: self.script.gone && !dry_run }))
+    }
+
+    async fn choose(
+        &self,
+        request: Request<v1::ChooseDataRequest>,
+    ) -> Result<Response<v1::ChooseDataResponse>, Status> {
+        let request = request.into_inner();
+        self.record(format!("choose {:?} for {}", request.choice.unwrap(), request.vm));
+        Ok(Response::new(v1::ChooseDataResponse {}))
     }
 
     type ExportStream = Streamed<blixard_api::v1::ExportVolumeResponse>;

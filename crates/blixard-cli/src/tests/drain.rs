@@ -156,3 +156,20 @@ async fn vms_that_a_deadline_stops_are_counted() {
         "{printed}"
     );
 }
+
+#[tokio::test]
+async fn drain_of_an_empty_node_waits_for_copies_of_its_closures() {
+    let mut script = movable();
+    script.admitted.vms = 0;
+    let sole_copies = vec![StayingVm { vm: "shop/db".to_owned(), reason: "b is copying it".to_owned() }];
+    let copying = SetAdmissionResponse { copying: true, sole_copies, ..script.admitted.clone() };
+    script.admitted_first.get_mut().unwrap().extend([copying.clone(), copying]);
+    let daemon = Daemon::start(script);
+    insta::assert_snapshot!(daemon.polling("node drain a").await, @"
+    a: drained, 0 VMs
+    --- stderr
+    waiting for a copy of the closure of shop/db, which only a has: b is copying it
+    --- exit 0
+    ");
+    assert_eq!(daemon.calls().matches("Draining").count(), 3);
+}

@@ -60,6 +60,36 @@ impl NetworkService for Network {
         }))
     }
 
+    async fn list_requests(
+        &self,
+        request: Request<v1::ListRequestsRequest>,
+    ) -> Result<Response<v1::ListRequestsResponse>, Status> {
+        let request = request.into_inner();
+        let served = v1::IngressRequest {
+            at_ms: super::NOW_MS,
+            node: "n2".to_owned(),
+            client: "192.0.2.9".to_owned(),
+            method: "GET".to_owned(),
+            host: request.domain,
+            path: "/\u{1b}[2J".to_owned(),
+            status: 200,
+            bytes: 345,
+            duration_ms: 12,
+            replica: "web-0".to_owned(),
+            cause: String::new(),
+        };
+        let failed = v1::IngressRequest {
+            path: "/cart".to_owned(),
+            status: 503,
+            replica: String::new(),
+            cause: "no replica is healthy".to_owned(),
+            ..served.clone()
+        };
+        let requests = [served, failed].into_iter().take(request.limit as usize).collect();
+        let warnings = vec!["n1 does not respond".to_owned()];
+        Ok(Response::new(v1::ListRequestsResponse { requests, warnings, ..Default::default() }))
+    }
+
     async fn renew_certificate(
         &self,
         _: Request<v1::RenewCertificateRequest>,
@@ -281,4 +311,26 @@ async fn renew_fails_unless_the_order_has_succeeded() {
         assert_eq!(daemon(network).blixard("ingress renew a.test").await.code, code);
     }
     assert_eq!(daemon(Network::Working).blixard("ingress renew https://a.test").await.code, 2);
+}
+
+#[tokio::test]
+async fn ingress_logs_give_causes_and_no_escape_sequences() {
+    let daemon = Daemon::start(Script { network: Some(Network::Working), ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("ingress logs a.test").await, @"
+    2025-11-24T00:00:00Z 192.0.2.9 GET a.test/ 200 12ms web-0
+    2025-11-24T00:00:00Z 192.0.2.9 GET a.test/cart 503 12ms - (no replica is healthy)
+    --- stderr
+    warning: n1 does not respond
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn ingress_logs_print_one_json_object_for_each_request() {
+    let daemon = Daemon::start(Script { network: Some(Network::Working), ..Script::default() });
+    let expected = json!({
+        "atMs": super::NOW_MS, "node": "n2", "client": "192.0.2.9", "method": "GET", "host": "a.test",
+        "path": "/\u{1b}[2J", "status": 200, "bytes": 345, "durationMs": 12, "replica": "web-0", "cause": null,
+    });
+    assert_eq!(daemon.blixard("ingress logs a.test -n 1 --json").await.json(), expected);
 }

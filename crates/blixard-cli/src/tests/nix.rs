@@ -69,7 +69,7 @@ impl FakeNix {
         self.program("nix", "exec tail -f /dev/null");
     }
 
-    fn program(&self, name: &str, script: &str) {
+    pub(super) fn program(&self, name: &str, script: &str) {
         let here = self.dir.path().display();
         write(self.path(name), format!("#!/bin/sh\nhere={here}\n{script}\n")).unwrap();
         std::fs::set_permissions(self.path(name), Permissions::from_mode(0o755)).unwrap();

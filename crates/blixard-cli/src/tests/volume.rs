@@ -265,3 +265,17 @@ async fn wide_list_has_the_data_column() {
     let listed = daemon(false).blixard("volume list -o wide").await.out;
     assert!(listed.contains("DATA"), "{listed}");
 }
+
+#[tokio::test]
+async fn choose_sends_and_names_the_chosen_data() {
+    for (flag, choice, data) in [
+        ("--empty", "Empty(true)", "empty volumes"),
+        ("--current", "Current(true)", "its current volumes"),
+        ("--node b", r#"Node("b")"#, "the images on b"),
+    ] {
+        let daemon = daemon(false);
+        let ran = daemon.blixard(&format!("volume choose shop/db {flag}")).await;
+        assert_eq!(ran.out, format!("shop/db: starts with {data}\n"), "{ran}");
+        assert_eq!(daemon.calls(), format!("choose {choice} for shop/db"));
+    }
+}
