@@ -3,7 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use blixard_fakes::nix::fake_store_path;
+
 use super::*;
+use crate::released::ReleasedPaths;
 
 const NIX_STORE: &str = r#"#!/bin/sh
 store=/nix/store
@@ -57,4 +60,56 @@ async fn only_dead_valid_paths_are_measured() {
     let nix_store = install(dir.path(), NIX_STORE);
     let garbage = dead(StoreQueries::new(&nix_store), dir.path(), &[]).await.unwrap();
     assert_eq!(garbage, Garbage { paths: 2, bytes: 42 });
+}
+
+/// A store in which `runner` refers to `kernel`, `libc` and `bash`. The garbage `foreign` needs `libc`, and `bash` is alive.
+const NIX_STORE_WITH_FOREIGN_GARBAGE: &str = r#"#!/bin/sh
+store=/nix/store/0000000000000000000000000000000
+runner=${store}1-runner kernel=${store}2-kernel libc=${store}3-libc bash=${store}4-bash foreign=${store}5-foreign
+case "$*" in
+  "--gc --print-dead") printf '%s\n' $runner $kernel $libc $foreign ;;
+  "--check-validity --print-invalid "*) ;;
+  "--query --requisites $runner") printf '%s\n' $libc $bash $kernel $runner ;;
+  "--query --requisites $foreign") printf '%s\n' $libc $foreign ;;
+  "--dump-db "*) shift; for path; do printf '%s\n%064d\n5\n\n0\n' $path 0; done ;;
+  *) echo "unexpected arguments: $*" >&2; exit 1 ;;
+esac
+"#;
+
+#[tokio::test]
+async fn released_closure_is_deleted_from_the_top_without_paths_that_others_need() {
+    let dir = tempfile::tempdir().unwrap();
+    let nix_store = install(dir.path(), NIX_STORE_WITH_FOREIGN_GARBAGE);
+    let runner: StorePath = "/nix/store/00000000000000000000000000000001-runner".parse().unwrap();
+    let kernel: StorePath = "/nix/store/00000000000000000000000000000002-kernel".parse().unwrap();
+    let found = own_dead(StoreQueries::new(&nix_store), dir.path(), &[], vec![runner.clone()]).await.unwrap();
+    assert_eq!(found, (vec![runner, kernel], Garbage { paths: 2, bytes: 10 }));
+}
+
+#[test]
+fn record_of_a_released_path_goes_with_the_path() {
+    let dir = tempfile::tempdir().unwrap();
+    let released = ReleasedPaths(Some(dir.path().to_owned()));
+    released.add(&RootName("vms/shop/web/1".to_owned()), &fake_store_path("web")).unwrap();
+    assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+    assert!(released.stale().is_empty());
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+}
+
+/// A derivation with a source and an output that was never created. It rejects any deletion.
+const NIX_STORE_WITH_DERIVATION: &str = r#"#!/bin/sh
+store=/nix/store/0000000000000000000000000000000
+case "$*" in
+  "--query --requisites ${store}1-web.drv") printf '%s\n' ${store}2-source ${store}1-web.drv ;;
+  "--query --outputs ${store}1-web.drv") echo ${store}3-web ;;
+  *) echo "unexpected arguments: $*" >&2; exit 1 ;;
+esac
+"#;
+
+#[tokio::test]
+async fn cleanup_of_a_build_without_outputs_deletes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let nix_store = install(dir.path(), NIX_STORE_WITH_DERIVATION);
+    let drv = "/nix/store/00000000000000000000000000000001-web.drv".parse().unwrap();
+    remove_unfinished(StoreQueries::new(&nix_store), &[drv]).await.unwrap();
 }

@@ -1,5 +1,7 @@
 //! What the script is given, and how its output is read. The scenario `gitops` runs it with real git and sshd.
 
+mod fetch;
+
 use super::*;
 
 fn order(url: &str) -> FetchOrder {

@@ -1,5 +1,10 @@
-use std::os::unix::fs::symlink;
+//! Reading a lock file, and fetching an input with fake Nix programs.
 
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::sync::Arc;
+
+use blixard_core::ports::sandbox::{Access, Limits, Network};
+use blixard_fakes::sandbox::ChildProcesses;
 use serde_json::json;
 
 use super::*;
@@ -66,4 +71,100 @@ fn unreadable_fetch_config_is_reported() {
     ");
     std::fs::write(&conf, "access-tokens = github.com=x").unwrap();
     assert!(check_readable(&conf).is_ok());
+}
+
+fn input(mut locked: Value) -> LockedInput {
+    locked["narHash"] = HASH.into();
+    LockedInput::parse("lib", &json!({ "locked": locked })).unwrap()
+}
+
+#[test]
+fn git_input_with_submodules_or_lfs_has_no_plain_url() {
+    let url = "https://a.test/lib";
+    assert_eq!(input(json!({ "type": "git", "url": url, "lfs": false })).plain_git_url(), Some(url));
+    for locked in [
+        json!({ "type": "git", "url": url, "submodules": true }),
+        json!({ "type": "git", "url": url, "lfs": true }),
+        json!({ "type": "tarball", "url": url }),
+    ] {
+        assert_eq!(input(locked).plain_git_url(), None);
+    }
+}
+
+#[test]
+fn fetch_expression_has_no_descriptive_keys_and_no_interpolation() {
+    let expression = input(json!({ "url": "${x}", "revCount": 3, "__final": true })).expression();
+    assert!(expression.contains(r"\${x}") && expression.contains(HASH), "{expression}");
+    assert!(!expression.contains("revCount") && !expression.contains("__final"), "{expression}");
+}
+
+/// Fetches an input with a `nix` of which only the subcommand `working` puts it into the store. Returns the
+/// subcommands that ran, and the error.
+async fn fetch(locked: Value, working: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let install = |name: &str, script: &str| {
+        let program = dir.path().join(name);
+        std::fs::write(&program, format!("#!/bin/sh\nhere=${{0%/*}}\n{script}\n")).unwrap();
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        program
+    };
+    let script = r#"echo "$1" >> "$here/calls"; [ "$1" = VERB ] || { echo "$1 failed" >&2; exit 1; }; : > "$here/valid""#;
+    let nix = install("nix", &script.replace("VERB", working));
+    let nix_store = install("nix-store", r#"[ -e "$here/valid" ] || echo "$3""#);
+    let cell = SandboxProfile {
+        sandbox: Arc::new(ChildProcesses),
+        purpose: "fetch",
+        network: Network::None,
+        conf: None,
+        limits: Limits {
+            time_ms: 900_000,
+            memory_max: 1 << 30,
+            tasks_max: 128,
+            stdout_max: 1 << 20,
+            stderr_max: 1 << 20,
+        },
+        access: Access::default(),
+    };
+    let progress: ProgressSink = Arc::new(drop);
+    let result =
+        Fetcher::new(&nix, &cell, StoreQueries::new(&nix_store)).fetch(&input(locked), &progress).await;
+    let calls = std::fs::read_to_string(dir.path().join("calls")).unwrap();
+    calls + &result.err().map(|error| error.to_string()).unwrap_or_default()
+}
+
+#[tokio::test]
+async fn binary_cache_is_preferred_to_the_inputs_origin() {
+    let locked = json!({ "type": "git", "url": "https://a.test/lib" });
+    assert_eq!(fetch(locked.clone(), "build").await, "build\n");
+    assert_eq!(fetch(locked, "eval").await, "build\neval\n");
+}
+
+#[tokio::test]
+async fn path_on_the_callers_machine_is_not_read_on_the_builder() {
+    for locked in
+        [json!({ "type": "path", "path": "/srv/lib" }), json!({ "type": "git", "url": "file:///srv/lib" })]
+    {
+        assert_eq!(
+            fetch(locked, "eval").await,
+            "build\nthe builder cannot fetch the input `lib`: it is a path on the caller's machine"
+        );
+    }
+}
+
+#[tokio::test]
+async fn failed_download_gives_its_cause() {
+    for (url, cause) in [
+        ("https://a.test/lib", "eval failed"),
+        ("ssh://git@a.test/lib", "it needs SSH, and the builder has no key for it"),
+    ] {
+        let printed = fetch(json!({ "type": "git", "url": url }), "none").await;
+        assert_eq!(printed, format!("build\neval\nthe builder cannot fetch the input `lib`: {cause}"));
+    }
+}
+
+#[test]
+fn only_the_sandboxs_time_limit_is_a_fetch_timeout() {
+    let error = |limit| stopped(NixCommandError::Limit { command: "nix eval".to_owned(), limit });
+    assert!(matches!(error(LimitReached::Time(9000)), EvaluateError::FetchTimeLimit { seconds: 9 }));
+    assert!(matches!(error(LimitReached::Memory(9000)), EvaluateError::Command(_)));
 }
