@@ -158,3 +158,45 @@ fn equal_problems_are_one_entry_of_a_text() {
     RESOLVED: node n2 is no longer down
     ");
 }
+
+#[test]
+fn each_kind_of_recovery_names_its_subject_in_distinct_words() {
+    let kinds = [
+        TopicKind::Node,
+        TopicKind::StrandedVms,
+        TopicKind::Disk,
+        TopicKind::Repository,
+        TopicKind::Commit,
+        TopicKind::Deployment,
+        TopicKind::Promotion,
+        TopicKind::Certificate,
+        TopicKind::Backup,
+        TopicKind::Task,
+        TopicKind::Volume,
+        TopicKind::Vm,
+        TopicKind::Replication,
+        TopicKind::PortConflict,
+        TopicKind::RepositoryPaused,
+        TopicKind::Receiver,
+        TopicKind::Rollout,
+        TopicKind::Evaluation,
+        TopicKind::Retention,
+        TopicKind::BackupCheck,
+        TopicKind::Verification,
+        TopicKind::Operation,
+        TopicKind::Data,
+        TopicKind::CrashLoop,
+        TopicKind::Clock,
+        TopicKind::Duty,
+        TopicKind::Network,
+    ];
+    let mut texts = BTreeSet::new();
+    for kind in kinds {
+        let batch = Batch { recoveries: [topic(kind, "subject-1")].into(), ..Batch::default() };
+        let body: serde_json::Value =
+            serde_json::from_str(&render(MessageFormat::Json, "c1", &batch).body).unwrap();
+        let text = body["resolved"][0]["summary"].as_str().unwrap().to_owned();
+        assert!(text.contains("subject-1"), "{text}");
+        assert!(texts.insert(text), "{kind:?}");
+    }
+}

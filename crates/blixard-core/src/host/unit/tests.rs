@@ -1,5 +1,7 @@
 //! The units that specs result in.
 
+use blixard_types::network::AddressRange;
+use blixard_types::spec::{LABEL_LANS, Network, NetworkMode};
 use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::*;
@@ -222,4 +224,80 @@ fn keep_vm_runs_outside_fenced_slice() {
 fn vm_runtime_directory_is_outside_daemon_directory() {
     let layout = HostLayout::default();
     assert!(!layout.vm_runtime_dir(&"web".parse().unwrap()).starts_with("/run/blixard/"));
+}
+
+const ON_LAN: Attachment = Attachment::Lan { mac: [2, 0, 0, 0, 0, 1] };
+
+fn networked(mode: NetworkMode) -> Spec {
+    Spec { network: Some(Network { mode, ..Network::default() }), ..Spec::minimal(1, 128) }
+}
+
+/// The commands that create the namespace of `shop/web`, one per line, or the error.
+fn namespace_setup(spec: &Spec, attachment: Attachment, lan: Option<&str>, layout: &HostLayout) -> String {
+    match attach::namespace(&"shop/web".parse().unwrap(), spec, attachment, lan, layout) {
+        Ok(namespace) => namespace.unwrap().setup.iter().map(|words| words.join(" ") + "\n").collect(),
+        Err(error) => error.to_string(),
+    }
+}
+
+#[test]
+fn guest_on_the_lan_can_send_only_from_its_mac_address() {
+    let setup = namespace_setup(&networked(NetworkMode::Lan), ON_LAN, Some("eth0"), &HostLayout::default());
+    assert!(setup.contains("ip link add link eth0 name outer address 02:00:00:00:00:01 netns"), "{setup}");
+    assert!(setup.contains("policy drop; ether saddr 02:00:00:00:00:01 fwd to outer;"), "{setup}");
+}
+
+#[test]
+fn missing_lan_names_the_hosts_setting() {
+    let layout = HostLayout::default();
+    let mut spec = networked(NetworkMode::Lan);
+    assert!(namespace_setup(&spec, ON_LAN, None, &layout).contains("does not set `network.lan` to"));
+    spec.labels.insert(format!("{LABEL_LANS}dmz"), "02:00:00:00:00:02".to_owned());
+    assert!(
+        namespace_setup(&spec, ON_LAN, Some("eth0"), &layout).contains("does not set `network.lans.dmz` to")
+    );
+}
+
+#[test]
+fn isolated_guest_has_its_taps_but_joins_no_lan() {
+    let layout = HostLayout { lans: [("dmz".to_owned(), "eth1".to_owned())].into(), ..HostLayout::default() };
+    let mut spec = networked(NetworkMode::Lan);
+    spec.labels.insert(format!("{LABEL_LANS}dmz"), "02:00:00:00:00:02".to_owned());
+    let setup = namespace_setup(&spec, ON_LAN, Some("eth0"), &layout);
+    assert!(setup.contains("ip link add link eth1 name outer0 address 02:00:00:00:00:02"), "{setup}");
+    spec.isolated = true;
+    let setup = namespace_setup(&spec, ON_LAN, Some("eth0"), &layout);
+    assert!(setup.contains("lan-dmz") && !setup.contains("macvlan"), "{setup}");
+}
+
+#[test]
+fn further_interfaces_join_the_hosts_bridge_or_their_link() {
+    let layout = HostLayout { bridge: Some("br0".to_owned()), ..HostLayout::default() };
+    let mut spec = networked(NetworkMode::Lan);
+    spec.interfaces = serde_json::from_value(serde_json::json!([
+        { "kind": "tap", "id": "vm-a", "mac": "02:00:00:00:00:02" },
+        { "kind": "macvtap", "id": "vm-b", "mac": "02:00:00:00:00:03", "macvtap": { "link": "eth1", "mode": "vepa" } },
+    ]))
+    .unwrap();
+    let setup = namespace_setup(&spec, ON_LAN, Some("eth0"), &layout);
+    for command in [
+        "ip link add name vm-a type veth peer name outer0 netns blixard-shop.web\n",
+        "ip link set dev vm-a address fe:ff:ff:ff:ff:fd master br0 up\n",
+        "link eth1 name outer1 address 02:00:00:00:00:03 netns blixard-shop.web type macvlan mode vepa\n",
+    ] {
+        assert!(setup.contains(command), "{command}{setup}");
+    }
+}
+
+#[test]
+fn isolated_guest_only_answers_its_host_and_has_no_ipv6() {
+    let attachment = Attachment::Cluster { address: [10, 213, 0, 2].into(), range: AddressRange::DEFAULT };
+    let mut spec = networked(NetworkMode::Cluster);
+    spec.labels.insert("blixard/ipv6".to_owned(), String::new());
+    let setup = namespace_setup(&spec, attachment, None, &HostLayout::default());
+    assert!(setup.contains("ip6 saddr fd62:6c78:6172::ad5:2 ip6 daddr"), "{setup}");
+    spec.isolated = true;
+    let setup = namespace_setup(&spec, attachment, None, &HostLayout::default());
+    assert!(setup.contains("ip daddr 10.213.0.1 tcp flags & (syn | ack) != syn fwd to outer;"), "{setup}");
+    assert!(!setup.contains("ip6 saddr"), "{setup}");
 }

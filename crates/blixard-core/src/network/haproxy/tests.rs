@@ -1,7 +1,13 @@
+use blixard_model::path_set::PathSet;
+
+use super::log::{LoggedRequest, owner};
+use super::scope::{exemptions, is_total};
 use super::*;
+use crate::model::ingress::{Guard, GuardRule};
 use crate::network::map::Published;
 use crate::network::plan::example_with_replicas;
 use crate::network::sites::MapSite;
+use crate::time::UnixMillis;
 
 const ID: Sha256Hash = Sha256Hash([1; 32]);
 
@@ -89,4 +95,86 @@ fn unchecked_port_name_is_left_out() {
     let mut map = map();
     map.sites.values_mut().for_each(|site| site.port = "x\n  bind :22".to_owned());
     assert!(config(&map).files.values().all(|text| !text.contains(":22")));
+}
+
+fn logged(line: &str) -> Option<LoggedRequest> {
+    let owner = owner(&"shop".parse().unwrap(), &"shop.test".parse().unwrap());
+    LoggedRequest::parse(&owner, UnixMillis(7), line)
+}
+
+#[test]
+fn logged_request_keeps_the_spaces_of_its_path() {
+    let expected = LoggedRequest {
+        at: UnixMillis(7),
+        status: 200,
+        duration_ms: 12,
+        bytes: 345,
+        cause: None,
+        replica: Some("web-0".to_owned()),
+        client: "192.0.2.9".to_owned(),
+        method: "GET".to_owned(),
+        host: "shop.test".to_owned(),
+        path: "/a b".to_owned(),
+    };
+    assert_eq!(logged("shop@shop.test 200 12 345 -- - web-0 192.0.2.9 GET shop.test /a b"), Some(expected));
+}
+
+#[test]
+fn log_lines_of_other_owners_and_incomplete_ones_are_skipped() {
+    for owner in ["blog@shop.test", "shop@shop.test.example"] {
+        assert_eq!(logged(&format!("{owner} 200 12 345 -- - web-0 192.0.2.9 GET shop.test /")), None);
+    }
+    assert_eq!(logged("shop@shop.test 200 12 345"), None);
+}
+
+#[test]
+fn termination_state_gives_the_cause_of_a_failed_request() {
+    for (status, fields, cause) in [
+        (404, "-- - web-0", None),
+        (500, "-- - web-0", Some("the guest sent this status")),
+        (503, "LR sign-in <NOSRV>", Some("the sign-in is not available")),
+        (-1, "CD - web-0", Some("the client has left")),
+        (503, "SC - <NOSRV>", Some("no replica is healthy")),
+        (503, "SC - web-0", Some("the guest refused the connection, or its TLS handshake failed")),
+        (503, "sC - web-0", Some("the guest cannot be reached")),
+        (504, "sH - web-0", Some("the guest took too long")),
+        (200, "SD - web-0", Some("the guest closed the connection")),
+        (502, "PH - web-0", Some("the response is invalid, or its headers are too large; check `speaks`")),
+        (500, "RC - web-0", Some("the proxy has failed")),
+    ] {
+        let line = format!("shop@shop.test {status} 1 0 {fields} 192.0.2.9 GET shop.test /");
+        assert_eq!(logged(&line).unwrap().cause, cause, "{line}");
+    }
+}
+
+fn guard(paths: PathSet) -> Guard {
+    Guard { rule: GuardRule::Clients([].into()), domains: [].into(), paths, allow_preflight: false }
+}
+
+#[test]
+fn guard_of_some_domains_exempts_the_other_domains() {
+    let everywhere = guard(PathSet::all());
+    let domains = ["shop.test".parse().unwrap(), "*.shop.test".parse().unwrap()].into();
+    let limited = Guard { domains, ..everywhere.clone() };
+    assert!(is_total(&everywhere) && !is_total(&limited));
+    let rules = exemptions(&limited, 3);
+    assert!(rules.contains("  acl domain3 var(txn.host) -m str shop.test\n"), "{rules}");
+    assert!(rules.contains("  acl domain3 var(txn.host) -m end .shop.test\n"), "{rules}");
+    assert!(rules.ends_with("set-var(txn.admitted) bool(1) unless domain3\n"), "{rules}");
+}
+
+#[test]
+fn guarded_prefix_is_matched_in_any_case_and_encoding() {
+    let rules = exemptions(&guard(PathSet::below(["/a"])), 0);
+    let last = rules.lines().last().unwrap();
+    assert!(last.starts_with("  http-request unset-var(txn.admitted) if { path_reg -i "), "{rules}");
+    assert!(last.contains(r"\x61|%61|%41"), "{rules}");
+}
+
+#[test]
+fn preflight_is_exempt_only_if_the_guard_allows_it() {
+    for allow_preflight in [false, true] {
+        let rules = exemptions(&Guard { allow_preflight, ..guard(PathSet::all()) }, 0);
+        assert_eq!(rules.contains("{ method OPTIONS }"), allow_preflight, "{rules}");
+    }
 }

@@ -3,6 +3,7 @@ use crate::model::{PROXY_PORTS, PortConflict, ProxyReport};
 use crate::network::map::{OutboundLimit, Published};
 use crate::network::plan::{example, example_with_replicas};
 use crate::network::sites::MapSite;
+use crate::network::{ipv6, rules};
 
 const NAMES: UplinkNames<'_> = UplinkNames { inward: "eno1", outward: "vpn0" };
 const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -214,4 +215,45 @@ fn routed_interfaces_are_one_problem() {
     insta::assert_snapshot!(explain(&blocked, NAMES).join("\n"), @"the firewall does not forward outbound connections of the VMs on vm0, vm1, vm2, vm3, vm4, vm5, vm6, vm7 and 2 more (123/udp, 443/tcp): accept the packets from those interfaces, and the replies; beside Docker, run `for link in vm0 vm1 vm2 vm3 vm4 vm5 vm6 vm7; do iptables -I DOCKER-USER -i $link -j ACCEPT; iptables -I DOCKER-USER -o $link -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT; done` after each of its starts; to isolate the VMs on purpose, accept only their packets from and to 192.0.0.8; if you limit a port on purpose, list it in the setting `network.restricted_ports`");
     blocked.retain(|probe| probe.traffic == Traffic::RoutedReply("vm9".to_owned()));
     assert!(explain(&blocked, NAMES)[0].contains("forward replies to the VMs on vm9: accept"));
+}
+
+/// The example, in which `shop/web` on node 1 has IPv6 and this outbound limit.
+fn with_ipv6(egress: Egress, allow_to: &[&str]) -> NetworkMap {
+    let mut map = example();
+    let allow_to = allow_to.iter().map(|subnet| subnet.parse().unwrap()).collect();
+    let web = map.vms.get_mut(&"shop/web".parse().unwrap()).unwrap();
+    web.limits.insert(OutboundLimit { egress, allow_to, ipv6: true });
+    map
+}
+
+#[test]
+fn only_a_host_of_a_vm_with_ipv6_has_an_ipv6_table() {
+    let map = with_ipv6(Egress::All, &[]);
+    assert_eq!(ipv6::table(&map, NodeId(2), &BTreeMap::new()), None);
+    let script = ipv6::table(&map, NodeId(1), &BTreeMap::new()).unwrap();
+    assert!(script.contains("ip6 saddr fd62:6c78:6172::ad5:2 accept\nreject\n"), "{script}");
+}
+
+#[test]
+fn internet_egress_over_ipv6_excludes_the_hosts_and_their_sites() {
+    let underlay =
+        [(NodeId(1), "192.0.2.1".parse().unwrap()), (NodeId(2), "2001:db8:0:1ff::2".parse().unwrap())];
+    let script = ipv6::table(&with_ipv6(Egress::Internet, &[]), NodeId(1), &underlay.into()).unwrap();
+    for rule in [
+        "ip6 daddr { ::1, 2001:db8:0:1ff::2 } reject\n",
+        "ip6 daddr { 2001:db8:0:100::/56, ::/56 } reject\n",
+        "ip6 saddr fd62:6c78:6172::ad5:2 jump private\n",
+    ] {
+        assert!(script.contains(rule), "{rule}{script}");
+    }
+}
+
+#[test]
+fn each_family_exempts_only_its_widest_allowed_subnets() {
+    let map = with_ipv6(Egress::None, &["10.1.0.0/16", "10.1.2.0/24", "2001:db8::/32"]);
+    let ports = PortTable::new(&map, NodeId(1), AddressRange::DEFAULT, &BTreeSet::new());
+    let script = rules::table(&map, NodeId(1), &BTreeMap::new(), &ports);
+    assert!(script.contains("ip saddr 10.213.0.2 ip daddr != { 10.1.0.0/16 } reject\n"), "{script}");
+    let script = ipv6::table(&map, NodeId(1), &BTreeMap::new()).unwrap();
+    assert!(script.contains("::ad5:2 ip6 daddr != { 2001:db8::/32 } reject\n"), "{script}");
 }
