@@ -121,6 +121,7 @@ fn is_from_system(line: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fake::Machine;
 
     #[test]
     fn only_the_systems_lines_are_hidden() {
@@ -138,5 +139,40 @@ mod tests {
             let refused = Client::of(Path::new("/nonexistent")).pass_on(&words).await;
             assert!(matches!(refused, Err(Error::Policy)), "{line}");
         }
+    }
+
+    #[test]
+    fn variables_that_select_another_cluster_are_removed() {
+        let command = Client::of(Path::new("/run/dev")).command();
+        let variables = command.as_std().get_envs();
+        let removed: Vec<_> = variables.filter(|(_, value)| value.is_none()).map(|(name, _)| name).collect();
+        assert_eq!(removed, ["BLIXARD_CONTEXT", "BLIXARD_FLAKE", "BLIXARD_SOCKET", "BLIXARD_TOKEN"]);
+    }
+
+    #[tokio::test]
+    async fn command_goes_to_the_private_socket_and_keeps_its_exit_code() {
+        let machine = Machine::new();
+        machine.program("vm-exec", "exit 7");
+        let node = machine.node(None).await;
+        let words = ["vm", "exec", "db", "--", "cluster", "apply"].map(OsString::from);
+        assert_eq!(node.client.pass_on(&words).await.unwrap(), 7);
+        let socket = machine.text("runtime/node/api/socket");
+        assert_eq!(machine.calls("blixard"), [format!("--socket {socket} vm exec db -- cluster apply")]);
+    }
+
+    #[tokio::test]
+    async fn failed_listing_shows_the_commands_error() {
+        let machine = Machine::new();
+        machine.program("blixard", "echo 'no leader' >&2; exit 1");
+        let error = Client::of(&machine.path("runtime")).vms().await.unwrap_err();
+        assert_eq!(error.report(), "error: `blixard vm list` failed: no leader");
+    }
+
+    #[tokio::test]
+    async fn logs_include_the_second_in_which_the_deployment_began() {
+        let machine = Machine::new();
+        machine.program("vm-logs", "echo 'web | kernel: hidden'");
+        Client::of(&machine.path("runtime")).follow_logs(Duration::from_millis(2500)).await.unwrap();
+        assert!(machine.calls("vm-logs")[0].ends_with("--since 3s"));
     }
 }

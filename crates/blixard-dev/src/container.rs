@@ -126,3 +126,54 @@ fn last_lines(log: &[u8]) -> String {
     let last = lines.iter().skip(lines.len().saturating_sub(LOG_LINES)).map(|line| format!("  {line}"));
     last.collect::<Vec<_>>().join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::Machine;
+
+    async fn boot(machine: &Machine, mounts: Vec<Mount>) -> Result<Container> {
+        let log = machine.path("boot.log");
+        let layout = Layout {
+            system: Path::new("/system"),
+            root: Path::new("/root"),
+            is_volatile: false,
+            mounts,
+            log,
+        };
+        Container::boot(layout).await
+    }
+
+    #[tokio::test]
+    async fn symlink_is_resolved_before_it_is_mounted() {
+        let machine = Machine::new();
+        std::os::unix::fs::symlink(machine.path("flake"), machine.path("link")).unwrap();
+        let mount = Mount { target: "/srv".into(), source: Source::ReadOnly(machine.path("link")) };
+        assert_eq!(boot(&machine, vec![mount]).await.unwrap().init, 4242);
+        let arguments = format!("boot.sh scope /system /root disk ro {} /srv", machine.text("flake"));
+        assert!(machine.calls("setsid")[0].ends_with(&arguments));
+    }
+
+    #[tokio::test]
+    async fn failed_boot_shows_the_last_twenty_lines_of_its_log() {
+        let machine = Machine::new();
+        machine.program("setsid", "seq 25 >&2; echo >&2; exit 1");
+        let error = boot(&machine, Vec::new()).await.err().unwrap().to_string();
+        assert!(error.starts_with("the private node did not start:\n  6\n  7\n"), "{error}");
+        assert!(error.ends_with("\n  25"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn timeout_shows_the_daemons_journal_or_else_the_boot_log() {
+        let machine = Machine::new();
+        machine.program("setsid", "echo booting >&2; echo 4242");
+        let container = boot(&machine, Vec::new()).await.unwrap();
+        assert_eq!(
+            container.timeout_error().await.to_string(),
+            "the private node does not answer:\n  booting"
+        );
+        machine.program("journalctl", "echo 'invalid key'");
+        let error = container.timeout_error().await;
+        assert_eq!(error.to_string(), "the private node does not answer:\n  invalid key");
+    }
+}

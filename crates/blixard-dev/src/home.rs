@@ -111,6 +111,7 @@ pub(crate) fn write(path: &Path, text: &str) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fake::Machine;
 
     #[test]
     fn only_the_directories_of_killed_runs_are_deleted() {
@@ -133,5 +134,29 @@ mod tests {
             .map(|path| id(Path::new(path)));
         assert_ne!(first, second);
         assert!(first.starts_with("myappwithaverylo-") && first.len() == 25, "{first}");
+    }
+
+    fn home_on(machine: &Machine) -> Home {
+        let [state, runtime, credentials] =
+            ["state", "runtime", "credentials"].map(|name| machine.path(name));
+        Home { state, runtime, credentials }
+    }
+
+    #[tokio::test]
+    async fn reset_deletes_only_the_state() {
+        let machine = Machine::new();
+        home_on(&machine).reset().await.unwrap();
+        let remove = "--map-root-user --map-auto rm --recursive --force --one-file-system --";
+        assert_eq!(machine.calls("unshare").pop().unwrap(), format!("{remove} {}", machine.text("state")));
+    }
+
+    #[tokio::test]
+    async fn running_node_cannot_be_reset() {
+        let machine = Machine::new();
+        let home = home_on(&machine);
+        let _running = home.lock().unwrap();
+        let report = home.reset().await.unwrap_err().report();
+        assert!(report.contains("is running\nhint: stop the other `nix run .#dev`"), "{report}");
+        assert!(machine.calls("unshare").is_empty());
     }
 }

@@ -52,3 +52,21 @@ pub(crate) fn lacks_kvm() -> bool {
     print_status(&format!("warning: {reason}, so QEMU emulates the guests, and each needs minutes to boot"));
     true
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::Machine;
+
+    #[tokio::test]
+    async fn missing_subordinate_ids_have_another_fix_than_missing_namespaces() {
+        let machine = Machine::new();
+        machine.program("unshare", "echo 'not permitted' >&2; exit 1");
+        let report = check().await.unwrap_err().report();
+        assert!(report.contains("user namespace: not permitted") && report.contains("sysctl"), "{report}");
+
+        machine.program("unshare", r#"[ "$2" != --map-auto ]"#);
+        let report = check().await.unwrap_err().report();
+        assert!(report.contains("IDs: exit status: 1") && report.contains("--add-subuids"), "{report}");
+    }
+}

@@ -9,6 +9,8 @@
 mod client;
 mod container;
 mod error;
+#[cfg(test)]
+mod fake;
 mod home;
 mod machine;
 mod needs;

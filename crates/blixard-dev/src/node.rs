@@ -102,6 +102,11 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) async fn prepare(template: Template, site: Site) -> Result<Self> {
         machine::check().await?;
+        Self::create(template, site, machine::lacks_kvm()).await
+    }
+
+    /// Creates the node's directories and its Nix socket, without checking the machine.
+    pub(crate) async fn create(template: Template, site: Site, emulates: bool) -> Result<Self> {
         home::create_private(&site.state.join("root"))?;
         home::create_private(&site.credentials)?;
         // The node's users must pass these. The directory above keeps the machine's other users out.
@@ -117,7 +122,7 @@ impl Node {
         let known =
             fs::read(site.state.join("paths.json")).ok().and_then(|json| serde_json::from_slice(&json).ok());
         Ok(Self {
-            emulates: machine::lacks_kvm(),
+            emulates,
             paths: known.unwrap_or_default(),
             refused: None,
             container: None,
@@ -306,18 +311,4 @@ pub(crate) fn reference(flake: &Path, vm: Option<&str>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn path_with_quotes_stays_text_in_the_configuration() {
-        let settings = json!({ "host": { "disk_mib": 1 }, "evaluation": {} });
-        let template = Template { system: PathBuf::new(), settings, adapter: "_: { }\n".to_owned() };
-        let path = "/srv/\"a\"\n[ingress]";
-        let paths = Paths { shares: [(path.to_owned(), Access::Read)].into(), ..Paths::default() };
-        let text = toml::to_string(&template.configuration(true, false, &paths, "/keys")).unwrap();
-        let read: Value = toml::from_str(&text).unwrap();
-        assert_eq!(read["host"]["shared_directories"], json!({ path: { "writable": false } }));
-        assert_eq!(read["evaluation"]["adapter"], "(_: { }\n) { emulates = true; sandbox = null; }");
-    }
-}
+mod tests;

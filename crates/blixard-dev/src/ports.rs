@@ -127,6 +127,7 @@ fn is_free(port: Port) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fake::Machine;
 
     const fn tcp(number: u16) -> Port {
         Port { protocol: Protocol::Tcp, number }
@@ -152,5 +153,39 @@ mod tests {
     fn port_with_a_listener_is_not_free() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         assert!(!is_free(tcp(listener.local_addr().unwrap().port())));
+    }
+
+    #[test]
+    fn bound_udp_port_is_not_free() {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        assert!(!is_free(Port { protocol: Protocol::Udp, number: socket.local_addr().unwrap().port() }));
+    }
+
+    #[tokio::test]
+    async fn pasta_restarts_only_when_the_ports_change() {
+        let machine = Machine::new();
+        let runtime = machine.path("");
+        let mut network = Network::default();
+        for _ in 0..2 {
+            network.connect(4242, &BTreeSet::new(), &runtime).await.unwrap();
+        }
+        assert_eq!(machine.calls("pasta").len(), 1);
+
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let taken = tcp(listener.local_addr().unwrap().port());
+        network.connect(4242, &[taken].into(), &runtime).await.unwrap();
+        let outer = network.forwarded[&taken];
+        assert_ne!(outer, taken.number);
+        assert!(
+            machine.calls("pasta")[1].contains(&format!(" --tcp-ports=127.0.0.1/{outer}:{} ", taken.number))
+        );
+    }
+
+    #[tokio::test]
+    async fn failure_of_pasta_shows_its_log() {
+        let machine = Machine::new();
+        machine.program("pasta", "echo 'no route' >&2; exit 1");
+        let error = Network::default().connect(4242, &BTreeSet::new(), &machine.path("")).await.unwrap_err();
+        assert_eq!(error.report(), "error: cannot connect the private node to the network: no route");
     }
 }

@@ -12,6 +12,10 @@ use crate::error::{Error, Result};
 /// A command whose process ends when it is dropped, and also when this program is killed.
 #[expect(clippy::disallowed_methods, reason = "the one place that starts processes")]
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
+    #[cfg(test)]
+    if let Some(fake) = crate::fake::command(program.as_ref()) {
+        return fake;
+    }
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(program).stdin(Stdio::null()).kill_on_drop(true);
     command
@@ -61,5 +65,18 @@ impl Interrupts {
             _ = hangup.recv() => {}
             _ = terminate.recv() => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
+    use super::*;
+
+    #[test]
+    fn signal_becomes_the_exit_code_of_a_shell() {
+        assert_eq!(exit_code(ExitStatus::from_raw(9)), 137);
+        assert_eq!(exit_code(ExitStatus::from_raw(3 << 8)), 3);
     }
 }

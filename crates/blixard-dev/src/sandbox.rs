@@ -53,3 +53,45 @@ async fn execute(node: &mut Node, flake: &Path, name: &str, command: &[String]) 
     exec.args(["--", "sh", "-lc", IN_WORK, "sh"]).args(command).stdin(Stdio::inherit());
     exec.status().await.map(program::exit_code).map_err(program::failed("blixard vm exec"))
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake::Machine;
+
+    async fn run_make(machine: &Machine) -> Result<u8> {
+        machine.list(&json!([{ "vm": "default/box", "ports": [], "spec": {} }]));
+        let mut node = machine.node(Some(machine.path("flake"))).await;
+        execute(&mut node, &machine.path("flake"), "box", &["make".to_owned(), "-k".to_owned()]).await
+    }
+
+    #[tokio::test]
+    async fn exit_code_is_that_of_the_guests_command() {
+        let machine = Machine::new();
+        machine.program("vm-exec", "exit 3");
+        assert_eq!(run_make(&machine).await.unwrap(), 3);
+        assert_eq!(machine.calls("deploy"), [".#box"]);
+        let exec = machine.calls("vm-exec").pop().unwrap();
+        assert!(exec.starts_with("default/box ") && exec.ends_with(" sh make -k"), "{exec}");
+    }
+
+    #[tokio::test]
+    async fn node_is_in_memory_and_may_write_to_the_working_directory() {
+        let machine = Machine::new();
+        run_make(&machine).await.unwrap();
+        let boot = machine.calls("setsid").pop().unwrap();
+        assert!(boot.contains(&format!("{} memory ", machine.text("state/root"))), "{boot}");
+        assert!(boot.ends_with(&format!(" rw {} /mnt/work", machine.text("flake"))), "{boot}");
+    }
+
+    #[tokio::test]
+    async fn command_does_not_run_after_a_failed_deployment() {
+        let machine = Machine::new();
+        machine.program("deploy", "exit 1");
+        let report = run_make(&machine).await.unwrap_err().report();
+        assert!(report.starts_with("error: VM box did not start\nhint: "), "{report}");
+        assert!(machine.calls("vm-exec").is_empty());
+    }
+}

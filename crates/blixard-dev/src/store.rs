@@ -109,3 +109,67 @@ async fn serve(mut client: UnixStream, roots: &Roots) -> Result {
     // Until the connection ends, Nix keeps what it has built for it.
     roots.register().await
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::fake::Machine;
+
+    fn roots(machine: &Machine) -> Roots {
+        Roots::below(&machine.path("state"), Path::new("/nix/store/a-system")).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_built_store_paths_and_the_system_are_registered() {
+        let machine = Machine::new();
+        let roots = roots(&machine);
+        symlink("/nix/store/not-built-yet", roots.inner.join("building")).unwrap();
+        symlink(machine.path("flake"), roots.inner.join("outside")).unwrap();
+        roots.register().await.unwrap();
+        let link = machine.text("state/kept/a-system");
+        let expected = format!("--option substitute false --add-root {link} --realise /nix/store/a-system");
+        assert_eq!(machine.calls("nix-store"), [expected]);
+    }
+
+    #[tokio::test]
+    async fn root_that_the_node_has_dropped_is_removed() {
+        let machine = Machine::new();
+        let roots = roots(&machine);
+        for name in ["a-system", "old-guest"] {
+            symlink(Path::new("/nix/store").join(name), roots.registered.join(name)).unwrap();
+        }
+        roots.register().await.unwrap();
+        assert!(roots.registered.join("a-system").is_symlink());
+        assert!(!roots.registered.join("old-guest").is_symlink());
+        assert!(machine.calls("nix-store").is_empty());
+    }
+
+    #[tokio::test]
+    async fn relay_replaces_a_stale_socket_and_forwards_in_both_directions() {
+        let machine = Machine::new();
+        machine.program("nix-daemon", r#"read -r request; echo "$1 got $request""#);
+        let socket = machine.path("socket");
+        fs::write(&socket, "").unwrap();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(relay(&socket, Arc::new(roots(&machine))).unwrap());
+        assert_eq!(socket.metadata().unwrap().permissions().mode() & 0o777, 0o666);
+
+        let mut client = UnixStream::connect(&socket).await.unwrap();
+        client.write_all(b"hello\n").await.unwrap();
+        let mut reply = String::new();
+        client.read_to_string(&mut reply).await.unwrap();
+        assert_eq!(reply, "--stdio got hello\n");
+    }
+
+    #[tokio::test]
+    async fn roots_are_registered_when_a_connection_ends() {
+        let machine = Machine::new();
+        let closed = UnixStream::pair().unwrap().0;
+        serve(closed, &roots(&machine)).await.unwrap();
+        assert_eq!(machine.calls("nix-store").len(), 1);
+    }
+}

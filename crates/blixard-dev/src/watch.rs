@@ -86,3 +86,40 @@ async fn report(node: &Node, deployment: &Deployment) -> Result {
     });
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake::{Machine, STOP_CONTAINER};
+
+    /// Returns the arguments of each deployment until the node ends.
+    async fn deployments(machine: &Machine, only: &[String]) -> Vec<String> {
+        let mut node = machine.node(None).await;
+        node.boot().await.unwrap();
+        let error = serve(&mut node, &machine.path("flake"), only).await.unwrap_err();
+        assert!(error.to_string().starts_with("the private node has stopped"), "{error}");
+        machine.calls("deploy")
+    }
+
+    #[tokio::test]
+    async fn saved_file_starts_another_deployment_after_a_failed_one() {
+        let machine = Machine::new();
+        machine.program("deploy", "test -e web.nix");
+        let save = r#": > "$MACHINE/flake/web.nix""#;
+        let script = format!(r#"if [ -e "$MACHINE/flake/web.nix" ]; then {STOP_CONTAINER}; else {save}; fi"#);
+        machine.program("vm-logs", &script);
+        assert_eq!(deployments(&machine, &[]).await, [". --prune --take-over"; 2]);
+    }
+
+    #[tokio::test]
+    async fn only_deletes_the_other_vms_and_deploys_the_named_one() {
+        let machine = Machine::new();
+        let vm = |id| json!({ "vm": id, "ports": [], "spec": {} });
+        machine.list(&json!([vm("default/db"), vm("default/web")]));
+        machine.program("vm-logs", STOP_CONTAINER);
+        assert_eq!(deployments(&machine, &["web".to_owned()]).await, [".#web --take-over"]);
+        assert_eq!(machine.calls("vm-delete"), ["--no-wait default/db"]);
+    }
+}
