@@ -11,6 +11,8 @@ pub(crate) mod nix;
 mod rollout;
 mod secret;
 mod task;
+#[cfg(test)]
+mod tests;
 mod volume;
 
 use std::error::Error;
