@@ -1,7 +1,7 @@
 //! `test`, `e2e` and `sim`: runs the test suites.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -43,15 +43,35 @@ pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
+/// Makes the image's QEMU a program of the tests. Debian's package would remove a `qemu-utils` from backports.
+fn lend_qemu(workspace: &Workspace, image: &Image) -> anyhow::Result<()> {
+    const SCRIPT: &str = r#"#!/bin/sh
+usr=$(dirname "$0")/image/usr
+exec "$usr/lib64/ld-linux-x86-64.so.2" --library-path "$usr/lib/x86_64-linux-gnu" "$usr/bin/qemu-system-x86_64" "$@"
+"#;
+    let programs = workspace.programs();
+    fs::create_dir_all(&programs)?;
+    let link = programs.join("image");
+    if link.is_symlink() {
+        fs::remove_file(&link)?;
+    }
+    symlink(image.dir(), link)?;
+    let program = programs.join("qemu-system-x86_64");
+    fs::write(&program, SCRIPT)?;
+    Ok(fs::set_permissions(program, fs::Permissions::from_mode(0o755))?)
+}
+
 /// Installs the programs that root's Cargo tests need.
 pub(crate) fn install_for_root(workspace: &Workspace) -> anyhow::Result<()> {
     // This installs `ip` and `unshare`.
-    Image::ready(workspace, &mut step::say)?;
+    let image = Image::ready(workspace, &mut step::say)?;
+    lend_qemu(workspace, &image)?;
     let programs = [
         ("dbus-daemon", "dbus-daemon"),
         ("nft", "nftables"),
         ("openssl", "openssl"),
         ("qemu-img", "qemu-utils"),
+        ("rsync", "rsync"),
         ("sysctl", "procps"),
         ("wg", "wireguard-tools"),
         ("wireguard-go", "wireguard-go"),

@@ -10,6 +10,7 @@ sources=$(dirname "$0")
 
 mount -t tmpfs -o size=16g,mode=755 tmpfs /run
 mount -t sysfs sysfs /sys
+mount -t tmpfs tmpfs /sys/fs/cgroup
 mkdir -p /run/{test,blixard,dbus,etc/upper,etc/work}
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
 rm -f /etc/hosts /etc/resolv.conf

@@ -8,6 +8,7 @@ mod haproxy;
 mod host;
 mod older_api;
 mod programs;
+mod storage;
 #[path = "../../src/system.rs"]
 mod system;
 
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_closure::FileSigner;
-use blixard_core::model::command::Command;
+use blixard_core::model::command::{Command, MembershipCommand, Outcome};
 use blixard_core::model::timings::Profile;
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{Role, Roles};
@@ -35,10 +36,10 @@ use blixard_server::leader::duties::{self, DutyPorts};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, CallingNode, Forwarding, Gate, Keyring, LeaseManagerHandle, Listener, LocalLogin,
-    LocalUser, PeerChannels, Server, Services, StateStore, bootstrap, leader,
+    LocalUser, PeerCertificate, PeerChannels, Server, Services, StateStore, bootstrap, leader,
 };
 use blixard_types::unit::RunUnitName;
-use blixard_types::{ClusterId, NodeId, VmId};
+use blixard_types::{ClusterId, NodeId, Sha256Hash, VmId};
 use futures_util::StreamExt as _;
 use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
@@ -143,6 +144,12 @@ impl FakeNode {
         tokio::spawn(server.serve_with_incoming(self.gate.guard(listener, routes), connections));
     }
 
+    fn serve_moves(&self, from: NodeId, to: NodeId, target: &FakeHost) {
+        let mut identity = Extensions::new();
+        identity.insert(CallingNode(from));
+        self.serve(host::peer_socket(from, to), Listener::Nodes, identity, target.move_routes());
+    }
+
     async fn start_host(&mut self, node: NodeId) {
         if !self.hosts.contains_key(&node) {
             let (mut identity, mut listener) = (Extensions::new(), Listener::Socket);
@@ -154,10 +161,20 @@ impl FakeNode {
                     (self.server.proposer(), Command::RegisterNode { node, name, roles });
                 proposer.propose(proposer.fresh_request(), register).await.unwrap();
                 identity.insert(CallingNode(node));
+                let certify = Command::Membership(MembershipCommand::CertifyNode { node, shown: None });
+                if let Ok(Outcome::Certified { serial, .. }) =
+                    proposer.propose(proposer.fresh_request(), certify).await
+                {
+                    identity.insert(PeerCertificate(serial));
+                }
                 listener = Listener::Nodes;
             }
             let host = FakeHost::new(node, &self.nix);
             self.serve(host::socket(node), listener, identity, host.add_services(self.routes.clone()));
+            for (other, other_host) in &self.hosts {
+                self.serve_moves(node, *other, other_host);
+                self.serve_moves(*other, node, &host);
+            }
             self.hosts.insert(node, host);
         }
         self.hosts.get_mut(&node).unwrap().start_agent();
@@ -190,6 +207,12 @@ impl FakeNode {
                     flakes::commit(&self.nix, &json.join(" ")),
                     verb != "push",
                 );
+            }
+            // Only a host that starts after this has a certificate, and can report about operations.
+            ["authority"] => {
+                let adopt = MembershipCommand::AdoptAuthority { fingerprint: Sha256Hash::of(b"authority") };
+                let proposer = self.server.proposer();
+                proposer.propose(proposer.fresh_request(), Command::Membership(adopt)).await.unwrap();
             }
             ["end-hold"] => {
                 bootstrap::announce(self.server.clone(), "n1".parse().unwrap(), FIRST_ROLES.into(), None)

@@ -82,3 +82,42 @@ write() {
 contents() {
     echo "contents: $(head -c 5 "n1/vms/default/$1/data.img")"
 }
+
+# qemu VM IMAGE...: gives a running VM on n1 a real QEMU with these disks, but without a machine.
+qemu() (
+    group=/sys/fs/cgroup/blixard.slice/blixard-default.slice/blixard-vm-default-$1-run.service
+    mkdir -p "$group"
+    mkfifo "$HOME/$1.in"
+    : >"$HOME/$1.out"
+    drives=()
+    for image in "${@:2}"; do
+        drives+=(-drive "id=${image%.img},if=none,format=raw,file=$image")
+    done
+    cd "n1/vms/default/$1" || exit
+    qemu-system-x86_64 -machine none -display none "${drives[@]}" -qmp unix:qmp.sock,server,nowait \
+        -monitor "pipe:$HOME/$1" &>"$HOME/$1.log" &
+    echo $! >"$group/cgroup.procs"
+    await "$HOME/$1.out" "(qemu)"
+)
+
+# monitor VM COMMAND: runs a command in the monitor of that QEMU, and prints its result.
+monitor() {
+    local before
+    before=$(grep -c "(qemu)" "$1.out")
+    echo "$2" >"$1.in"
+    until (($(grep -c "(qemu)" "$1.out") > before)); do sleep 0.05; done
+    tail -n 2 "$1.out" | { grep -v "(qemu)" || true; }
+}
+
+# fill VM DISK LETTER: writes to the start of a disk through that QEMU, as its guest would.
+fill() {
+    monitor "$1" "qemu-io $2 \"write -P $(printf %d "'$3") 0 4k\""
+}
+
+# quit VM: ends that QEMU.
+quit() {
+    local processes=/sys/fs/cgroup/blixard.slice/blixard-default.slice/blixard-vm-default-$1-run.service/cgroup.procs
+    echo quit >"$1.in"
+    tail -f -s 0.02 --pid "$(<"$processes")" /dev/null
+    rm "$processes" "$1.in"
+}

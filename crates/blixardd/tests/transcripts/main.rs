@@ -41,7 +41,7 @@ fn run(name: &str) {
 macro_rules! transcripts {
     ($($name:ident),* $(,)?) => {$(
         #[test]
-        #[ignore = "needs root, dbus-daemon, nft, openssl, qemu-img and wireguard-go"]
+        #[ignore = "needs root, dbus-daemon, nft, openssl, QEMU, rsync and wireguard-go"]
         fn $name() {
             run(stringify!($name));
         }
@@ -56,18 +56,23 @@ transcripts![
     cluster,
     definitions,
     deployments,
+    files,
     gitops,
     guests,
     ingress,
     join,
     large_group,
+    live_copies,
+    moves,
     network,
     notifications,
     placement,
+    places,
     recovery,
     refusals,
     renames,
     rollouts,
+    shares,
     single_daemon,
     snapshots,
     tasks,

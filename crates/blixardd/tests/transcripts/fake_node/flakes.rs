@@ -1,6 +1,7 @@
 //! Flakes whose only content is JSON: the specs of their VMs by name, or the text of an evaluation error.
 //!
-//! The extra key `runner` of a spec selects a version of its closure. The version `broken` fails to build.
+//! The extra key `runner` of a spec selects a version of its closure. The version `broken` fails to build, and `bare`
+//! cannot ask its guest to shut down.
 
 use std::fs;
 
@@ -58,7 +59,9 @@ impl Evaluator {
         spec.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
         let runner = spec.as_object_mut().unwrap().remove("runner").unwrap_or(json!("1"));
         let mut vm = FakeVm::version(name, runner.as_str().unwrap(), spec);
-        vm.files.push("bin/microvm-shutdown".to_owned());
+        if runner != "bare" {
+            vm.files.push("bin/microvm-shutdown".to_owned());
+        }
         if runner == "broken" {
             self.0.fail_build(&vm.vm.drv, "builder failed with exit code 2", &["make: no rule"]);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::host_data_service_client::HostDataServiceClient;
+use blixard_api::v1::host_file_service_client::HostFileServiceClient;
 use blixard_api::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_api::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_api::v1::host_network_service_client::HostNetworkServiceClient;
@@ -34,13 +35,10 @@ use blixard_fakes::units::{FakeProgram, FakeUnits};
 use blixard_host::guest::{self, Guests};
 use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;
-use blixard_host::{AccessError, Host, Offload, Operations, RestartLease, ServerAccess, console, import};
-use blixard_launcher::Launcher;
-use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_host::{AccessError, Host, Offload, RestartLease, ServerAccess, console, import};
 use blixard_metrics::{MeteredUnits, UsageMonitor};
 use blixard_network::{HaProxy, LinuxNetwork, NetworkSettings};
 use blixard_server::ConsoleAccess;
-use blixard_storage::{DiskCopies, DiskVolumes, Programs, Restic};
 use blixard_types::{ClosureRef, DaemonId, NodeId, VmId};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixListener;
@@ -49,9 +47,9 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint};
 
-use super::FIRST;
-use super::programs::{MountNamespaces, Processes};
+use super::programs::Processes;
 use super::system::{KernelEntropy, SystemClock};
+use super::{FIRST, storage};
 use crate::{DAEMON, HOME};
 
 pub(super) struct FakeHost {
@@ -69,7 +67,7 @@ impl FakeHost {
         let state_dir = Path::new(HOME).join(format!("n{node}"));
         std::fs::create_dir(&state_dir).unwrap();
         let store = if node == FIRST { builder.clone() } else { FakeNix::new() };
-        let (clock, volumes) = (Arc::new(SystemClock), DiskVolumes::new(&state_dir));
+        let (clock, volumes) = (Arc::new(SystemClock), storage::volumes(&state_dir));
         let below = |name: &str| state_dir.join(name).display().to_string();
         let host = Host {
             hello: Hello { node, daemon: DaemonId([0; 16]), boot: "boot".to_owned(), facts: facts(node) },
@@ -79,6 +77,8 @@ impl FakeHost {
                 runtime_dir: below("run"),
                 epochs_dir: below("epochs"),
                 secrets_dir: below("secrets"),
+                sharing: storage::sharing(),
+                virtiofsd: "/bin/virtiofsd".to_owned(),
                 ..HostLayout::default()
             },
             servers: Arc::new(Sockets(node)),
@@ -91,7 +91,7 @@ impl FakeHost {
             networks: Arc::new(FakeNetworks::default()),
             devices: Arc::new(FakeDevices::default()),
             volumes: Arc::new(volumes.clone()),
-            operations: operations(volumes, &state_dir),
+            operations: storage::operations(node, volumes, &state_dir),
             gauge: None,
             rbd: None,
             store: Arc::new(store.clone()),
@@ -116,10 +116,15 @@ impl FakeHost {
         routes
             .add_service(usage.service())
             .add_service(self.host.operations.service())
+            .add_service(self.host.operations.file_service())
             .add_service(self.host.network.service())
             .add_service(guest::service(self.host.guests.clone()))
             .add_service(import::service(Some(self.host.clone())))
             .add_service(console::service(self.host.journal.clone(), &self.state_dir))
+    }
+
+    pub(super) fn move_routes(&self) -> Routes {
+        Routes::new(self.host.operations.move_service())
     }
 
     /// Like a start of the daemon. The units stay as they are.
@@ -179,6 +184,7 @@ fn facts(node: NodeId) -> NodeFacts {
         nix_version: "2.26.3".to_owned(),
         policy: HostPolicy {
             labels: [("zone".to_owned(), format!("z{node}"))].into(),
+            sharing: storage::sharing(),
             ..HostPolicy::default()
         },
         shared: [].into(),
@@ -187,15 +193,6 @@ fn facts(node: NodeId) -> NodeFacts {
         cpu: "cpu".to_owned(),
         has_ceph: false,
     }
-}
-
-/// A running VM has no QMP socket, so only the volumes of a stopped one can be copied.
-fn operations(volumes: DiskVolumes, state_dir: &Path) -> Operations {
-    let programs = Programs(Launcher::new(Arc::new(MountNamespaces)));
-    let restic = Restic::new(programs.clone(), state_dir, state_dir.join("repository-secrets"))
-        .with_own_host_name(vec!["/run/test/bin/with-host-name".to_owned()]);
-    let mirrors = Arc::new(QmpMirrors::new(Qmp::default(), Arc::new(MountNamespaces)));
-    Operations::new(Arc::new(DiskCopies::new(volumes, mirrors, Arc::new(Qmp::default()), programs, restic)))
 }
 
 /// All hosts share the test's network namespace, so only the first one changes it.
@@ -256,8 +253,16 @@ fn client<'a, T: Send + 'a, E: Send + 'a>(
     node: NodeId,
     new: fn(Channel) -> T,
 ) -> BoxFuture<'a, Result<T, E>> {
-    let endpoint = Endpoint::from_shared(format!("unix://{}", socket(node).display())).unwrap();
-    Box::pin(std::future::ready(Ok(new(endpoint.connect_lazy()))))
+    Box::pin(std::future::ready(Ok(new(connect(&socket(node))))))
+}
+
+pub(super) fn connect(socket: &Path) -> Channel {
+    Endpoint::from_shared(format!("unix://{}", socket.display())).unwrap().connect_lazy()
+}
+
+/// The socket on which `to` takes every caller for `from`.
+pub(super) fn peer_socket(from: NodeId, to: NodeId) -> PathBuf {
+    format!("{HOME}/n{from}-to-n{to}.sock").into()
 }
 
 /// The connections of this node to the others.
@@ -292,6 +297,10 @@ impl ConsoleAccess for Sockets {
 
     fn data_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {
         client(node, HostDataServiceClient::new)
+    }
+
+    fn files_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostFileServiceClient<Channel>, Status>> {
+        client(node, HostFileServiceClient::new)
     }
 
     fn monitoring_of(

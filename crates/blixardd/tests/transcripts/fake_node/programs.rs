@@ -11,6 +11,7 @@ use blixard_core::ports::sandbox::{
     MountMode, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink,
 };
 use blixard_core::ports::units::UnitError;
+use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -42,10 +43,19 @@ impl Sandbox for MountNamespaces {
         let input = access.input.map_or_else(Stdio::null, |input| input.0.try_clone().unwrap().into());
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-ec", &script, "sh"]).args(argv).envs(environment).envs(files);
-        command.stdin(input).kill_on_drop(true);
+        command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         Box::pin(async move {
-            let output = command.output().await.unwrap();
-            stderr(&output.stderr);
+            let mut child = command.spawn().unwrap();
+            // The command has a copy of the input, which would keep a socket open.
+            drop(command);
+            let mut messages = child.stderr.take().unwrap();
+            let pass_on = async {
+                let mut buffer = [0; 4096];
+                while let length @ 1.. = messages.read(&mut buffer).await.unwrap() {
+                    stderr(&buffer[..length]);
+                }
+            };
+            let output = tokio::join!(child.wait_with_output(), pass_on).0.unwrap();
             let killed = || ProgramEnd::Killed(output.status.signal().unwrap());
             let end = output.status.code().map_or_else(killed, ProgramEnd::Exited);
             Ok(SandboxOutput { end, stdout: output.stdout })
