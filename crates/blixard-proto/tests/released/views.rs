@@ -211,7 +211,7 @@ fn domain_counts_its_replicas() {
 fn first_run_of_a_task_is_triggered_by_its_deployment() {
     let mut cluster = healthy(&[]);
     cluster.deploy("job", "a", Spec { kind: VmKind::Task, ..spec(100) });
-    let run = cluster.vm("job").task.runs.iter().next().unwrap();
+    let run = cluster.vm("job").task.runs.first().unwrap();
     let view = blixard_proto::task_run_view(&cluster.state, &vm("job"), run, None);
     assert_eq!((view.trigger(), view.status()), (v1::TaskTrigger::Deployment, v1::TaskRunStatus::Pending));
 }
