@@ -8,10 +8,11 @@ const PERCENT_MIN: f64 = 90.0;
 /// The rows that must reach the minimum without scenarios.
 const REQUIRED: [&str; 4] = ["blixard-core", "blixard-convert", "blixard-types", TOTAL];
 /// Names of files and directories that only tests compile.
-const TEST_MODULES: [&str; 10] = [
+const TEST_MODULES: [&str; 11] = [
     "tests",
     "operator_tests",
     "released_data",
+    "fake",
     "fake_sysfs",
     "real_disk",
     "real_ip",
