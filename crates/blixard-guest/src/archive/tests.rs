@@ -217,9 +217,18 @@ fn setuid_bit_is_dropped() {
 
 #[test]
 fn directories_keep_their_modes_and_times() {
+    check_directories(&[("sticky", 0o1777), ("closed", 0o555)]);
+}
+
+#[test]
+#[ignore = "needs the setgid bit, which Nix's sandbox forbids"]
+fn directory_keeps_its_setgid_bit() {
+    check_directories(&[("group", 0o2775)]);
+}
+
+fn check_directories(modes: &[(&str, u32)]) {
     let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let modes = [("sticky", 0o1777), ("group", 0o2775), ("closed", 0o555)];
-    for (name, mode) in modes {
+    for &(name, mode) in modes {
         let path = from.path().join(name);
         fs::create_dir(&path).and_then(|()| fs::write(path.join("file"), "")).unwrap();
         File::open(&path)
@@ -229,7 +238,7 @@ fn directories_keep_their_modes_and_times() {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
     }
     read_archive(packed(from.path(), || ()).0.as_slice(), into(to.path())).unwrap();
-    for (name, mode) in modes {
+    for &(name, mode) in modes {
         let found = to.path().join("copy").join(name).metadata().unwrap();
         assert_eq!((found.mode() & 0o7777, found.mtime()), (mode, 7), "{name}");
     }
