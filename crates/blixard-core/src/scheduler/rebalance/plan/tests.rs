@@ -7,7 +7,7 @@ use blixard_types::spec::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind
 use proptest::prelude::*;
 
 use super::*;
-use crate::fixture::{Cluster, facts, place, report, running, session, spec, volume};
+use crate::fixture::{Cluster, deploy_replicas, facts, place, report, running, session, spec, volume};
 use crate::model::VmReport;
 use crate::model::command::{Command, FenceCommand, PlacementCommand};
 use crate::scheduler;
@@ -105,6 +105,18 @@ fn moves_follow_affinity_and_anti_affinity() {
     default/web-1 n1 -> n2: the VM's affinity score improves from -10 to +0
     n1 3 % -> 1 %; n2 1 % -> 3 %;
     ");
+}
+
+#[test]
+fn replicas_on_one_host_are_spread() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
+    cluster.ok(deploy_replicas("web", 3, "web", &spec(10)));
+    for name in ["web-0", "web-1", "web-2"] {
+        cluster.ok(place(name, 1, 1));
+        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+    }
+    let destinations: Vec<_> = plan(&cluster.state).moves.iter().map(|planned| planned.to).collect();
+    assert_eq!(destinations, [NodeId(2), NodeId(3)]);
 }
 
 #[test]
