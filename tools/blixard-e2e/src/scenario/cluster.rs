@@ -91,6 +91,19 @@ pub(super) fn join(host: &Host, binaries: &Binaries, server: &Host, kind: Kind) 
     host.install_blixard_with(binaries, &config(host, kind))
 }
 
+/// Waits until the first of several hosts has confirmed a lease deadline. Until then, the other hosts are ready but get
+/// no VMs, so replicas would not spread. Only the journal of the node that leads at that time shows it.
+pub(super) fn await_spreading(nodes: &[Host]) -> anyhow::Result<()> {
+    wait::until("the first host to confirm a lease deadline", Duration::from_mins(2), || {
+        for node in nodes {
+            if node.journal("blixardd")?.contains("FenceArmed") {
+                return Ok(Seen::Done(()));
+            }
+        }
+        Ok(Seen::Instead("no journal has `FenceArmed`".to_owned()))
+    })
+}
+
 /// Gives a single node a second host.
 pub fn grow(first: &Host, second: &Host, binaries: &Binaries) -> anyhow::Result<()> {
     first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::AllRoles), 0o644)?;

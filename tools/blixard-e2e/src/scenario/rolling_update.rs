@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::cluster::{Kind, await_voters, bootstrap_config, join, leader, text};
+use super::cluster::{Kind, await_spreading, await_voters, bootstrap_config, join, leader, text};
 use super::guest::{Guest, field};
 use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
@@ -54,6 +54,7 @@ impl<'a> Rig<'a> {
         for host in hosts {
             builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name()))?;
         }
+        await_spreading(nodes)?;
         Ok(Self { nodes, builder, hosts })
     }
 

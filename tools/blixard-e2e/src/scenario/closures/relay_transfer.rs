@@ -6,6 +6,7 @@ use super::Lab;
 use super::delta_transfer::{IMAGE_BYTES, form_cluster, into_lab, script_with_image};
 use crate::host::Host;
 use crate::runners::{self, Runner};
+use crate::scenario::cluster::await_spreading;
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
@@ -22,6 +23,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = context.test_cluster(4)?.hosts().to_vec();
     form_cluster(&hosts, &binaries, "[transfer]\nsend_bytes_per_s = 1000000\n")?;
     let (builder, others) = hosts.split_first().context("no hosts")?;
+    await_spreading(&hosts)?;
     let (script, before) = (script_with_image("web", 1), sent(builder)?);
     runners::deploy(
         builder,

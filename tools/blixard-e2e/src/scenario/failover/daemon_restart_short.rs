@@ -9,7 +9,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_restart_short",
-    shows: "every daemon is restarted in turn: no VM is affected no lease expires, and failover is armed again at once",
+    shows: "every daemon is restarted in turn: no VM is affected, no lease expires, and failover is armed again at once",
     tier: Tier::Long,
     area: Area::Failover,
     needs: Needs::Blixard,
