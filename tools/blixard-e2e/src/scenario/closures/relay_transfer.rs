@@ -24,6 +24,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     form_cluster(&hosts, &binaries, "[transfer]\nsend_bytes_per_s = 1000000\n")?;
     let (builder, others) = hosts.split_first().context("no hosts")?;
     await_spreading(&hosts)?;
+    await_addresses(others)?;
     let (script, before) = (script_with_image("web", 1), sent(builder)?);
     runners::deploy(
         builder,
@@ -35,6 +36,16 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         host.shell("nix-store --verify-path /nix/store/*-web-1.img")?;
     }
     bypasses_a_slow_relay(&into_lab(hosts, &binaries)?)
+}
+
+/// Waits until the hosts have each other's addresses. A host that cannot reach its relay fetches from the builder.
+fn await_addresses(hosts: &[Host]) -> anyhow::Result<()> {
+    for host in hosts {
+        for peer in hosts {
+            host.await_success(&format!("grep -F '{}:' /var/lib/blixard/directory.json", peer.address()))?;
+        }
+    }
+    Ok(())
 }
 
 fn sent(host: &Host) -> anyhow::Result<u64> {
