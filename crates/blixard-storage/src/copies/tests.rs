@@ -1,6 +1,6 @@
 //! The copies of a stopped VM, on a real file system. The scenarios run QEMU and restic.
 
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
@@ -14,6 +14,7 @@ use blixard_types::{Epoch, OperationId};
 
 use super::backup::manifest::Manifest;
 use super::*;
+use crate::register::Register;
 
 const VOLUMES: [&str; 2] = ["data", "log"];
 
@@ -252,6 +253,10 @@ async fn restore_recreates_a_lost_image() {
 async fn capture_follows_no_link_that_a_runner_has_planted() {
     let disk = Disk::with_snapshot().await;
     let ([image, _], [other, _]) = (disk.images(), disk.snapshot("one"));
+    // The runner has this test's account. Another account's link would already be refused as replaced data.
+    let account = image.metadata().unwrap().uid();
+    let register = Register::read(disk.dir.path(), &vm()).unwrap();
+    register.record_origin(&"data".parse().unwrap(), &image, Some(account)).unwrap();
     for link in [std::os::unix::fs::symlink::<&Path, &Path>, fs::hard_link] {
         fs::remove_file(&image).unwrap();
         link(&other, &image).unwrap();
