@@ -13,6 +13,7 @@ use super::namespace::{Namespace, link_commands};
 
 /// The daemon may not bind a port below 1024.
 const PORT: u16 = 7449;
+const LINK_ADDRESS: &str = "02:00:00:00:00:01";
 /// How long no packet may arrive before that counts.
 const BLOCKED_AFTER: Duration = Duration::from_millis(1500);
 /// The DNS server may still be starting.
@@ -107,7 +108,7 @@ impl Sockets {
         let gateway = range.gateway();
         let create = |link, address| {
             let start = format!("link set probe up\nroute add default via {gateway} dev probe onlink\n");
-            Namespace::create(link_commands(link, "", &[address]) + &start)
+            Namespace::create(link_commands(link, LINK_ADDRESS, "", &[address]) + &start)
         };
         let sending_namespace = create(sending_link, source).await?;
         Ok(Self {

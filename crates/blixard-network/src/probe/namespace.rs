@@ -57,10 +57,12 @@ pub(super) async fn on_new_thread<T: Send + 'static>(
 }
 
 /// The commands that give a namespace the link `probe`, which leads to the host's `link`. It is still down.
-pub(super) fn link_commands(link: &str, options: &str, addresses: &[Ipv4Addr]) -> String {
+///
+/// `link` has the MAC address `mac` from the start. udev would replace a random one, at a time of its own choosing.
+pub(super) fn link_commands(link: &str, mac: &str, options: &str, addresses: &[Ipv4Addr]) -> String {
     let host = std::process::id();
     let mut commands =
-        format!("link add probe {options} type veth peer name {link} {options} netns {host}\n");
+        format!("link add probe {options} type veth peer name {link} address {mac} {options} netns {host}\n");
     for address in addresses {
         commands += &format!("address add {address}/32 dev probe\n");
     }

@@ -9,7 +9,7 @@ use crate::command::run;
 use crate::interfaces::{self, Interfaces};
 
 /// Both ends of an outsider's link have this address, so that neither needs ARP.
-const OUTSIDER_OPTIONS: &str = "address 02:00:00:00:00:01 arp off";
+const OUTSIDER_ADDRESS: &str = "02:00:00:00:00:01";
 /// A bridge takes the lowest address of its ports, so this one does not change it.
 const BRIDGE_PORT_ADDRESS: &str = "fe:ff:ff:ff:ff:fe";
 const START: &str = "link set probe up\nroute add default dev probe\n";
@@ -39,7 +39,10 @@ impl StandIn {
     /// `tc` makes the packets arrive on the interface, and changes only the stand-in's link.
     async fn redirect(&self) -> Result<Namespace, HostNetworkError> {
         let Self { link, interface, sources, .. } = self;
-        let namespace = Namespace::create(link_commands(link, OUTSIDER_OPTIONS, sources) + START).await?;
+        let commands = link_commands(link, OUTSIDER_ADDRESS, "arp off", sources);
+        let namespace =
+            Namespace::create(format!("{commands}link set probe address {OUTSIDER_ADDRESS}\n{START}"))
+                .await?;
         let redirect = format!(
             "qdisc add dev {link} ingress\n\
              filter add dev {link} ingress protocol ip u32 match u32 0 0 action mirred ingress redirect dev {interface}\n"
@@ -53,14 +56,14 @@ impl StandIn {
     async fn join_bridge(&self) -> Result<Namespace, HostNetworkError> {
         let Self { link, interface, sources, .. } = self;
         // A bridge also takes the lowest MTU of its ports.
-        let mut commands = link_commands(link, "mtu 65535 arp off", sources);
+        let mut commands = link_commands(link, BRIDGE_PORT_ADDRESS, "mtu 65535 arp off", sources);
         if std::path::Path::new("/proc/sys/net/ipv6").exists() {
             // Otherwise it would ask the LAN for routers.
             commands += "link set probe addrgenmode none\n";
         }
         let namespace = Namespace::create(commands + START).await?;
         let join = format!(
-            "link set {link} address {BRIDGE_PORT_ADDRESS}\nlink set {link} master {interface}\n\
+            "link set {link} master {interface}\n\
              link set {link} type bridge_slave hairpin on flood off mcast_flood off\nlink set {link} up\n"
         );
         run("ip -batch -", &join).await?;

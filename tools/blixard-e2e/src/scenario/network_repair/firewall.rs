@@ -73,6 +73,7 @@ pub(super) fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result
     server.shell(&published)?;
     home.await_success("blixard network check")?;
 
+    links_have_set_addresses(home)?;
     narrow_rules_are_problems(home)?;
     one_address_is_enough(nodes)?;
     router_gets_probes_only_after_a_miss(nodes)?;
@@ -80,6 +81,14 @@ pub(super) fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result
     diverted_guests_name_their_interface(home)?;
     restricted_port_is_no_problem(home)?;
     home.shell("nft delete table ip other; ip route delete default").map(drop)
+}
+
+/// udev replaces a link's random MAC address. Until ARP notices that, the probes are lost as if a firewall dropped them.
+fn links_have_set_addresses(home: &Host) -> anyhow::Result<()> {
+    const NET_ADDR_SET: &str = "3";
+    let kinds = home.shell("cat /sys/class/net/bx-probe[0-3]/addr_assign_type")?;
+    ensure!(kinds.lines().eq([NET_ADDR_SET; 4]), "a probe's link has a random address: {kinds}");
+    Ok(())
 }
 
 fn narrow_rules_are_problems(home: &Host) -> anyhow::Result<()> {
