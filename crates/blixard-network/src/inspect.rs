@@ -111,8 +111,10 @@ fn explain_blocked(ruleset: &str) -> String {
 /// Every host probes at the same time. Each begins with the host after itself, and pauses between hosts, because a kernel
 /// answers only 50 probes in a burst, and each may need a handshake.
 pub(crate) async fn peers(map: &NetworkMap, local_node: NodeId) -> Vec<PeerProbe> {
-    let has_tunnel = run(&format!("wg show {TUNNEL_LINK} listen-port"), "").await.is_ok();
     let others: Vec<_> = map.nodes.iter().filter(|(id, _)| **id != local_node).collect();
+    // `wg` makes the kernel load WireGuard, which a single host does not need.
+    let has_tunnel =
+        !others.is_empty() && run(&format!("wg show {TUNNEL_LINK} listen-port"), "").await.is_ok();
     let before = others.iter().filter(|(id, _)| **id < local_node).count();
     let delays = probe_delays(others.len(), before);
     let probes: Vec<_> =
