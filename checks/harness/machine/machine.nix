@@ -25,6 +25,8 @@ in
 
   microvm = {
     mem = 3000;
+    # With one, the guest gets less than half of it, and needs nearly all of its deadline to boot.
+    vcpu = 2;
     # QEMU emulates AMD's virtualization on any processor.
     cpu = "qemu64,+rdrand,+svm,+npt";
     qemu.machine = "q35";
