@@ -185,9 +185,11 @@ fn duties(view: &ClusterView<'_>, found: &mut Problems) {
     for duty in &view.observed.unproven_duties {
         found.undecided(Kind::Duty, duty);
     }
+    let leader = view.observed.leader.and_then(|id| view.state.nodes.get(&id));
+    let leader = leader.map_or_else(|| "the leader".to_owned(), |node| format!("node {}", node.name));
     for (duty, error) in &view.observed.failing_duties {
         let summary = format!(
-            "the leader's duty {duty} keeps failing: {error}; see `journalctl -u blixardd` on the leader"
+            "the leader's duty {duty} keeps failing: {error}; see `journalctl -u blixardd` on {leader}"
         );
         let problem = Problem::new(Kind::Duty, Subject::Cluster, summary, "cluster status");
         found.add(problem.about(duty).held(LASTING_MS));

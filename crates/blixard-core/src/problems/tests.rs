@@ -71,6 +71,7 @@ fn observed_problems_last_as_long_as_their_observation() {
     let cluster = cluster();
     let observed = Observation {
         stale: Some("no quorum".to_owned()),
+        leader: Some(NodeId(1)),
         silent: [NodeId(2)].into(),
         unreplicated: [NodeId(1), NodeId(2)].into(),
         failing_duties: [("gitops".to_owned(), "no builder".to_owned())].into(),
@@ -92,7 +93,7 @@ fn observed_problems_last_as_long_as_their_observation() {
         (Kind::Quorum, "no quorum"),
         (
             Kind::Duty,
-            "the leader's duty gitops keeps failing: no builder; see `journalctl -u blixardd` on the leader",
+            "the leader's duty gitops keeps failing: no builder; see `journalctl -u blixardd` on node n1",
         ),
         (Kind::Node, "node n2 does not respond"),
         (Kind::Replication, "node n1 runs, but receives no log: the leader cannot reach it"),

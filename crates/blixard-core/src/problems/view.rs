@@ -20,6 +20,7 @@ use crate::time::UnixMillis;
 pub struct Observation {
     /// Why this server's state may be out of date.
     pub stale: Option<String>,
+    pub leader: Option<NodeId>,
     pub silent: BTreeSet<NodeId>,
     /// The servers that do not acknowledge the leader's messages.
     pub unreplicated: BTreeSet<NodeId>,

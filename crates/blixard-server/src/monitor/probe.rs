@@ -73,9 +73,10 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         let suspects = server.state.read(|state| liveness.suspects(state, started));
         (heartbeats.is_some(), join_all(suspects.into_iter().map(probe_in_time)).await)
     };
+    let leader = server.log.raft_status().leader;
     let (stale, report, servers, (has_heartbeats, others)) = tokio::join!(
         staleness(server),
-        timeout_at(deadline, ask_leader(server)),
+        timeout_at(deadline, ask_leader(server, leader)),
         join_all(servers.into_iter().map(probe_in_time)),
         others
     );
@@ -90,6 +91,7 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         failing_duties: report.failing_duties.into_iter().collect(),
         unproven_duties: server.duty_failures.unproven(),
         stale,
+        leader,
         silent: liveness.silent(),
         free_bytes: free_bytes.filter(|(_, free)| *free > 0).collect(),
     }
@@ -105,8 +107,8 @@ pub(crate) fn leader_report(server: &Server) -> ReplicationResponse {
     }
 }
 
-async fn ask_leader(server: &Server) -> Option<ReplicationResponse> {
-    let leader = server.log.raft_status().leader?;
+async fn ask_leader(server: &Server, leader: Option<NodeId>) -> Option<ReplicationResponse> {
+    let leader = leader?;
     if leader == server.node {
         return Some(leader_report(server));
     }

@@ -168,6 +168,7 @@ async fn problems_are_ordered_by_severity_then_cause() {
     let mut inputs = Inputs::of(&bench);
     inputs.observed = Observation {
         stale: None,
+        leader: None,
         unreplicated: [].into(),
         failing_duties: [].into(),
         unproven_duties: Vec::new(),
