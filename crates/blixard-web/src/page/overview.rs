@@ -13,6 +13,8 @@ use crate::view::widget::{self, node_link, vm_link, vm_name};
 
 /// The other problems are folded.
 const PROBLEMS_SHOWN: usize = 5;
+/// Bounds the size of the page, which an open browser fetches every few seconds.
+const ALIKE_SHOWN: usize = 200;
 
 pub(super) async fn show(visit: Context) -> PageResult {
     let (health, listing) = (&visit.health, &visit.listing);
@@ -68,21 +70,34 @@ fn problems(listed: Vec<Problem>, total: u64) -> Markup {
 
 fn problem_item(group: &Alike<Problem>) -> Markup {
     let problem = &group.first;
+    let unlisted = group.others.len().saturating_sub(ALIKE_SHOWN);
     html! {
         li {
             (status::severity(problem.severity()))
-            p {
-                @match &problem.subject {
-                    Some(Subject::Node(node)) => (node_link(node)),
-                    Some(Subject::Vm(vm)) => (vm_link(vm)),
-                    Some(Subject::Deployment(number)) => a.name href={ "deployments/" (number) } { "Deployment " (number) },
-                    // The summary names its subject, such as a domain or a repository.
-                    None => {},
-                }
-                " " (message(&problem.summary))
-                @if let Some(others) = group.others_text(problem_subject) { " " span.muted { "(" (others) ")" } }
-            }
+            (problem_text(problem))
             @if !problem.command.is_empty() { (widget::command(&problem.command)) }
+            @if let Some(others) = group.others_text(problem_subject) {
+                details.alike {
+                    summary.muted { (others) }
+                    @for other in group.others.iter().take(ALIKE_SHOWN) { (problem_text(other)) }
+                    @if unlisted > 0 { p.muted { "The lists of nodes and VMs have the other " (unlisted) "." } }
+                }
+            }
+        }
+    }
+}
+
+fn problem_text(problem: &Problem) -> Markup {
+    html! {
+        p {
+            @match &problem.subject {
+                Some(Subject::Node(node)) => (node_link(node)),
+                Some(Subject::Vm(vm)) => (vm_link(vm)),
+                Some(Subject::Deployment(number)) => a.name href={ "deployments/" (number) } { "Deployment " (number) },
+                // The summary names its subject, such as a domain or a repository.
+                None => {},
+            }
+            " " (message(&problem.summary))
         }
     }
 }

@@ -312,9 +312,15 @@ async fn problem_of_a_domain_has_no_prefix() {
 #[tokio::test]
 async fn equal_problems_are_one_entry() {
     let mut client = Client::signed_in().await;
-    let problems = vec![message!(Problem { summary: "cannot be placed" }); 20];
+    let problem = |index| Problem {
+        subject: Some(blixard_api::v1::problem::Subject::Vm(format!("a/web-{index}"))),
+        ..message!(Problem { summary: "cannot be placed" })
+    };
+    let problems: Vec<_> = (0..210).map(problem).collect();
     client.api.returns("MonitoringService/Health", &message!(ClusterHealth { problems }));
-    client.shows("/", "(and 19 more like it)").await;
+    client.shows("/", r#"<summary class="muted">and 209 more like it: a/web-1, "#).await;
+    client.shows("/", r#"href="vms/a/web-200""#).await;
+    client.shows("/", "have the other 9.").await;
 }
 
 /// The user has `role` in the tenant `a`, which has a VM, a task, a group and a deployment.
