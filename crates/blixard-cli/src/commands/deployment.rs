@@ -2,13 +2,14 @@
 
 mod follow;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{
     ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest,
 };
 use blixard_model::Feature;
-use blixard_model::alike::{self, Alike};
+use blixard_model::alike::{self, Alike, LISTED_MAX};
 use blixard_types::TenantName;
 use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
 use clap::{Args, Subcommand};
@@ -216,17 +217,24 @@ fn write_record(out: &mut Out<'_>, record: &DeploymentRecord) -> io::Result<()> 
     for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_empty()) {
         out.field(name, value)?;
     }
-    if !record.removed.is_empty() {
-        out.field("Removed", list(&record.removed, ", "))?;
+    match record.removed.as_slice() {
+        [] => {}
+        [first, others @ ..] if !out.wide && record.removed.len() > LISTED_MAX => {
+            out.field("Removed", format!("{} and {} more", one_line(first), others.len()))?;
+        }
+        removed => out.field("Removed", list(removed, ", "))?,
     }
     if record.steps.is_empty() {
         return Ok(());
     }
     writeln!(out)?;
     let mut table = Table::new(["NAME", "GENERATION", "STATUS", "REASON"]);
+    // Different VMs keep their own rows, unless there are too many of them.
+    let workloads: BTreeSet<_> = record.steps.iter().map(|step| alike::without_replica(&step.vm)).collect();
     let key = |step: &&DeploymentStep| {
-        let group = alike::without_replica(&step.vm);
-        format!("{:?}", (group, step.generation_before, step.generation, step.status, &step.reason))
+        let workload = (workloads.len() <= LISTED_MAX).then(|| alike::without_replica(&step.vm));
+        let reason = alike::pattern(&step.reason, &[&step.vm]);
+        format!("{:?}", (workload, step.generation_before, step.generation, step.status, reason))
     };
     for Alike { first: step, others } in alike::group(record.steps.iter().collect(), out.wide, key) {
         let name = match others.len() {

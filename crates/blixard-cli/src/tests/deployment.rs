@@ -90,6 +90,31 @@ async fn show_lists_each_vm_and_next_command() {
 }
 
 #[tokio::test]
+async fn show_groups_many_vms_that_fared_alike() {
+    let mut script = script();
+    let record = &mut script.deployments[0];
+    let done = record.steps[0].clone();
+    record.steps =
+        ('a'..='t').map(|name| DeploymentStep { vm: format!("shop/{name}"), ..done.clone() }).collect();
+    for (step, node) in record.steps.iter_mut().skip(17).zip(["n1", "n2"]) {
+        step.set_status(DeploymentStepStatus::Waiting);
+        step.reason = format!("no room on {node}");
+    }
+    record.removed = (0..13).map(|index| format!("shop/api-{index}")).collect();
+    let daemon = Daemon::start(script);
+    let shown = daemon.blixard("deployment show").await.out;
+    insta::assert_snapshot!(&shown[shown.find("Removed").unwrap()..], @"
+    Removed:      shop/api-0 and 12 more
+
+    NAME                 GENERATION   STATUS    REASON
+    shop/a and 17 more   1 -> 2       done
+    shop/r and 1 more    1 -> 2       waiting   no room on n1
+    ");
+    let wide = daemon.blixard("deployment show -o wide").await.out;
+    assert_eq!(wide.matches("shop/").count(), 33, "{wide}");
+}
+
+#[tokio::test]
 async fn older_daemon_gets_upgrade_hint() {
     for words in ["deployment list", "deployment show", "deployment abort", "rollback", "vm rollback web"] {
         let ran = Daemon::start(Script::default()).blixard(words).await;
