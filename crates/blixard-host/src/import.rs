@@ -104,7 +104,7 @@ fn status(error: &VolumeError) -> Status {
         VolumeError::Exists { volume, .. } => {
             let kept = format!("{}.replaced-N", volume.name);
             let hint =
-                format!("`--replace` imports anyway, and keeps that disk in the VM's directory as {kept}");
+                format!("`--replace` imports anyway, and keeps that disk in the same directory as {kept}");
             with_hint(Status::already_exists(text), &hint)
         }
         VolumeError::NoSpace { .. } => {

@@ -15,11 +15,11 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_types::{VolumeName, chain};
 
 use crate::image::VmDir;
+use crate::places::data_path;
 use crate::register::{Entry, Kind, Register};
 use crate::{DiskVolumes, Work};
 
@@ -51,10 +51,14 @@ fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(),
     }
     let register = Register::read(state_dir, &import.volume.vm)?;
     let entry = register.get(&import.volume.name).filter(|entry| entry.kind == Kind::Local);
+    let exists = |path| Err(VolumeError::Exists { volume: import.volume.clone(), path });
+    if let Some(share) = entry.filter(|entry| entry.backing().is_directory()) {
+        return exists(data_path(state_dir, &import.volume, share).display().to_string());
+    }
     let image = entry.map(|entry| entry.image.clone());
     for name in image.into_iter().chain([import_name(&import.volume.name)]) {
-        if Backing::decode(&name).is_directory() || vm_dir.is_there(&name)? {
-            return Err(VolumeError::Exists { volume: import.volume.clone(), path: vm_dir.path_of(&name) });
+        if vm_dir.is_there(&name)? {
+            return exists(vm_dir.path_of(&name));
         }
     }
     Ok(())

@@ -39,7 +39,7 @@ pub(crate) struct ImportVolumeArgs {
     /// A raw disk image or a block device, or a directory for a relative share.
     #[arg(value_name = "FILE", value_parser = no_stream())]
     pub(crate) file: PathBuf,
-    /// Replace the volume's current disk, which is kept in the VM's directory as `VOLUME.replaced-N`.
+    /// Replace the volume's current disk, which is kept in the same directory as `VOLUME.replaced-N`.
     #[arg(long)]
     pub(crate) replace: bool,
 }
