@@ -189,6 +189,7 @@ impl Resolved {
             let building = async { Ok(self.build(DeploymentId(self.order.request.0)).await) };
             // A wrong lock file explains any other error, so its check has the last word.
             let built = tokio::try_join!(self.check_lock(), building)?.1?;
+            self.server.wait_for_surplus_replicas(&built.flake.vms).await;
             if let Some(plan) = plan {
                 self.check_plan(&built, plan).await?;
             }

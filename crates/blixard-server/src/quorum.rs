@@ -1,8 +1,9 @@
 //! Reads that a quorum confirms, and waiting for a change of the state.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blixard_core::model::{ClusterState, Instance};
+use blixard_core::model::{ClusterState, Deletion, Instance, Vm};
 use blixard_core::ports::changes::Changes;
 use blixard_types::VmId;
 use tonic::Status;
@@ -12,6 +13,9 @@ use crate::{Server, status};
 /// Upper bound for how long an API call may wait for a result, long enough for any node drain. Waiting is cheap, and a
 /// call ends when its caller disconnects.
 const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
+
+/// Long enough for a guest with the default stop timeout. After this time, `apply` refuses to reuse the name.
+const SURPLUS_WAIT: Duration = Duration::from_mins(1);
 
 /// How often a waiting call checks that this server still has a quorum.
 pub(crate) const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,6 +50,24 @@ impl Server {
             // The caller's command was just applied here, so this server's copy of the cluster state is recent enough.
             return Ok(());
         }
+        let waited = self.wait_until(Duration::from_millis(wait_ms), arrived).await;
+        waited.map_err(|status| progress_unknown(&status))
+    }
+
+    /// Waits while one of `vms` is a surplus replica that is being deleted, so that its name can be used again. The
+    /// command that removed the replica has not waited for that.
+    pub(crate) async fn wait_for_surplus_replicas(&self, vms: &BTreeSet<VmId>) {
+        let is_leaving = |vm: &Vm| vm.rollout.surplus && vm.deletion == Deletion::Requested;
+        let are_gone = |state: &ClusterState| !vms.iter().filter_map(|id| state.vms.get(id)).any(is_leaving);
+        // Without a quorum, the proposal that follows fails with its own error.
+        let _ = self.wait_until(SURPLUS_WAIT, are_gone).await;
+    }
+
+    async fn wait_until(
+        &self,
+        limit: Duration,
+        arrived: impl Fn(&ClusterState) -> bool,
+    ) -> Result<(), Status> {
         let mut changes = self.state.changes();
         let arrival = async {
             loop {
@@ -58,13 +80,12 @@ impl Server {
                 }
             }
         };
-        let waited = tokio::select! {
+        tokio::select! {
             biased;
             ended = arrival => ended,
-            () = tokio::time::sleep(Duration::from_millis(wait_ms).min(WAIT_MAX)) => self.linearize().await,
+            () = tokio::time::sleep(limit.min(WAIT_MAX)) => self.linearize().await,
             error = self.quorum_lost() => Err(error),
-        };
-        waited.map_err(|status| progress_unknown(&status))
+        }
     }
 
     /// Returns once this server has no quorum. It then receives no changes, so waiting for one would never end.

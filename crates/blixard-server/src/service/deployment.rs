@@ -24,6 +24,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Note;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
 use blixard_core::model::{ClusterState, Deployment, Feature};
+use blixard_types::spec::REPLICAS_MAX;
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
@@ -196,6 +197,8 @@ impl DeploymentService for DeploymentApi {
         caller.require_on(&group, TenantRole::Deployer)?;
         let request = self.begin(&request_id).await?;
         self.server.state.read(|state| status::require(state, Feature::Scaling))?;
+        let wanted = (0..replicas.min(REPLICAS_MAX)).filter_map(|index| group.replica(index).ok());
+        self.server.wait_for_surplus_replicas(&wanted.collect()).await;
         let command = Command::Rollout(RolloutCommand::Scale { group, replicas });
         let outcome = self.server.ask_for(request, caller.principal(), command).await?;
         self.follow(request, caller, outcome)

@@ -72,6 +72,7 @@ transcripts![
     refusals,
     renames,
     rollouts,
+    scaling_back,
     shares,
     single_daemon,
     snapshots,
