@@ -1,5 +1,10 @@
 # A node with its own kernel, udev, DHCP client, Docker and clock. It has a root shell on its emulator's port 7000.
-{ lib, pkgs, ... }:
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
 let
   # The shell works even if DHCP does not.
   shellAddress = "10.0.2.99";
@@ -25,8 +30,8 @@ in
 
   microvm = {
     mem = 3000;
-    # With one, the guest gets less than half of it, and needs nearly all of its deadline to boot.
-    vcpu = 2;
+    # With two, QEMU's emulation of KVM makes the kernel panic in some runs.
+    vcpu = 1;
     # QEMU emulates AMD's virtualization on any processor.
     cpu = "qemu64,+rdrand,+svm,+npt";
     qemu.machine = "q35";
@@ -54,6 +59,21 @@ in
       (forward shellAddress 7000)
       (forward "10.0.2.15" 8080)
     ];
+  };
+
+  # On a real machine, udev finishes long before a guest starts. Here it would take half the processor for 15 minutes.
+  systemd.services.devices-ready = {
+    wantedBy = [ "multi-user.target" ];
+    after = [ "systemd-udev-trigger.service" ];
+    before = [
+      "blixardd.service"
+      "docker.service"
+    ];
+    serviceConfig = {
+      Type = "oneshot";
+      RemainAfterExit = true;
+      ExecStart = "${lib.getExe' config.systemd.package "udevadm"} settle --timeout=900";
+    };
   };
 
   # Debian's dhcpcd changes the owner of its socket.
