@@ -9,6 +9,13 @@
   blixard.vm = {
     kvm = "required";
     health.deadlineMs = 1200000;
+    # The default check queries the guest's systemd every 2 s, which is too much for the machine's one processor.
+    health.checks = [
+      {
+        kind = "tcp";
+        port = 80;
+      }
+    ];
     stopTimeoutMs = 300000;
     network.vhost = true;
     ports.http = {

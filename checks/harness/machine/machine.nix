@@ -26,11 +26,13 @@ in
   boot.initrd.kernelModules = [ "virtio_net" ];
   virtualisation.docker.enable = true;
   services.timesyncd.enable = false;
+  # The wrong clock would start it, and the harness lacks its program.
+  services.fstrim.enable = false;
   system.stateVersion = lib.trivial.release;
 
   microvm = {
     mem = 3000;
-    # With two, QEMU's emulation of KVM makes the kernel panic in some runs.
+    # With two, the kernel panicked after the reboot.
     vcpu = 1;
     # QEMU emulates AMD's virtualization on any processor.
     cpu = "qemu64,+rdrand,+svm,+npt";
@@ -75,6 +77,10 @@ in
       ExecStart = "${lib.getExe' config.systemd.package "udevadm"} settle --timeout=900";
     };
   };
+
+  # Docker waits only 15 s for containerd, so it needs most of the processor while it starts.
+  systemd.services.docker.serviceConfig.Slice = "docker.slice";
+  systemd.slices.docker.sliceConfig.CPUWeight = 1000;
 
   # Debian's dhcpcd changes the owner of its socket.
   systemd.services.dhcpcd.serviceConfig.SystemCallFilter = lib.mkForce [ ];
