@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "this crate exists to drive external programs")]
 
 use std::ffi::OsStr;
-use std::io::Write as _;
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::Context as _;
@@ -76,6 +76,43 @@ pub(crate) fn capture<A: AsRef<OsStr>>(argv: &[A], shown: &str, input: &[u8]) ->
     })
 }
 
+/// Like [`capture`] without input, but also passes each line of standard output to `on_line` as soon as it is written.
+pub(crate) fn follow<A: AsRef<OsStr>>(
+    argv: &[A],
+    shown: &str,
+    on_line: &mut dyn FnMut(&str),
+) -> anyhow::Result<Output> {
+    let mut child = command(argv)?
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("cannot start `{shown}`"))?;
+    let pipe = child.stdout.take().context("the child has no standard output")?;
+    let mut stdout = String::new();
+    let (read, finished) = std::thread::scope(|scope| {
+        // Another thread reads standard error, because a full pipe would block the child.
+        let waiter = scope.spawn(move || child.wait_with_output());
+        let read = BufReader::new(pipe).split(b'\n').try_for_each(|bytes| {
+            let line = String::from_utf8_lossy(&bytes?).into_owned();
+            on_line(&line);
+            stdout.extend([&line, "\n"]);
+            io::Result::Ok(())
+        });
+        (read, waiter.join())
+    });
+    read.with_context(|| format!("cannot read the output of `{shown}`"))?;
+    let finished = finished
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        .with_context(|| format!("cannot wait for `{shown}`"))?;
+    Ok(Output {
+        command: shown.to_owned(),
+        status: finished.status,
+        stdout,
+        stderr: String::from_utf8_lossy(&finished.stderr).into_owned(),
+    })
+}
+
 /// Runs a local program and returns its standard output.
 pub(crate) fn run(argv: &[&str]) -> anyhow::Result<String> {
     capture(argv, &argv.join(" "), &[])?.ok()
@@ -105,6 +142,27 @@ mod tests {
             error.to_string(),
             "`the tool` failed (exit status: 3)\n--- stdout\nwhat\n--- stderr\nwhy"
         );
+    }
+
+    #[test]
+    fn follow_passes_a_line_before_the_exit() {
+        // The child runs until its first line, which is its PID, has arrived.
+        let argv = ["sh", "-c", "echo $$; exec sleep 60"];
+        let mut terminate = |pid: &str| drop(run(&["sh", "-c", &format!("kill {pid}")]));
+        let output = follow(&argv, "sleep", &mut terminate).unwrap();
+        assert_eq!(output.status.to_string(), "signal: 15 (SIGTERM)");
+    }
+
+    #[test]
+    fn follow_keeps_all_output() {
+        // Standard error exceeds the capacity of a pipe.
+        let argv = ["sh", "-c", "echo first; head -c 200000 /dev/zero >&2; printf last; exit 3"];
+        let mut lines = Vec::new();
+        let output = follow(&argv, "the tool", &mut |line| lines.push(line.to_owned())).unwrap();
+        assert_eq!(lines, ["first", "last"]);
+        assert_eq!(output.stdout, "first\nlast\n");
+        assert_eq!(output.stderr.len(), 200_000);
+        assert_eq!(output.status.code(), Some(3));
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! `real_nixos_tests` boots a test's own machines as containers. `nixos_tests` has stand-ins for the NixOS of hosts and
 //! guests, so it verifies a test's claims about Blixard but nothing about NixOS.
 
+#![expect(clippy::print_stdout, reason = "a test runs for minutes, so its progress goes to the log")]
+
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -90,6 +92,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     check_all_listed()?;
     for test in selected(false)? {
+        println!("test: {}", test.name);
         let hosts = context.test_cluster(test.machines.len())?.hosts().to_vec();
         for (host, machine) in hosts.iter().zip(test.machines) {
             checkouts::make_account(host)?;
@@ -112,6 +115,7 @@ fn run_on_real_nixos(context: &mut Context) -> anyhow::Result<()> {
 }
 
 fn run_real(context: &mut Context, test: &Test) -> anyhow::Result<()> {
+    println!("test: {}", test.name);
     let set = format!("tests.{}", test.name);
     let systems = context.build_nixos(&[&set])?;
     let machines: Vec<String> = test.machines.iter().map(|machine| format!("{set}.{machine}")).collect();
@@ -210,7 +214,7 @@ fn drive(hosts: &[Host], test: &Test) -> anyhow::Result<()> {
     run_script(&script, hosts, test.machines)
 }
 
-/// Runs the script of a NixOS test, in which each host has the name of a machine.
+/// Runs the script of a NixOS test, in which each host has the name of a machine. Prints each subtest as it starts.
 pub(super) fn run_script(script: &Path, hosts: &[Host], machines: &[&str]) -> anyhow::Result<()> {
     let driver = Workspace::here()?.root().join("checks/offline/driver.py");
     let mut argv = vec!["python3".to_owned()];
@@ -219,7 +223,7 @@ pub(super) fn run_script(script: &Path, hosts: &[Host], machines: &[&str]) -> an
         argv.push(format!("{machine}={}", json!({ "enter": host.entrance()?, "end": host.end_file() })));
     }
     let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
-    let output = process::capture(&argv, "driver.py", &[])?;
+    let output = process::follow(&argv, "driver.py", &mut |line| println!("  {line}"))?;
     let started = output.stdout.matches("subtest: ").count();
     let written = std::fs::read_to_string(script)?.matches("with subtest(").count();
     output.ok()?;
