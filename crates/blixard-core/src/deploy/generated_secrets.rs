@@ -104,7 +104,7 @@ fn risk(state: &ClusterState, generated: Generated) -> Option<&'static str> {
         Generated::AfterData if state.incarnation() > Incarnation(1) => Some(
             ", but this cluster was restored from a backup; if the VM's data needs a value that is newer than that backup, set it with `blixard secret set`",
         ),
-        _ if state.data.policy.own().is_none() => Some(
+        _ if state.data.policy.cluster_repository().is_none() => Some(
             " that only this cluster has, and a restore of the VM's data may need it; schedule the cluster's own backup with `blixard.cluster.backup`",
         ),
         _ => None,

@@ -46,7 +46,7 @@ fn repositories(view: &ClusterView<'_>, found: &mut Problems) {
     let data = &view.state.data;
     let upkeep = data
         .policy
-        .own()
+        .cluster_repository()
         .filter(|_| view.grants.admin)
         .and_then(|(_, repository)| data.upkeep.get(&repository.url));
     if let Some(error) = upkeep.and_then(|upkeep| upkeep.check.as_ref()?.error.as_ref()) {

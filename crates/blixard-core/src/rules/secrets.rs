@@ -33,7 +33,7 @@ impl ClusterState {
 
     /// Checks that no host receives the secrets of the cluster's own repository.
     pub(crate) fn check_backup_policy(&self, policy: &BackupPolicy) -> Result<(), DataRejection> {
-        let Some((tenant, repository)) = policy.own() else { return Ok(()) };
+        let Some((tenant, repository)) = policy.cluster_repository() else { return Ok(()) };
         let used =
             repository.secrets(&tenant).find_map(|secret| Some((self.secret_users(&secret).pop()?, secret)));
         used.map_or(Ok(()), |(vm, secret)| Err(DataRejection::ClusterSecret { secret, vm }))

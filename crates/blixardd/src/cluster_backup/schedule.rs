@@ -59,7 +59,7 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
 async fn check_if_due(BackupApi { server, .. }: &BackupApi, restic: &Restic) -> Result<(), Status> {
     let at = server.clock.wall();
     let due = server.state.read(|state| {
-        let (tenant, repository) = state.data.policy.own()?;
+        let (tenant, repository) = state.data.policy.cluster_repository()?;
         let backups = &state.data.cluster_backup;
         let status = state.data.upkeep.get(&repository.url);
         let is_due = state.has(Feature::Upkeep)
@@ -98,7 +98,7 @@ async fn back_up(api: &BackupApi, restic: &Restic) -> Result<(UnixMillis, Option
     let (taken, _, file) = api.make(Vec::new()).await.map_err(reason)?;
     let found = server.state.read(|state| {
         let ((tenant, repository), keep) =
-            (state.data.policy.own()?, state.data.policy.cluster.as_ref()?.keep);
+            (state.data.policy.cluster_repository()?, state.data.policy.cluster.as_ref()?.keep);
         // A changed declaration may create the repository again.
         let upload = Upload {
             history: History::default(),

@@ -98,7 +98,7 @@ impl BackupPolicy {
     }
 
     /// The cluster's own repository, and the tenant of its secrets.
-    pub fn own(&self) -> Option<(TenantName, &Repository)> {
+    pub fn cluster_repository(&self) -> Option<(TenantName, &Repository)> {
         Some((CLUSTER_TENANT.parse().ok()?, &self.cluster.as_ref()?.repository))
     }
 
@@ -110,13 +110,15 @@ impl BackupPolicy {
             })
         });
         of_tenants.chain(
-            self.own().map(|(tenant, repository)| ("backup.repository".to_owned(), tenant, repository)),
+            self.cluster_repository()
+                .map(|(tenant, repository)| ("backup.repository".to_owned(), tenant, repository)),
         )
     }
 
     /// Whether the secret opens the cluster's own repository.
     pub fn is_own_secret(&self, id: &SecretId) -> bool {
-        self.own().is_some_and(|(tenant, repository)| repository.secrets(&tenant).any(|secret| secret == *id))
+        self.cluster_repository()
+            .is_some_and(|(tenant, repository)| repository.secrets(&tenant).any(|secret| secret == *id))
     }
 
     /// Returns the key and the text of the first problem.

@@ -23,7 +23,7 @@ impl ClusterApi {
     pub(super) async fn status_of(&self, request: StatusRequest) -> StatusResponse {
         let stale = if request.stale { None } else { self.may_be_behind().await };
         let mut response =
-            StatusResponse { stale: stale.unwrap_or_default(), ..self.own(request.digest).await };
+            StatusResponse { stale: stale.unwrap_or_default(), ..self.local_status(request.digest).await };
         if self.is_removed(!response.stale.is_empty()) {
             (response.removed, response.stale) = (true, REMOVED.to_owned());
         }
@@ -56,7 +56,7 @@ impl ClusterApi {
         }
     }
 
-    async fn own(&self, digest: bool) -> StatusResponse {
+    async fn local_status(&self, digest: bool) -> StatusResponse {
         let Server { node, version, state: state_store, log, .. } = &self.server;
         let raft_status = log.raft_status();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
