@@ -321,7 +321,8 @@ def python(output: Output) -> Files:
 
 
 def remarshal() -> Files:
-    return own("json2x.py") | {"bin/json2yaml": script('exec "${0%/*}/json2x" yaml "$@"')}
+    # `pkgs.formats.yaml` starts its arguments with `--from json --to yaml-1.1 --width inf`.
+    return own("json2x.py") | {"bin/remarshal": script('shift 6\nexec "${0%/*}/json2x" yaml "$@"')}
 
 
 def mounted(*names: str) -> Recipe:
