@@ -1,8 +1,8 @@
-//! Edits the generated server traits. The build script of `blixard-proto` uses this file too.
+//! Edits the generated server traits.
 
-/// Gives each method of the server traits a default body, so that a new method breaks no implementation.
+/// Gives each method of the server traits a default body, so that a test's server implements only what it needs.
 ///
-/// tonic's `generate_default_stubs` also removes the associated stream types, which released implementations define.
+/// tonic's `generate_default_stubs` also removes the associated stream types, which the real servers define.
 pub(crate) fn with_default_stubs(code: &str) -> String {
     const METHOD: &str = "\n        async fn ";
     const BODY: &str =

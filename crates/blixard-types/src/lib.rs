@@ -40,10 +40,3 @@ pub use spec::{Spec, SpecError};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
 pub use subnet::{Subnet, SubnetError};
 
-/// Aliases that keep the names from earlier releases for the items of [`lease_watchdog`].
-#[doc(hidden)]
-pub mod holder {
-    pub use crate::lease_watchdog::{
-        WATCHDOG_SOCKET as HOLDER_SOCKET, WATCHDOG_STATUS as HOLDER_STATUS, WatchdogStatus as HolderStatus, *,
-    };
-}

@@ -1,10 +1,9 @@
-//! Only the codec and the frozen crates may know the labels, slashes and sentences of the released encodings.
+//! Only the codec and the stored types may know the labels, slashes and sentences of the released encodings.
 
 use super::source::is_tests_file;
 use super::{Finding, Text};
 
-const ALLOWED: [&str; 3] =
-    ["crates/blixard-model/src/codec", "crates/blixard-types/", "crates/blixard-proto/"];
+const ALLOWED: [&str; 2] = ["crates/blixard-model/src/codec", "crates/blixard-types/"];
 
 /// Signs of an encoding in source code, each with its replacement.
 const SIGNS: &[(&[&str], &str)] = &[
@@ -22,7 +21,6 @@ const SIGNS: &[(&[&str], &str)] = &[
         &["\"exited with status \"", "\"killed without a clean shutdown: ", "; last console output:"],
         "`codec::exit`",
     ),
-    (&["parse_with_spec", "to_json_with_spec", "DataSettings::parse"], "`Definition::parse`"),
 ];
 
 /// Code that resembles a sign: the methods of `Backing`, and paths below a user's directories.

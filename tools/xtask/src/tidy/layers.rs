@@ -6,7 +6,7 @@
 //!
 //! In addition, an adapter may depend only on the shared adapters, services may not depend on each other, and the core
 //! and the layers below it may not use a crate that provides a clock, a runtime, a network or a disk. The clients and the
-//! generated code do not depend on the core, and no shipped crate depends on the frozen `blixard-proto`.
+//! generated code do not depend on the core.
 
 use super::Finding;
 use super::manifest::Manifest;
@@ -19,8 +19,6 @@ enum Layer {
     Adapter,
     Service,
     App,
-    /// Kept for outside programs.
-    Frozen,
     Tooling,
 }
 
@@ -54,7 +52,6 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-cli", Layer::App),
     ("blixard-lease", Layer::App),
     ("blixard-dev", Layer::App),
-    ("blixard-proto", Layer::Frozen),
     ("blixard-fakes", Layer::Tooling),
     ("blixard-e2e", Layer::Tooling),
     ("blixard-sim", Layer::Tooling),
@@ -109,9 +106,6 @@ fn broken_edge(from: Layer, need: &str, to: Layer) -> Option<&'static str> {
     match (from, to) {
         (Layer::Tooling, _) => None,
         (_, Layer::Tooling) => Some("tooling must not be part of a shipped binary; make it a dev-dependency"),
-        (_, Layer::Frozen) => {
-            Some("no shipped program links the frozen API; use blixard-api and blixard-convert")
-        }
         _ if from > to => None,
         (Layer::Adapter, Layer::Adapter) if SHARED_ADAPTERS.contains(&need) => None,
         (Layer::Adapter, Layer::Adapter) => {
@@ -171,13 +165,6 @@ mod tests {
         assert_eq!(reasons("blixard-cli", &["blixard-model", "blixard-api", "blixard-pki"]), [""; 0]);
         for client in ["blixard-api", "blixard-cli", "blixard-pki", "blixard-view", "blixard-web"] {
             assert_eq!(reasons(client, &["blixard-core", "blixard-convert"]).len(), 2, "{client}");
-        }
-    }
-
-    #[test]
-    fn shipped_crates_cannot_depend_on_the_frozen_api() {
-        for shipped in ["blixard-raft", "blixard-server", "blixardd"] {
-            assert_eq!(reasons(shipped, &["blixard-proto"]).len(), 1, "{shipped}");
         }
     }
 
