@@ -1,26 +1,15 @@
 # The smallest guest. It boots and logs to its console. The other profiles import it.
-{ config, lib, ... }:
+{ lib, ... }:
 {
-  options.blixard.profiles.minimal.volumesWithFixedOwners = lib.mkOption {
-    type = lib.types.listOf lib.types.str;
-    default = [ ];
-    visible = false;
-    description = "The former name of `blixard.vm.volumesWithFixedOwners`.";
-  };
+  # Guests are not used interactively, so leave out the manuals.
+  documentation.enable = lib.mkDefault false;
 
-  config = {
-    blixard.vm = { inherit (config.blixard.profiles.minimal) volumesWithFixedOwners; };
-
-    # Guests are not used interactively, so leave out the manuals.
-    documentation.enable = lib.mkDefault false;
-
-    # Configure every Ethernet interface with DHCP.
-    networking.useNetworkd = lib.mkDefault true;
-    systemd.network.networks."20-wired" = {
-      matchConfig.Type = "ether";
-      # Excludes virtual interfaces, such as the veth pairs of Docker and Podman.
-      matchConfig.Kind = lib.mkDefault "!*";
-      networkConfig.DHCP = lib.mkDefault "yes";
-    };
+  # Configure every Ethernet interface with DHCP.
+  networking.useNetworkd = lib.mkDefault true;
+  systemd.network.networks."20-wired" = {
+    matchConfig.Type = "ether";
+    # Excludes virtual interfaces, such as the veth pairs of Docker and Podman.
+    matchConfig.Kind = lib.mkDefault "!*";
+    networkConfig.DHCP = lib.mkDefault "yes";
   };
 }

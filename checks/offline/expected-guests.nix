@@ -119,7 +119,7 @@ lib.runTests {
   testKeptUserIdsDoNotWarn = is [ ] (casesThatWarn {
     volume = withVolumes [ (volume "ids" ids) ];
     state.blixard.vm.state = 16;
-    formerOption.blixard.profiles.minimal.volumesWithFixedOwners = [ "data" ];
+    fixedOwners.blixard.vm.volumesWithFixedOwners = [ "data" ];
     parentVolume = withVolumes [ (volume "var" "/var") ];
     bindMount.fileSystems."/var/lib" = {
       device = "/data/lib";

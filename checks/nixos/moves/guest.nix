@@ -1,8 +1,8 @@
 blixard: {
   imports = [ blixard.vmProfiles.minimal ];
   system.stateVersion = "26.05";
-  blixard.profiles.minimal.volumesWithFixedOwners = [ "data" ];
   blixard.vm = {
+    volumesWithFixedOwners = [ "data" ];
     placement.move = "live";
     # A restarting move needs a clean shutdown, which takes an emulated guest about the default of 30 seconds.
     stopTimeoutMs = "3m";

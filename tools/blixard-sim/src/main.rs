@@ -31,7 +31,7 @@ struct Arguments {
     #[arg(long)]
     minutes: Option<u64>,
     /// Run only this profile [default: all profiles]
-    #[arg(long, alias = "shape")]
+    #[arg(long)]
     profile: Option<String>,
     /// Break a rule on purpose, and stop when the violation is detected
     #[arg(long)]

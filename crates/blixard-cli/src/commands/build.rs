@@ -25,7 +25,7 @@ pub(crate) enum BuildCommand {
         stale: StaleArg,
     },
     /// Print the log of a failed evaluation or build. Its builder must be running.
-    #[command(alias = "logs", after_help = "Example:\n  blixard build log 3")]
+    #[command(after_help = "Example:\n  blixard build log 3")]
     Log {
         /// A number from `blixard build list`. Defaults to the latest.
         #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

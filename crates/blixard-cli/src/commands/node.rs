@@ -32,7 +32,7 @@ pub(crate) enum NodeCommand {
         stale: StaleArg,
     },
     /// Show the details of a node, and the VMs on it.
-    #[command(visible_aliases = ["status", "info"], alias = "inspect", after_help = "Example:\n  blixard node show beta")]
+    #[command(visible_aliases = ["status", "info"], after_help = "Example:\n  blixard node show beta")]
     Show {
         #[command(flatten)]
         node: NodeArg,
@@ -81,7 +81,7 @@ pub(crate) enum NodeCommand {
     ///
     /// The node must not run any VMs. A leader transfers leadership first. Afterwards, all nodes reject its
     /// certificate.
-    #[command(visible_alias = "rm", alias = "delete", after_help = "Example:\n  blixard node remove beta")]
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard node remove beta")]
     Remove(RemoveArgs),
 }
 

@@ -84,8 +84,6 @@ struct Move {
     from: String,
     to: String,
     reason: String,
-    /// The same value as `reason`, under the older JSON key that existing scripts may read.
-    because: String,
 }
 
 /// A host's memory usage before and after a rebalance moves VMs.
@@ -103,8 +101,7 @@ impl From<v1::RebalanceResponse> for Rebalance {
             vm: step.vm,
             from: step.from,
             to: step.to,
-            reason: step.because.clone(),
-            because: step.because,
+            reason: step.because,
         };
         let percent = |thousandths: u32| f64::from(thousandths) / 10.0;
         let host = |share: v1::HostShare| Host {

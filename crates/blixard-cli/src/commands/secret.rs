@@ -82,7 +82,6 @@ pub(crate) enum SecretCommand {
     /// Delete a secret that no VM uses.
     #[command(
         visible_alias = "rm",
-        alias = "remove",
         after_help = "Example:\n  blixard secret delete shop/db-password"
     )]
     Delete {

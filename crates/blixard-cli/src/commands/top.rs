@@ -61,9 +61,7 @@ pub(crate) struct TopArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Listing {
-    #[value(alias = "vm")]
     Vms,
-    #[value(alias = "node")]
     Nodes,
 }
 

@@ -41,7 +41,7 @@ pub(crate) enum VmCommand {
     )]
     List(ListArgs),
     /// Show the details of a VM. `-o json` includes its full spec.
-    #[command(visible_aliases = ["status", "info"], alias = "inspect", after_help = "Example:\n  blixard vm show hello -o json")]
+    #[command(visible_aliases = ["status", "info"], after_help = "Example:\n  blixard vm show hello -o json")]
     Show {
         #[command(flatten)]
         vm: VmArg,
@@ -121,7 +121,6 @@ pub(crate) enum VmCommand {
     /// The command prints the host and the path of the files that it keeps.
     #[command(
         visible_alias = "rm",
-        alias = "remove",
         after_help = "Example:\n  blixard vm delete hello --volumes --confirm"
     )]
     Delete(DeleteArgs),

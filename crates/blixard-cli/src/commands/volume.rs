@@ -70,7 +70,6 @@ pub(crate) enum VolumeCommand {
     /// volume.
     #[command(
         visible_alias = "rm",
-        alias = "remove",
         after_help = "Examples:\n  blixard volume delete shop/db:data --confirm\n  blixard volume delete shop/db:data --instance 3 --confirm"
     )]
     Delete(DeleteVolumeArgs),
@@ -101,7 +100,7 @@ pub(crate) struct DeleteVolumeArgs {
     #[arg(value_name = "VOLUME")]
     pub(crate) volume: VolumeId,
     /// Delete this abandoned instance of the volume. `volume list` shows the number.
-    #[arg(long, alias = "life", value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER")]
     pub(crate) instance: Option<u64>,
     /// Show what would be deleted, without deleting it.
     #[arg(long)]
@@ -263,8 +262,6 @@ struct ForgottenVolume {
     size_mib: u64,
     /// The number to pass to `volume delete --instance` to delete the forgotten volume's image; 0 for a shared volume.
     instance: u64,
-    /// The same value as `instance`, under the older JSON key that existing scripts may read.
-    life: u64,
     #[serde(skip)]
     image: String,
 }
@@ -276,7 +273,6 @@ impl Forgotten {
             node,
             size_mib,
             instance: life,
-            life,
             image,
         };
         Self { forgotten: response.volumes.into_iter().map(convert).collect(), dry_run }

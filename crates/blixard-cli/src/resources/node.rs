@@ -103,8 +103,6 @@ pub(crate) struct NodeFacts {
     pub(crate) version: String,
     /// Which VMs the host accepts; null if an older daemon does not report it.
     pub(crate) policy: Option<HostPolicy>,
-    /// The same value as `policy`, under the older JSON key that existing scripts may read.
-    pub(crate) terms: Option<HostPolicy>,
 }
 
 /// Which VMs a host accepts.
@@ -147,7 +145,6 @@ impl From<v1::NodeFacts> for NodeFacts {
             kernel: facts.kernel,
             nix_version: json::some(facts.nix_version),
             version: facts.version,
-            terms: policy.clone(),
             policy,
         }
     }

@@ -74,14 +74,10 @@ pub(crate) struct Vm {
     pub(crate) failures: u32,
     /// Number of start and stop requests for the VM.
     pub(crate) desired_state_requests: u64,
-    /// The same value as `desiredStateRequests`, under the older JSON key that existing scripts may read.
-    pub(crate) wishes: u64,
     /// The nodes that have the Nix closure of the VM's target generation, the VM's own host first.
     pub(crate) closure_on: Vec<String>,
     /// Why no second node has a standby copy of the VM's Nix closure for a fast failover.
     pub(crate) no_standby_reason: Option<String>,
-    /// The same value as `noStandbyReason`, under the older JSON key that existing scripts may read.
-    pub(crate) closure_alone: Option<String>,
     /// The VM's retained generations (deployed versions), oldest first.
     pub(crate) generations: Vec<Generation>,
     /// The VM's settings (its spec). See docs/reference/spec-v1.schema.json.
@@ -132,10 +128,8 @@ impl From<v1::Vm> for Vm {
             exit_status: vm.exit_status,
             failures: vm.failures,
             desired_state_requests: vm.wishes,
-            wishes: vm.wishes,
             closure_on: vm.closure_on,
-            no_standby_reason: some(vm.closure_alone.clone()),
-            closure_alone: some(vm.closure_alone),
+            no_standby_reason: some(vm.closure_alone),
             generations: vm.generations.into_iter().map(Generation::from).collect(),
             // A spec that is not valid JSON is shown as a string.
             spec: match vm.spec.as_str() {

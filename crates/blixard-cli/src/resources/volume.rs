@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_api::compat::complete_volumes;
-use blixard_api::v1::{self, ListVolumesRequest, UsageRequest, VolumeState};
+use blixard_api::v1::{self, ListVolumesRequest, UsageRequest};
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_types::TenantName;
@@ -35,14 +35,9 @@ pub(crate) struct Volume {
     pub(crate) node: String,
     /// The volume's status: `reserved`, `created`, `deleting` or `abandoned`.
     pub(crate) status: &'static str,
-    /// The volume's status under the older JSON key and with the older values: `promised`, `made`, `deleting` or
-    /// `given-up`.
-    pub(crate) state: &'static str,
     /// The number that distinguishes this volume from earlier or later volumes of the same name.
     /// `volume delete --instance` takes it.
     pub(crate) instance: u64,
-    /// The same value as `instance`, under the older JSON key that existing scripts may read.
-    pub(crate) life: u64,
     pub(crate) size_mib: u64,
     /// Path of the disk image, relative to the VM's directory on the volume's host.
     pub(crate) image: String,
@@ -102,21 +97,12 @@ impl From<&v1::VolumeUsage> for Space {
 
 impl From<v1::Volume> for Volume {
     fn from(volume: v1::Volume) -> Self {
-        let state = match volume.state() {
-            VolumeState::Promised => "promised",
-            VolumeState::Made => "made",
-            VolumeState::Deleting => "deleting",
-            VolumeState::GivenUp => "given-up",
-            VolumeState::Unspecified => "unknown",
-        };
         Self {
             status: volume.state().label(),
             usage: volume_use(&volume),
             volume: volume.volume,
             node: if volume.rbd_image.is_empty() { volume.node } else { CEPH.to_owned() },
-            state,
             instance: volume.life,
-            life: volume.life,
             size_mib: volume.size_mib,
             image: volume.image,
             wanted: volume.wanted,

@@ -1,8 +1,7 @@
-//! Command lines of earlier releases must keep parsing. Only add to this list.
+//! The command lines that the manual of the last release shows must keep parsing.
 
 use std::ffi::OsString;
 
-/// Together, these use every command, flag and enum value of the first release.
 const RELEASED: &str = "
 --socket /s -o table status
 --output wide status --socket /s
@@ -24,7 +23,7 @@ vm logs web --follow --lines 5 --timestamps
 vm console web
 volume list --tenant shop --stale
 volume import web:var.img /disk.img --replace
-volume delete db:data --life 3 --dry-run --confirm --no-wait
+volume delete db:data --instance 3 --dry-run --confirm --no-wait
 volume forget db:data --dry-run --confirm
 volume forget shop/db
 node list --stale

@@ -78,7 +78,7 @@ async fn explain_shows_penalty_for_other_replicas() {
 }
 
 #[tokio::test]
-async fn explain_json_has_old_and_new_keys() {
+async fn explain_json_has_scores_and_last_change() {
     insta::assert_snapshot!(daemon().blixard("vm explain shop/web -o json").await, @r#"
     {
       "vm": "shop/web",
@@ -92,16 +92,6 @@ async fn explain_json_has_old_and_new_keys() {
           "nodeId": 2,
           "refusal": null,
           "score": {
-            "points": 15,
-            "preference": 20,
-            "affinity": 10,
-            "antiAffinity": -20,
-            "replicas": 0,
-            "history": 5,
-            "freeMemoryMib": 512,
-            "hasClosure": true
-          },
-          "merit": {
             "points": 15,
             "preference": 20,
             "affinity": 10,
@@ -125,46 +115,22 @@ async fn explain_json_has_old_and_new_keys() {
             "history": -50,
             "freeMemoryMib": 0,
             "hasClosure": false
-          },
-          "merit": {
-            "points": -50,
-            "preference": 0,
-            "affinity": 0,
-            "antiAffinity": 0,
-            "replicas": 0,
-            "history": -50,
-            "freeMemoryMib": 0,
-            "hasClosure": false
           }
         },
         {
           "node": "c",
           "nodeId": 3,
           "refusal": "is\nlost",
-          "score": null,
-          "merit": null
+          "score": null
         },
         {
           "node": "of-the-future",
           "nodeId": 9,
           "refusal": null,
-          "score": null,
-          "merit": null
+          "score": null
         }
       ],
       "lastChange": {
-        "revision": 40,
-        "atMs": 1700000000000,
-        "event": "desired-set",
-        "vm": "shop/web",
-        "node": null,
-        "nodeId": null,
-        "epoch": null,
-        "generation": null,
-        "detail": "running",
-        "by": "uid 1000 on b"
-      },
-      "asked": {
         "revision": 40,
         "atMs": 1700000000000,
         "event": "desired-set",

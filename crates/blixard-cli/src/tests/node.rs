@@ -145,23 +145,6 @@ async fn node_list_json_has_all_fields() {
               "devices": [
                 "0000:01:00.0"
               ]
-            },
-            "terms": {
-              "labels": {
-                "zone": "a"
-              },
-              "cpuOvercommit": 16,
-              "tenants": [
-                "shop"
-              ],
-              "hypervisors": [],
-              "sharedDirectories": {
-                "/srv/media": false
-              },
-              "virtiofs": true,
-              "devices": [
-                "0000:01:00.0"
-              ]
             }
           },
           "address": null,

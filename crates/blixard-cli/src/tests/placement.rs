@@ -42,15 +42,13 @@ async fn rebalance_dry_run_shows_moves_with_reasons() {
           "vm": "shop/web",
           "from": "a",
           "to": "b",
-          "reason": "constraint does\nnot match",
-          "because": "constraint does\nnot match"
+          "reason": "constraint does\nnot match"
         },
         {
           "vm": "shop/db",
           "from": "a",
           "to": "b",
-          "reason": "its host is 90 % full",
-          "because": "its host is 90 % full"
+          "reason": "its host is 90 % full"
         }
       ],
       "hosts": [

@@ -129,10 +129,8 @@ async fn vm_list_json_has_all_fields() {
           "exitStatus": null,
           "failures": 0,
           "desiredStateRequests": 0,
-          "wishes": 0,
           "closureOn": [],
           "noStandbyReason": null,
-          "closureAlone": null,
           "generations": [
             {
               "number": 1,
@@ -196,10 +194,8 @@ async fn vm_list_json_has_all_fields() {
           "exitStatus": null,
           "failures": 0,
           "desiredStateRequests": 0,
-          "wishes": 0,
           "closureOn": [],
           "noStandbyReason": null,
-          "closureAlone": null,
           "generations": [],
           "spec": null
         }

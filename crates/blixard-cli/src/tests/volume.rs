@@ -75,9 +75,7 @@ async fn volume_list_shows_host_and_use() {
           "volume": "shop/db:data",
           "node": "a",
           "status": "created",
-          "state": "made",
           "instance": 3,
-          "life": 3,
           "sizeMib": 4096,
           "image": "data.img",
           "wanted": true,
@@ -88,9 +86,7 @@ async fn volume_list_shows_host_and_use() {
           "volume": "shop/db:data",
           "node": "b",
           "status": "abandoned",
-          "state": "given-up",
           "instance": 1,
-          "life": 1,
           "sizeMib": 60,
           "image": "data.img",
           "wanted": false,
@@ -130,9 +126,7 @@ async fn volume_delete_waits_for_host() {
       "volume": "shop/db:data",
       "node": "a",
       "status": "created",
-      "state": "made",
       "instance": 3,
-      "life": 3,
       "sizeMib": 4096,
       "image": "data.img",
       "wanted": true,
@@ -206,15 +200,13 @@ async fn forget_names_host_of_each_volume() {
           "volume": "shop/db:data",
           "node": "a",
           "sizeMib": 4096,
-          "instance": 3,
-          "life": 3
+          "instance": 3
         },
         {
           "volume": "shop/db:media",
           "node": "a",
           "sizeMib": 0,
-          "instance": 0,
-          "life": 0
+          "instance": 0
         }
       ],
       "dryRun": false

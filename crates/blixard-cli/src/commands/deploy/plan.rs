@@ -115,8 +115,6 @@ struct Vm {
     builds: bool,
     /// What would happen to the VM: stays, switches, restarts, starts, waits, stopped, done.
     action: &'static str,
-    /// Older name of `action`.
-    fate: &'static str,
     node: Option<String>,
     /// Why the VM would be pending.
     detail: Option<String>,
@@ -193,7 +191,6 @@ impl From<PlannedVm> for Vm {
             generation: vm.generation,
             builds: vm.builds,
             action,
-            fate: action,
             node: json::some(vm.node),
             detail: if is_switch { None } else { json::some(vm.detail) },
             wave: (vm.wave > 0).then_some(vm.wave),

@@ -60,8 +60,6 @@ struct Explanation {
     nodes: Vec<Verdict>,
     /// The event of the last change to the VM that a user requested.
     last_change: Option<Event>,
-    /// The same value as `lastChange`, under the older JSON key that existing scripts may read.
-    asked: Option<Event>,
 }
 
 /// The scheduler's result for one node.
@@ -74,8 +72,6 @@ struct Verdict {
     refusal: Option<String>,
     /// The node's scheduling score for the VM; null if the node is not eligible.
     score: Option<Score>,
-    /// The same value as `score`, under the older JSON key that existing scripts may read.
-    merit: Option<Score>,
     /// The refusal or the parts of the score, for the table.
     #[serde(skip)]
     reason: String,
@@ -112,8 +108,7 @@ impl From<v1::ExplainVmResponse> for Explanation {
             waiting_on: some(response.waiting_on),
             best: some(response.best),
             nodes: response.verdicts.into_iter().map(Verdict::from).collect(),
-            last_change: response.asked.clone().map(Event::from),
-            asked: response.asked.map(Event::from),
+            last_change: response.asked.map(Event::from),
         }
     }
 }
@@ -130,7 +125,7 @@ impl From<v1::NodeVerdict> for Verdict {
             // A newer daemon sent a kind of scheduling result that this version does not know.
             None => ("unknown".to_owned(), None, None),
         };
-        Self { node: verdict.name, node_id: verdict.node, refusal, score, merit: score, reason }
+        Self { node: verdict.name, node_id: verdict.node, refusal, score, reason }
     }
 }
 

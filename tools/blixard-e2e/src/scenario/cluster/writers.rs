@@ -121,7 +121,10 @@ pub(super) fn check(due: &BTreeMap<String, ExpectedState>, queried: &Host) -> an
     for vm in vms {
         let Some(due) = due.get(super::text(vm, "vm")) else { continue };
         let seen = ExpectedState {
-            wishes: vm.get("wishes").and_then(Value::as_u64).context("no key `wishes`")?,
+            wishes: vm
+                .get("desiredStateRequests")
+                .and_then(Value::as_u64)
+                .context("no key `desiredStateRequests`")?,
             desired: super::text(vm, "desired").to_owned(),
         };
         let lost = if seen.wishes < due.wishes { "lost" } else { "applied twice" };

@@ -66,7 +66,7 @@ fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
     for vm in VMS {
         await_healthy(builder, vm)?;
         let why = shown(builder, vm)?;
-        let why = field(&why, "closureAlone").as_str().unwrap_or_default().to_owned();
+        let why = field(&why, "noStandbyReason").as_str().unwrap_or_default().to_owned();
         ensure!(why.contains("no other node is eligible"), "{vm}: {why}");
     }
     Ok(())

@@ -123,7 +123,7 @@ fn dry_run_only_plans(trio: &Trio, host: &Host) -> anyhow::Result<Vec<(String, S
     let plan = json(host, &["rebalance", "--dry-run"])?;
     let moves = field(&plan, "moves").as_array().cloned().unwrap_or_default();
     let because = |words: &str| {
-        let reported = moves.iter().filter(|one| field(one, "because").to_string().contains(words));
+        let reported = moves.iter().filter(|one| field(one, "reason").to_string().contains(words));
         reported.count()
     };
     ensure!(

@@ -60,13 +60,13 @@ fn volumes(queried: &Host) -> anyhow::Result<Vec<String>> {
         value.as_str().map_or_else(|| value.to_string(), str::to_owned)
     };
     let shown =
-        |volume: &Value| ["volume", "node", "state", "sizeMib"].map(|key| word(volume, key)).join(" ");
+        |volume: &Value| ["volume", "node", "status", "sizeMib"].map(|key| word(volume, key)).join(" ");
     Ok(volumes.iter().map(shown).collect())
 }
 
 /// Whether the volume is abandoned.
 fn is_abandoned(volume: &str) -> bool {
-    volume.contains(" given-up ")
+    volume.contains(" abandoned ")
 }
 
 /// Waits until the current run has booted and accepts shutdown requests, and returns its disk contents.
@@ -106,7 +106,7 @@ fn flake_with(queried: &Host, data_mib: u64) -> anyhow::Result<String> {
 fn made(host: &Host, queried: &Host) -> anyhow::Result<Found> {
     let name = host.name();
     let expected =
-        [format!("default/ledger:data {name} made 8"), format!("default/ledger:files {name} made 16")];
+        [format!("default/ledger:data {name} created 8"), format!("default/ledger:files {name} created 16")];
     ensure!(volumes(queried)? == expected, "{:?}", volumes(queried)?);
     let sizes = host.run_ok(&[
         "stat",
@@ -249,8 +249,8 @@ fn runs_elsewhere_when_abandoned(
         volumes(queried)?.into_iter().partition(|volume| is_abandoned(volume));
     let name = host.name();
     let expected = [
-        format!("default/ledger:data {name} given-up 12"),
-        format!("default/ledger:files {name} given-up 16"),
+        format!("default/ledger:data {name} abandoned 12"),
+        format!("default/ledger:files {name} abandoned 16"),
     ];
     ensure!(left == expected, "{left:?}");
     ensure!(there.iter().all(|volume| volume.contains(&moved.host)) && there.len() == 2, "{there:?}");
