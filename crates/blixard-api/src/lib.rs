@@ -5,7 +5,6 @@
 
 #![warn(missing_docs)]
 
-pub mod compat;
 pub mod hint;
 pub mod http2;
 pub mod missing_input;

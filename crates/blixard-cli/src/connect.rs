@@ -145,7 +145,7 @@ fn endpoint() -> Endpoint {
     // HTTP/2 requires a host name, so use a placeholder: a Unix socket has none.
     let endpoint =
         Endpoint::from_static("http://blixardd").initial_connection_window_size(SESSION_WINDOW_BYTES);
-    // Accept large HTTP/2 headers, because gRPC errors are sent in headers and an older daemon does not shorten them.
+    // Accept large HTTP/2 headers, because gRPC errors are sent in headers.
     endpoint.http2_max_header_list_size(4 << 20)
 }
 

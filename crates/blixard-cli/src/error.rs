@@ -292,6 +292,12 @@ const fn kind_of(code: Code) -> ErrorKind {
     }
 }
 
+/// The error for a cluster that is older than this program supports.
+pub(crate) fn too_old() -> tonic::Status {
+    let status = tonic::Status::failed_precondition("the cluster's state machine version is below 12");
+    blixard_api::hint::with_hint(status, blixard_model::UPGRADE_STEPS)
+}
+
 const DAEMON_LOG: &str = "check the daemon's log: `journalctl -u blixardd`";
 
 /// The default hint for a gRPC error that the daemon sent without one.

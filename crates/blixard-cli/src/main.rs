@@ -7,7 +7,6 @@
 
 mod args;
 mod commands;
-mod compatibility;
 mod connect;
 mod context;
 mod environment;

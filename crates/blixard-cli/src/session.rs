@@ -8,13 +8,13 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use blixard_api::v1::WhoAmIRequest;
-use blixard_model::{Feature, StateMachineVersion};
+use blixard_model::StateMachineVersion;
 use bytes::Bytes;
 use serde::Serialize;
 
 use crate::connect::{Channel, Target};
 use crate::environment::Interrupt;
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, too_old};
 use crate::flake::Nix;
 use crate::output::{Format, Out, json};
 use crate::terminal::progress::Reporter;
@@ -46,11 +46,11 @@ impl Session<'_> {
         std::mem::replace(&mut self.interrupt, Box::pin(std::future::pending()))
     }
 
-    /// Whether every server is known to support the feature. A server ignores request fields that it does not know, so a
-    /// command uses the older form of a call unless this is true. That call then reports any error of the connection.
-    pub(crate) async fn cluster_has(&self, feature: Feature) -> bool {
-        let response = self.access().who_am_i(call(WhoAmIRequest {})).await;
-        response.is_ok_and(|response| StateMachineVersion(response.get_ref().machine_version).has(feature))
+    /// Fails if a server is older than this program supports. Call it before a request with a field that such a server
+    /// would ignore.
+    pub(crate) async fn require_supported_cluster(&self) -> Result<(), tonic::Status> {
+        let caller = self.access().who_am_i(call(WhoAmIRequest {})).await?.into_inner();
+        if StateMachineVersion(caller.machine_version).is_supported() { Ok(()) } else { Err(too_old()) }
     }
 
     /// Names a remote cluster before a command changes it.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use blixard_api::compat::SWITCH_DETAIL;
 use blixard_core::deploy::dry_run::{PlannedAction, VmPreview};
 use blixard_core::deploy::progress::Stage;
 use blixard_core::model::ClusterState;
@@ -64,9 +63,10 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
     let name = |id: &NodeId| state.nodes.get(id).map_or_default(|node| node.name.to_string());
     let vm = |vm: &VmPreview| {
         let (action, node, detail) = match &vm.action {
-            PlannedAction::Unchanged(node) => (v1::Fate::Stays, name(node), String::new()),
+            PlannedAction::Unchanged(node) | PlannedAction::Switches(node) => {
+                (v1::Fate::Stays, name(node), String::new())
+            }
             PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
-            PlannedAction::Switches(node) => (v1::Fate::Stays, name(node), SWITCH_DETAIL.to_owned()),
             PlannedAction::CannotSwitch(node, reason) => (v1::Fate::Restarts, name(node), reason.clone()),
             PlannedAction::Surges(node, needs) => {
                 let vcpus = blixard_types::text::count(needs.vcpus, "vCPU");
@@ -133,13 +133,11 @@ pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::Depl
         }
         Stage::Waiting(reason) => (v1::Stage::Waiting, String::new(), reason.clone()),
         Stage::Fetching(node) => (v1::Stage::Fetching, name(node), String::new()),
-        Stage::Starting(node) => (v1::Stage::Starting, name(node), String::new()),
-        Stage::Switching(node) => (v1::Stage::Starting, name(node), SWITCH_DETAIL.to_owned()),
+        Stage::Starting(node) | Stage::Switching(node) => (v1::Stage::Starting, name(node), String::new()),
         Stage::Checking(node) => (v1::Stage::Checking, name(node), String::new()),
         Stage::Healthy(node) => (v1::Stage::Healthy, name(node), String::new()),
         Stage::Runs(node) => (v1::Stage::Runs, name(node), String::new()),
         Stage::Succeeded => (v1::Stage::Succeeded, String::new(), String::new()),
-        // Older clients treat an unknown stage as a failure.
         Stage::Scheduled => (v1::Stage::Stopped, String::new(), schedule_detail(state, vm).to_owned()),
         Stage::Stopped => (v1::Stage::Stopped, String::new(), String::new()),
         Stage::Failed(reason) => (v1::Stage::Failed, String::new(), reason.clone()),

@@ -67,16 +67,10 @@ impl ClusterState {
         }
         let (revision, term) = (position.revision(), position.term);
         let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
-        let had_identities = self.has(Feature::DataIdentity);
-        let had_history = self.has(Feature::SettingsHistory);
+        let version_before = self.machine_version;
         let outcome = self.change(&envelope.command, context);
         if outcome.is_ok() {
-            if !had_identities && self.has(Feature::DataIdentity) {
-                self.identify_original_data();
-            }
-            if !had_history && self.has(Feature::SettingsHistory) {
-                self.inherit_settings(context);
-            }
+            self.migrate_from(version_before, context);
             self.settle(context);
         }
         self.unsettled.clear();

@@ -21,7 +21,6 @@ pub use self::view::{ClusterView, Measurements, NodeMeasurement, Observation, Sp
 use crate::model::exit::split_console;
 use crate::model::notification::Topic;
 pub use crate::model::notification::TopicKind as Kind;
-use crate::model::{ClusterState, Feature};
 use crate::notify::{self, Findings};
 use crate::time::UnixMillis;
 
@@ -161,8 +160,8 @@ impl Problems {
         self.undecided.push(Topic { kind, subject: subject.to_string() });
     }
 
-    /// One entry for each topic that the state can record as delivered.
-    pub fn findings(self, state: &ClusterState) -> Findings {
+    /// One entry for each topic.
+    pub fn findings(self) -> Findings {
         let mut topics = BTreeMap::new();
         for problem in self.open {
             topics.entry(problem.topic.clone()).or_insert((problem, 0_usize)).1 += 1;
@@ -181,10 +180,6 @@ impl Problems {
             let Problem { episode, command, hold_ms, .. } = first;
             all.insert(topic, Some(notify::Problem { episode, summary, command, hold_ms }));
         }
-        all.retain(|topic, _| match topic.kind {
-            Kind::Network | Kind::Clock | Kind::Duty => state.has(Feature::HostProblems),
-            kind => kind <= Kind::Vm || state.has(Feature::Problems),
-        });
         all
     }
 }

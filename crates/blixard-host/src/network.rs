@@ -37,8 +37,6 @@ use crate::server_stream::{MESSAGE_BYTES_MAX, REVOKED};
 /// How often a failed step is retried, and removed rules or links are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
-/// How often a leader without the cluster network is asked again.
-const OLD_LEADER_DELAY: Duration = Duration::from_secs(5);
 /// How often a cluster that cannot record reports yet is asked again.
 const OLD_CLUSTER_DELAY: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -243,8 +241,7 @@ async fn follow(
         if ended.as_ref().is_err_and(|status| chain(status).contains(REVOKED)) {
             is_revoked.store(true, Ordering::Relaxed);
         }
-        let is_old = ended.is_err_and(|status| status.code() == Code::Unimplemented);
-        sleep(if is_old { OLD_LEADER_DELAY } else { RECONNECT_DELAY }).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 

@@ -9,6 +9,7 @@ mod diff;
 mod health;
 mod network;
 mod parse;
+mod rules;
 mod runner;
 mod secret;
 mod storage;
@@ -18,9 +19,9 @@ use std::collections::BTreeMap;
 
 use blixard_types::spec::{
     Account, Agent, Hypervisor, Identity, Interface, KvmUse, Placement, Resources, Restart, Schedule, VmKind,
-    internal,
+    input,
 };
-use blixard_types::{TenantName, VmId};
+use blixard_types::{NameError, TenantName, VmId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -69,8 +70,8 @@ pub struct Definition {
     #[schemars(extend("default" = false))]
     pub live_migration: bool,
     /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
-    #[serde(default = "default_stop_timeout", deserialize_with = "internal::milliseconds")]
-    #[schemars(range(max = 3_600_000), transform = internal::or_duration)]
+    #[serde(default = "default_stop_timeout", deserialize_with = "input::milliseconds")]
+    #[schemars(range(max = 3_600_000), transform = input::or_duration)]
     pub stop_timeout_ms: u64,
     /// When the VM counts as healthy.
     #[serde(default)]
@@ -141,8 +142,8 @@ pub struct Definition {
     pub schedule: Option<Schedule>,
     /// How long a run of a task may take, in milliseconds, including its retries and the time that it waits for a host.
     /// After that, the task is stopped and the run has failed. By default there is no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "internal::timeout")]
-    #[schemars(with = "Option<internal::Timeout>")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "input::timeout")]
+    #[schemars(with = "Option<input::Timeout>")]
     pub timeout_ms: Option<u64>,
     /// The default arguments of a task, which may be an empty list. `blixard task run` can replace them only if this is
     /// set. The guest receives them as the credential `blixard.arguments`.
@@ -203,7 +204,11 @@ impl Definition {
 
     /// Resolves `NAME` or `TENANT/NAME`. The parser has checked each name in the definition.
     pub(crate) fn resolve(&self, name: &str) -> Option<VmId> {
-        if name.contains('/') { name.parse().ok() } else { format!("{}/{name}", self.tenant).parse().ok() }
+        self.parse_id(name).ok()
+    }
+
+    fn parse_id(&self, name: &str) -> Result<VmId, NameError> {
+        if name.contains('/') { name.parse() } else { format!("{}/{name}", self.tenant).parse() }
     }
 }
 

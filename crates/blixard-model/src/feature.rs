@@ -1,14 +1,14 @@
 //! The features of Blixard, each with the state machine version that introduced it.
 //!
 //! This table is the only place that compares versions with numbers. Replaying a log depends on it, so the version of a
-//! released feature never changes. Versions 1 and 9 to 11 were released, and 2 to 8 occur only in logs of test clusters.
-
-mod keys;
+//! released feature never changes. Versions 1 and 9 to 12 were released.
+//!
+//! The features up to version 12 exist only to replay stored logs. A cluster without [`Feature::Changes`] accepts no
+//! change, so other code may assume them.
 
 use blixard_types::Spec;
 use blixard_types::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind};
 
-pub use self::keys::{Fallback, NewerKey};
 use crate::StateMachineVersion;
 use crate::codec::HasBacking;
 
@@ -41,13 +41,9 @@ macro_rules! features {
 }
 
 features! {
-    2 => {
-        JoinTokenRevocation: "revoking a join token",
-        ForcedStop: "a forced stop",
+    9 => {
         StartTime: "recording when a VM started",
         RollbackCleared: "clearing a rollback when the flake is reverted",
-    }
-    3 => {
         FailoverPause: "pausing failover",
         LeaseExtension: "the longer lease of a daemon that restarts",
         HostVersions: "recording the version of each host",
@@ -56,52 +52,29 @@ features! {
         ForgetOnLostHost: "abandoning a volume that is in use on a lost host",
         PromptRollback: "a rollback after the first failure of a guest",
         RetryOnDeploy: "retrying a VM with a host failure when it is deployed again",
-        CaRotation: "rotating the certificate authority",
         RevocationOnRemoval: "revoking the unused join tokens when a server is removed",
-    }
-    4 => {
         HostFailureRollback: "a rollback after two host failures",
         AgentKeys: "the guest agent (`agent.enable`), the identity disk (`identity.enable`) or `health.restartAfterMs`",
-    }
-    5 => {
         ClusterNetwork: "the cluster network",
         NetworkKeys: "`network` or `ports` (a guest with explicit `interfaces` has neither)",
-    }
-    6 => {
         Secrets: "storing secrets in the cluster",
         SecretKeys: "`secrets` or `hostKey`",
         Macvtap: "a macvtap interface",
-        LanLabel: "reporting a host's LAN interface",
         FlakeName: "the flake output `blixard.name`",
-    }
-    7 => {
         AccessControl: "access control with users, API tokens and auditing",
         SecretEvents: "recording events for secrets",
-    }
-    8 => {
         TaskRuns: "`blixard task`",
         Schedule: "`schedule`",
-    }
-    9 => {
         Rollouts: "the history and rollback of deployments",
-        CompressedEntries: "compressing log entries",
-        ClusterBackup: "`blixard cluster backup`",
-        GuestAccess: "reaching guest agents",
-        Dashboard: "the dashboard",
-        Top: "`blixard top`",
     }
     10 => {
-        StaleEvaluations: "recording a wrongly reused evaluation",
         DeferredScaleDown: "deleting surplus replicas after their deployment has succeeded",
         WithdrawalOnRestart: "withdrawing a replica before its restart",
         RollbackProtection: "rejecting a deployment that would overwrite a newer rollback",
         SpareCopies: "standby hosts for tasks and unplaced VMs",
         NamedJoinToken: "a token for one node",
-        NodePolicy: "`blixard.cluster.nodes`",
         NetworkReport: "a report of a node's network",
         KeyRotation: "rotating a key",
-        TokenRenewal: "renewing an API token",
-        TokenUse: "listing users and the last use of API tokens",
         EventHistory: "keeping important events for longer",
         Operations: "operations, snapshots and backups of volumes",
         Isolation: "`isolated`",
@@ -114,7 +87,6 @@ features! {
         Scaling: "`blixard vm scale`",
         TaskTimeout: "`timeoutMs`",
         TaskArguments: "`arguments`",
-        JournalQueries: "reading a journal other than by one unit's name",
         Gitops: "GitOps",
         Notifications: "sending notifications",
         FailedBuilds: "recording failed builds",
@@ -123,34 +95,31 @@ features! {
         MoveKeys: "`placement.move` or `liveMigration`",
     }
     11 => {
-        Diagnoses: "checking ports and reporting a guest's problems",
         DataIdentity: "identities of data, pinned backups, `volume choose` and `vm move --leave-directories`",
         Handovers: "`renamedFrom`, and pruning at the end of a deployment",
         Problems: "reporting crash loops and failed retention, and notifications of every problem",
         MoveMethods: "live moves between different CPUs, and moves of guests without QMP",
         Upkeep: "checks of repositories, `uploadKibPerSecond`, `volume copy`, and reading the files in a copy",
-        HttpRoutes: "paths, redirects, sign-in and the access log of the ingress",
         Places: "a share that holds state (`state`, or a relative `source`), or an `image` at an absolute path",
         Lans: "`network.lans`, `network.ipv6`, or `interfaces` beside `network`",
         Switch: "`update.strategy = \"switch\"`",
         GitopsInputs: "`credentialForInputs`, a hidden `directory`, or a user in an HTTPS `url`",
     }
     12 => {
-        ApiFields: "the API's fields that replace separate calls and metadata",
+        Changes: "a change",
         SettingsHistory: "the rollback of routes, backups, update rules and names",
         GradualSecrets: "a rolling change of secrets for VMs that serve an unproven generation",
-        GuardedPaths: "`auth.only`, `auth.allowPreflight` and `allowClientsOn`",
         RestoreChecks: "checking a restore before its commit, and cancelling one that cannot finish",
         PausedCopies: "copying the volumes of a running cloud-hypervisor or Firecracker guest",
-        PinBackup: "`blixard backup pin`",
         GeneratedSecrets: "generating secrets",
         CheckOptions: "`headers` and `status` in a health check",
         BootHistory: "recording which generations have booted",
         ComparedClosures: "comparing the closures of both hosts before a live move",
-        HostProblems: "notifications of a node's network and clock, and of the leader's duties",
         FutureTimes: "ignoring the times that a wrong clock has stored",
         HostClaims: "equal interface names, vsock CIDs and routed MAC addresses on different hosts",
-        AuthBesideInterfaces: "`auth.allowOtherInterfaces`",
+    }
+    13 => {
+        NoReplicatedCache: "dropping the replicated evaluation cache",
     }
 }
 

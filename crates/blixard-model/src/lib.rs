@@ -15,7 +15,7 @@ pub mod time;
 mod version;
 
 pub use definition::{Backing, Definition};
-pub use feature::{Fallback, Feature, NewerKey};
+pub use feature::Feature;
 pub use host_settings::HostSettings;
 pub use settings::{GuardedPaths, GuardedPorts, Settings};
-pub use version::StateMachineVersion;
+pub use version::{StateMachineVersion, UPGRADE_STEPS};

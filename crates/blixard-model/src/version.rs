@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// What to do about a node whose version is not [supported](StateMachineVersion::is_supported).
+pub const UPGRADE_STEPS: &str = "run `blixard cluster failover pause` if the cluster has that command, upgrade blixardd on all \
+     servers together and then on the hosts, and remove a `cluster.hold_version` below 12; see \"Upgrade\" in the manual";
+
 /// A version of the state machine's behaviour: how it applies commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct StateMachineVersion(pub u32);
@@ -12,17 +16,18 @@ impl StateMachineVersion {
     pub const UNNUMBERED: Self = Self(0);
 
     // The versions that tests replay. `Feature` lists what each adds.
-    pub const V2: Self = Self(2);
-    pub const V3: Self = Self(3);
-    pub const V4: Self = Self(4);
-    pub const V5: Self = Self(5);
-    pub const V6: Self = Self(6);
-    pub const V7: Self = Self(7);
-    pub const V8: Self = Self(8);
+    pub const V1: Self = Self(1);
     pub const V9: Self = Self(9);
     pub const V10: Self = Self(10);
     pub const V11: Self = Self(11);
     pub const V12: Self = Self(12);
+    pub const V13: Self = Self(13);
+
+    /// Whether a node or a cluster with this version works together with this program. The data of older ones still opens.
+    #[must_use]
+    pub fn is_supported(self) -> bool {
+        self.has(crate::Feature::Changes)
+    }
 
     pub fn is_unnumbered(&self) -> bool {
         *self == Self::UNNUMBERED

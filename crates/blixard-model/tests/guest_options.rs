@@ -7,8 +7,8 @@ mod guest_options {
     use std::collections::BTreeMap;
     use std::path::PathBuf;
 
-    use blixard_model::{Definition, codec};
-    use blixard_types::spec::{Rollout, Unit};
+    use blixard_model::Definition;
+    use blixard_types::spec::Unit;
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
@@ -302,11 +302,6 @@ mod guest_options {
                 let definition =
                     Definition::parse(&read(&name)).unwrap_or_else(|error| panic!("{name}: {error}"));
                 assert_eq!(definition.ignored, [], "{name}");
-                assert_eq!(
-                    codec::encode_spec(&definition),
-                    Rollout::parse_with_spec(&read(&name)).unwrap().0,
-                    "{name}"
-                );
                 specs += 1;
             }
         }

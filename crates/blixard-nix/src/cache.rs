@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::reuse::{Printed, Results, Tree};
 use blixard_core::model::EvaluationKey;
-use blixard_core::ports::nix::{LockedSource, Miss, NixProgress, ProgressSink, Selection};
+use blixard_core::ports::nix::{LockedSource, Miss, NixProgress, ProgressSink};
 use blixard_types::{Sha256Hash, StorePath};
 
 pub(crate) use self::check::Checker;
@@ -56,7 +56,7 @@ impl Cache {
         Arc::new(SourceCache {
             cache: Arc::clone(self),
             flake_id: flake_id.to_owned(),
-            key: cache_key(source, &Selection::All, self.fingerprint),
+            key: cache_key(source, self.fingerprint),
             source: source.clone(),
             tree: OnceLock::new(),
         })
@@ -109,10 +109,15 @@ impl SourceCache {
         self.update(subject, |results| results.add_exact(self.key, printed));
     }
 
+    /// The messages of a result, with this source's path.
+    pub(crate) fn messages(&self, printed: &Printed) -> impl Iterator<Item = String> {
+        printed.messages.iter().map(|text| text.replace(SOURCE_MARK, self.source.path.as_str()))
+    }
+
     /// Repeats the messages of a reused result.
     pub(crate) fn replay(&self, printed: &Printed, progress: &ProgressSink) {
-        for text in &printed.messages {
-            progress(NixProgress::Message { text: text.replace(SOURCE_MARK, self.source.path.as_str()) });
+        for text in self.messages(printed) {
+            progress(NixProgress::Message { text });
         }
     }
 

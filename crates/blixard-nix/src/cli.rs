@@ -10,7 +10,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, EvaluationOptions, FlakeEvaluator, Garbage,
     GarbageCollector, GuestContents, LockedSource, NixCommandError, NixStore, PartialSink, ProgramError,
-    ProgressSink, RootError, Selection, Sharing, StaleResult,
+    ProgressSink, Recalled, RootError, Selection, Sharing, StaleResult,
 };
 use blixard_core::ports::sandbox::{Access, Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
@@ -332,8 +332,16 @@ impl FlakeEvaluator for NixCli {
         inputs::of(source).into_iter().map(|input| input.path).collect()
     }
 
-    fn fingerprint(&self) -> Sha256Hash {
-        evaluate::fingerprint(&self.evaluation_limits)
+    fn recall(
+        &self,
+        flake_id: String,
+        source: LockedSource,
+        selection: Selection,
+    ) -> BoxFuture<'_, Option<Recalled>> {
+        Box::pin(async move {
+            let cache = self.cache.as_ref()?.of_source(&flake_id, &source);
+            cache.blocking(|cache| evaluate::recall(cache, selection)).await?
+        })
     }
 }
 

@@ -10,6 +10,7 @@ mod outcome;
 mod parallel;
 mod printed;
 mod process;
+mod recall;
 mod reuse;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +38,7 @@ pub(crate) use expression::Wanted;
 pub(crate) use messages::filtered;
 pub(crate) use parallel::jobs;
 pub(crate) use process::Process;
+pub(crate) use recall::recall;
 
 /// Maximum number of failing VMs to report. A few are enough to show a shared error.
 const CULPRITS_MAX: usize = 5;
@@ -72,6 +74,28 @@ impl From<EvaluateError> for Stopped {
     }
 }
 
+/// The VMs that a selection names, sorted. `None` means all.
+fn asked_for(selection: Selection) -> Option<Vec<Wanted>> {
+    let (named, configurations) = match selection {
+        Selection::All => return None,
+        Selection::Named(named) => (named, Vec::new()),
+        Selection::Configurations(configurations) => (Vec::new(), configurations),
+        Selection::Mixed { named, configurations } => (named, configurations),
+    };
+    let of = |output| move |name| Wanted { output, name, guest: None };
+    let configurations = configurations.into_iter().map(of(Some(FlakeOutput::Configurations)));
+    let mut asked: Vec<_> = named.into_iter().map(of(None)).chain(configurations).collect();
+    asked.sort_unstable();
+    Some(asked)
+}
+
+/// Adds the VMs to a flake's settings, once each and sorted by flake attribute.
+fn with_vms(flake: Evaluated, mut vms: Vec<EvaluatedVm>) -> Evaluated {
+    vms.sort_by(|a, b| (&a.attribute, a.output.name()).cmp(&(&b.attribute, b.output.name())));
+    vms.dedup();
+    Evaluated { vms, ..flake }
+}
+
 impl Evaluation<'_> {
     /// Evaluates the selected VMs, and returns them sorted by flake attribute.
     pub(crate) async fn run(
@@ -85,10 +109,7 @@ impl Evaluation<'_> {
             wanted.sort_unstable();
             wanted.dedup();
             (self.partial)(PartialResult::Counted(wanted.len()));
-            let mut vms = self.in_batches(wanted, progress).await?;
-            vms.sort_by(|a, b| (&a.attribute, a.output.name()).cmp(&(&b.attribute, b.output.name())));
-            vms.dedup();
-            Ok(Evaluated { vms, ..flake })
+            Ok(with_vms(flake, self.in_batches(wanted, progress).await?))
         };
         match evaluated.await {
             Ok(evaluated) => Ok(evaluated),
@@ -103,22 +124,13 @@ impl Evaluation<'_> {
         selection: Selection,
         progress: &ProgressSink,
     ) -> Result<(Evaluated, Vec<Wanted>), Stopped> {
-        let (named, configurations) = match selection {
-            Selection::All => {
-                return match self.list(Listing::AllWithConfigurations, progress).await {
-                    // The VMs may be fine although `nixosConfigurations` cannot be listed.
-                    Err(Stopped::Refused(..)) => self.list(Listing::All, progress).await,
-                    listed => listed,
-                };
-            }
-            Selection::Named(named) => (named, Vec::new()),
-            Selection::Configurations(configurations) => (Vec::new(), configurations),
-            Selection::Mixed { named, configurations } => (named, configurations),
+        let Some(mut asked) = asked_for(selection) else {
+            return match self.list(Listing::AllWithConfigurations, progress).await {
+                // The VMs may be fine although `nixosConfigurations` cannot be listed.
+                Err(Stopped::Refused(..)) => self.list(Listing::All, progress).await,
+                listed => listed,
+            };
         };
-        let of = |output| move |name| Wanted { output, name, guest: None };
-        let configurations = configurations.into_iter().map(of(Some(FlakeOutput::Configurations)));
-        let mut asked: Vec<_> = named.into_iter().map(of(None)).chain(configurations).collect();
-        asked.sort_unstable();
         // Report a VM name that contains NUL as missing: it can neither be passed as an argument nor be a Nix
         // attribute.
         if let Some(Wanted { output, name, .. }) = asked.iter().find(|vm| vm.name.contains('\0')).cloned() {

@@ -58,10 +58,14 @@ impl Compaction {
     pub(crate) fn count(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if self.bytes >= self.limit {
-            self.bytes = 0;
-            // If the queue is full, a compaction request is already pending.
-            self.purge.requests.try_send(Due::Checkpoint).ok();
+            self.request_checkpoint();
         }
+    }
+
+    pub(crate) fn request_checkpoint(&mut self) {
+        self.bytes = 0;
+        // If the queue is full, a compaction request is already pending.
+        self.purge.requests.try_send(Due::Checkpoint).ok();
     }
 
     pub(crate) fn begun(&mut self) {

@@ -49,11 +49,15 @@ impl Machine {
 
     fn apply_entry(&mut self, entry: Entry) -> Result<Reply, io::Error> {
         let id = entry.log_id;
+        let version = self.replicated.version();
         let reply = match entry.payload {
             EntryPayload::Blank => Reply::default(),
             EntryPayload::Normal(command) => match self.apply_command(id, &command.0) {
                 Ok(outcome) => {
                     self.compaction.count(command.0.len());
+                    if version != 0 && version != self.replicated.version() {
+                        self.compaction.request_checkpoint();
+                    }
                     Reply(outcome)
                 }
                 Err(halt) => return Err(self.stop.fail(&halt)),

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use blixard_api::v1::host_data_service_client::HostDataServiceClient;
-use blixard_api::v1::{HostBackupQuery, HostBackupRequest, HostBackupsRequest, OpenRepository};
+use blixard_api::v1::{HostBackupQuery, HostBackupRequest, OpenRepository};
 use blixard_convert::{decode_json, encode_json};
 use blixard_core::backups::ListedBackup;
 use blixard_core::model::data::{Images, NameSpan, StoredBackup};
 use blixard_core::ports::copies::BackupQuery;
-use blixard_core::time::UnixMillis;
 use blixard_types::{RepositoryName, VmId};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 type Client = HostDataServiceClient<Channel>;
 
@@ -36,12 +35,7 @@ pub(crate) async fn list(
     series: &[NameSpan],
 ) -> Result<Vec<ListedBackup>, Status> {
     let names: BTreeSet<VmId> = series.iter().map(|span| span.vm.clone()).collect();
-    let mut listed = match query(client, repository, &BackupQuery::List(names.clone())).await {
-        Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            list_on_older_host(client, repository, names).await?
-        }
-        listed => listed?,
-    };
+    let mut listed = query(client, repository, &BackupQuery::List(names)).await?;
     listed.retain(|backup| StoredBackup::is_id(&backup.id) && backup.belongs_to(series));
     Ok(listed)
 }
@@ -67,27 +61,4 @@ pub(crate) async fn describe(
         },
         volumes,
     ))
-}
-
-/// Such a host lists one name at a time, and reads no tags.
-async fn list_on_older_host(
-    client: &mut Client,
-    repository: &OpenRepository,
-    names: BTreeSet<VmId>,
-) -> Result<Vec<ListedBackup>, Status> {
-    let mut all = Vec::new();
-    for vm in names {
-        let request = HostBackupsRequest { repository: Some(repository.clone()), vm: vm.to_string() };
-        all.extend(client.list_backups(request).await?.into_inner().backups.into_iter().map(|backup| {
-            ListedBackup {
-                id: backup.id,
-                taken: UnixMillis(backup.taken_at_ms),
-                added_bytes: backup.added_bytes,
-                vm: Some(vm.clone()),
-                ..ListedBackup::default()
-            }
-        }));
-    }
-    all.sort_by_key(|backup| backup.taken);
-    Ok(all)
 }

@@ -7,7 +7,7 @@ use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::rejection::{MembershipRejection, Rejection};
 use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
-use blixard_core::model::{ClusterState, Roles};
+use blixard_core::model::{ClusterState, Feature, Roles};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::Server;
@@ -105,12 +105,14 @@ async fn announce_version(server: &Server, hold: Option<StateMachineVersion>) ->
     if newest < SUPPORTED_VERSIONS.newest {
         tracing::warn!(version = %newest, "the upgrade is held; remove `cluster.hold_version` to finish it");
     }
-    if server.state.read(|state| state.has_announced(node, newest)) {
-        return Ok(());
+    if !server.state.read(|state| state.has_announced(node, newest)) {
+        server.proposer().submit(Command::AnnounceVersion { node, newest }).await?;
     }
-    server.proposer().submit(Command::AnnounceVersion { node, newest }).await?;
-    let active = server.state.read(|state| state.machine_version);
-    if active < newest {
+    let (active, supported) =
+        server.state.read(|state| (state.machine_version, state.require(Feature::Changes)));
+    if let Err(error) = supported {
+        tracing::error!(hint = error.hint(), "the cluster accepts no changes until its upgrade is finished");
+    } else if active < newest {
         tracing::info!(%active, %newest, "state machine upgrade is waiting for the other servers");
     }
     Ok(())

@@ -47,7 +47,6 @@ pub(crate) use self::commit::Committed;
 pub(crate) use self::error::DeployError;
 pub(crate) use self::evaluate::Evaluated;
 use self::failure::Log;
-pub(crate) use self::size::VMS_MAX;
 pub(crate) use self::to_status::to_status;
 use self::trace::Stage;
 use crate::hosts::ConsoleAccess;
@@ -199,7 +198,7 @@ impl Resolved {
             self.create_secrets(&built.flake.new_secrets).await?;
             Ok((built, base_revision))
         };
-        let (mut built, base_revision) = match root.check(prepared.await) {
+        let (built, base_revision) = match root.check(prepared.await) {
             Ok(prepared) => prepared,
             Err(error) => {
                 self.record_failure(&error).await;
@@ -217,7 +216,6 @@ impl Resolved {
             self.server.proposer().submit(Command::Automation(report)).await?;
             return Ok(Vec::new());
         }
-        let cache_entry = built.cache_entry.take();
         let this = Arc::new(self);
         let detached = Arc::clone(&this);
         let commit = async move {
@@ -232,12 +230,7 @@ impl Resolved {
             .map_err(|_| DeployError::Internal("the deployment task ended unexpectedly".into()))??;
         let vms = committed.vms.clone();
         this.observer.progress(DeployProgress::Committed(committed)).await;
-        // A report that has arrived meanwhile may concern this deployment's own result.
-        let is_trusted = this.stale_evaluations().iter().all(|record| stale.contains(record));
         this.resolve_stale_evaluations(stale).await;
-        if let Some(entry) = cache_entry.filter(|_| is_trusted) {
-            cache::remember(&this.server, entry).await;
-        }
         Ok(vms)
     }
 

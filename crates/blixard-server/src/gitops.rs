@@ -5,7 +5,6 @@
 use std::sync::{Arc, OnceLock};
 
 use blixard_api::hint::hint_of;
-use blixard_core::model::Feature;
 use blixard_core::model::command::{
     AutomationCommand, Command, GitopsReport, GitopsRound, Outcome, TakeOver,
 };
@@ -114,7 +113,6 @@ pub(crate) async fn poll(
     let upload = UploadId(server.entropy.id());
     let _roots = builds.begin_upload(upload);
     let roots = vec![(upload_root(upload, &source.path), source.path.clone())];
-    let warning = warning.filter(|_| server.state.read(|state| state.has(Feature::GitopsInputs)));
     let accepted = GitopsReport::Accepted {
         serves: tracker.requests.last,
         commit,

@@ -6,10 +6,9 @@ use std::time::Duration;
 use blixard_convert::{
     ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
 };
+use blixard_core::model::Principal;
 use blixard_core::model::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{Feature, Principal};
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::rules::upgrade::NeedsUpgrade;
@@ -23,7 +22,7 @@ pub struct Proposer {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     by: Option<Principal>,
-    /// Provides the active state machine version. Without it, no command is refused and none is compressed.
+    /// Provides the active state machine version. Without it, no command is refused.
     state_store: Option<Arc<StateStore>>,
 }
 
@@ -43,17 +42,10 @@ pub enum ProposeFailure {
     Decode(#[from] OutcomeError),
 }
 
-/// Encodes a log entry and enforces the size limit. A deployment or evaluation result that exceeds it is compressed, if
-/// `active_version` shows that every server can read that.
-pub(crate) fn encode(
-    envelope: &Envelope,
-    active_version: impl FnOnce() -> StateMachineVersion,
-) -> Result<Vec<u8>, ProposeFailure> {
+/// Encodes a log entry and enforces the size limit. A deployment that exceeds it is compressed.
+pub(crate) fn encode(envelope: &Envelope) -> Result<Vec<u8>, ProposeFailure> {
     let mut bytes = encode_envelope(envelope)?;
-    if bytes.len() > COMMAND_MAX_BYTES
-        && matches!(envelope.command, Command::Deploy(_) | Command::CacheEvaluation(_))
-        && active_version().has(Feature::CompressedEntries)
-    {
+    if bytes.len() > COMMAND_MAX_BYTES && matches!(envelope.command, Command::Deploy(_)) {
         let too_large = ProposeError::TooLarge { size: bytes.len(), limit: UNCOMPRESSED_MAX_BYTES };
         bytes = compress_envelope(&bytes).ok_or(too_large)?;
     }
@@ -84,17 +76,10 @@ impl Proposer {
         Self { consensus, clock, entropy, by: None, state_store: None }
     }
 
-    /// Makes the proposer refuse commands, and compress large entries, according to the active state machine version.
+    /// Makes the proposer refuse commands according to the active state machine version.
     #[must_use]
     pub(crate) fn with_state_store(self, state_store: &Arc<StateStore>) -> Self {
         Self { state_store: Some(Arc::clone(state_store)), ..self }
-    }
-
-    fn active_version(&self) -> StateMachineVersion {
-        let state_store = self.state_store.as_ref();
-        state_store.map_or(StateMachineVersion::UNNUMBERED, |state_store| {
-            state_store.read(|state| state.machine_version)
-        })
     }
 
     /// Sets the caller that each proposed command is attributed to.
@@ -111,11 +96,11 @@ impl Proposer {
 
     /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
-        if let Some((feature, store)) = command.feature().zip(self.state_store.as_ref()) {
-            store.read(|state| state.require(feature))?;
+        if let Some(store) = &self.state_store {
+            store.read(|state| state.admit(&command))?;
         }
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
-        let applied = self.consensus.propose(encode(&envelope, || self.active_version())?).await?;
+        let applied = self.consensus.propose(encode(&envelope)?).await?;
         Ok(decode_outcome(&applied.outcome)??)
     }
 
@@ -144,6 +129,7 @@ impl Proposer {
 #[cfg(test)]
 mod tests {
     use blixard_api::hint::hint_of;
+    use blixard_core::model::version::StateMachineVersion;
     use blixard_types::ClusterId;
 
     use super::*;
@@ -151,7 +137,7 @@ mod tests {
     use crate::status;
 
     #[tokio::test(start_paused = true)]
-    async fn command_that_a_server_cannot_read_is_not_proposed() {
+    async fn cluster_with_an_unsupported_server_accepts_no_change() {
         let bench = Bench::elected(None);
         let machine_version = StateMachineVersion(1);
         let init = Command::InitCluster { cluster: ClusterId([1; 16]), machine_version };
@@ -161,15 +147,15 @@ mod tests {
         bench.elsewhere.append(Command::RegisterNode { node, name, roles });
         let proposer = bench.server.proposer().with_state_store(&bench.elsewhere.state_store);
 
-        let kill = Command::KillVm { vm: "web".parse().unwrap() };
-        let refused = status::propose(&proposer.propose(RequestId([1; 16]), kill).await.unwrap_err());
+        let restart = Command::RestartVm { vm: "web".parse().unwrap() };
+        let refused = status::propose(&proposer.propose(RequestId([1; 16]), restart).await.unwrap_err());
         assert_eq!(
             refused.message(),
-            "a forced stop needs state machine version 2, but the cluster uses version 1"
+            "a change needs state machine version 12, but the cluster uses version 1"
         );
         assert_eq!(
             hint_of(&refused).unwrap(),
-            "upgrade blixardd on old, or remove `cluster.hold_version` there"
+            format!("Blixard is too old on old: {}", blixard_model::UPGRADE_STEPS)
         );
         assert_eq!(bench.elsewhere.commands(), []);
     }

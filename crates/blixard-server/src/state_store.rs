@@ -155,6 +155,10 @@ impl ReplicatedMachine for StateStore {
         encode_outcome(&outcome).map_err(|error| halt(error.to_string()))
     }
 
+    fn version(&self) -> u32 {
+        self.read(|state| state.machine_version.0)
+    }
+
     fn checkpoint(&self) -> Checkpoint {
         let state = self.read(ClusterState::clone);
         Box::new(move || {

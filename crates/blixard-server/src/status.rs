@@ -20,10 +20,9 @@ use std::fmt::Write as _;
 
 use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::rules::upgrade::NeedsUpgrade;
-use blixard_types::{NodeName, VmId, chain};
+use blixard_types::{VmId, chain};
 pub(crate) use nix::{closure, nix_command, root, take};
 use tonic::Status;
 
@@ -198,16 +197,8 @@ pub(crate) fn linearize(error: &LinearizeError) -> Status {
     }
 }
 
-/// Fails unless every server supports the feature. The proposer checks each command, so this is needed only before other
-/// work.
-pub(crate) fn require(state: &ClusterState, feature: Feature) -> Result<(), Status> {
-    state.require(feature).map_err(|error| upgrade(&error))
-}
-
 pub(crate) fn upgrade(error: &NeedsUpgrade) -> Status {
-    let servers: Vec<_> = error.servers.iter().map(NodeName::as_str).collect();
-    let hint = format!("upgrade blixardd on {}, or remove `cluster.hold_version` there", servers.join(", "));
-    with_hint(Status::failed_precondition(error.to_string()), &hint)
+    with_hint(Status::failed_precondition(error.to_string()), &error.hint())
 }
 
 /// Formats the items of a list in an error, and counts those for which a gRPC status has no room.

@@ -39,4 +39,3 @@ pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, Secr
 pub use spec::{Spec, SpecError};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
 pub use subnet::{Subnet, SubnetError};
-

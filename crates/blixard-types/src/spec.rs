@@ -1,8 +1,6 @@
-//! The VM spec (schema 1): everything that a flake output declares about a VM, apart from its closure.
+//! The stored form of a VM's spec (schema 1), with its defaults and limits. `blixard-model` reads what a flake writes.
 //!
-//! This module defines the fields, their defaults and limits, and the JSON schema. Keys are camelCase. Sizes are whole
-//! MiB and durations whole milliseconds, as the key's suffix shows. Both may also be written as a string with a unit.
-//! Unknown keys are rejected, so that a typo never silently selects a default.
+//! Keys are camelCase. Sizes are whole MiB and durations whole milliseconds, as the key's suffix shows.
 
 mod account;
 mod agent;
@@ -13,8 +11,7 @@ pub mod failed_units;
 mod health;
 mod http;
 mod identity;
-#[doc(hidden)]
-pub mod internal;
+pub mod input;
 mod lan;
 mod network;
 mod parse;
@@ -385,14 +382,6 @@ impl Spec {
     pub fn digest(&self) -> Result<Sha256Hash, serde_json::Error> {
         Ok(Sha256Hash::of(self.to_canonical_json()?.as_bytes()))
     }
-}
-
-/// The JSON schema of a [`Spec`] with its [`Rollout`] settings, with the keys of release 0.3.0.
-#[must_use]
-pub fn json_schema() -> serde_json::Value {
-    let mut schema = schemars::schema_for!(Spec).to_value();
-    rollout::extend_schema(&mut schema);
-    schema
 }
 
 #[cfg(test)]

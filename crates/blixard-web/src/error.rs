@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use blixard_api::hint::{hint_of, with_hint};
 use maud::html;
 use tonic::{Code, Status};
 
@@ -38,10 +37,6 @@ pub(crate) fn http_status(status: &Status) -> StatusCode {
 }
 
 pub(crate) fn page(error: &Status) -> Page {
-    if error.code() == Code::Unimplemented && hint_of(error).is_none() {
-        let too_old = Status::failed_precondition("this daemon does not support this page");
-        return page(&with_hint(too_old, "upgrade blixardd on this node and on every server"));
-    }
     let status = http_status(error);
     let title = match status {
         StatusCode::NOT_FOUND => "Not found",

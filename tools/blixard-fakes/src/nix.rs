@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
-    BuildError, ClosureError, EvaluateError, Evaluated, EvaluatedVm, FlakeEvaluator, FlakeOutput,
-    GuestContents, LockedSource, NixCommandError, NixProgress, NixStore, ProgramError, ProgressSink,
-    RootError, Selection, Sharing, SourcePosition,
+    BuildError, ClosureError, EvaluateError, Evaluated, EvaluatedVm, EvaluationOptions, FlakeEvaluator,
+    FlakeOutput, GuestContents, LockedSource, NixCommandError, NixProgress, NixStore, PartialSink,
+    ProgramError, ProgressSink, Recalled, RootError, Selection, Sharing, SourcePosition,
 };
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, PathRecord, Sha256Hash, StorePath};
@@ -82,6 +82,7 @@ struct State {
     inputs: BTreeMap<StorePath, Vec<StorePath>>,
     store: Store,
     evaluations: usize,
+    results: Vec<(StorePath, Selection, Evaluated)>,
     builds: Vec<StorePath>,
 }
 
@@ -253,12 +254,38 @@ impl FlakeEvaluator for FakeNix {
         ready(self.state().evaluate(&source.path, selection))
     }
 
+    fn evaluate_in_batches<'a>(
+        &'a self,
+        options: EvaluationOptions,
+        source: LockedSource,
+        selection: Selection,
+        _progress: ProgressSink,
+        _partial: PartialSink<'a>,
+    ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
+        let mut state = self.state();
+        let result = state.evaluate(&source.path, selection.clone());
+        if let Ok(evaluated) = &result
+            && options.uses_cache
+        {
+            state.results.push((source.path, selection, evaluated.clone()));
+        }
+        ready(result)
+    }
+
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
         self.state().inputs.get(&source.path).cloned().unwrap_or_default()
     }
 
-    fn fingerprint(&self) -> Sha256Hash {
-        fake_hash("the fake evaluator")
+    fn recall(
+        &self,
+        _flake_id: String,
+        source: LockedSource,
+        selection: Selection,
+    ) -> BoxFuture<'_, Option<Recalled>> {
+        let state = self.state();
+        let known =
+            state.results.iter().find(|(path, selected, _)| *path == source.path && *selected == selection);
+        ready(known.map(|(.., evaluated)| Recalled { evaluated: evaluated.clone(), messages: Vec::new() }))
     }
 }
 

@@ -1,14 +1,12 @@
 //! `blixard audit`.
 
 use blixard_api::v1::{AuditedCall, ListAuditRequest};
-use blixard_model::Feature;
 use blixard_types::TenantName;
 use blixard_view::{cell, count, one_line, utc};
 use clap::Args;
 use serde_json::{Value, json};
 
 use crate::args::time::{Since, parse_since};
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::table::Table;
 use crate::output::{Format, NOTHING, json};
@@ -37,7 +35,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: AuditArgs) -> Result {
         tenant: args.tenant.map_or_default(|tenant| tenant.to_string()),
         limit: args.limit,
     };
-    let listed = session.audit().list(call(request)).await.requires(Feature::AccessControl)?;
+    let listed = session.audit().list(call(request)).await?.into_inner();
     if session.format == Format::Json {
         let entries: Vec<Value> = listed.calls.iter().map(view).collect();
         return json::write(session.out, &json!({ "entries": entries, "truncated": listed.truncated }));

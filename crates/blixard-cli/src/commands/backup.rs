@@ -6,19 +6,16 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use blixard_api::compat::complete_backup_statuses;
 use blixard_api::v1::{
     self, BackupSource, BackupStatusRequest, CreateVolumeBackupRequest, RestoreBackupRequest,
     VerifyBackupRequest,
 };
-use blixard_model::Feature;
 use blixard_types::{NodeName, RepositoryName, VmId};
 use blixard_view::{Label as _, one_line, utc};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::operation::restore::{self, RestoreArgs};
 use crate::operation::{self, OperationWait, files};
@@ -245,26 +242,24 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
     let mut client = session.volume_backups();
     match command {
         BackupCommand::Create { vm, repository, init, pin, wait } => {
-            let needs_older_call = pin && !session.cluster_has(Feature::ApiFields).await;
+            if pin {
+                session.require_supported_cluster().await?;
+            }
             let request = CreateVolumeBackupRequest {
                 request_id: request_id()?,
                 vm: vm.to_string(),
                 repository: text(repository.as_ref()),
                 init,
-                pin: pin && !needs_older_call,
+                pin,
             };
-            let begun = if needs_older_call {
-                client.create_pinned(call(request)).await.requires(Feature::DataIdentity)?
-            } else {
-                client.create(call(request)).await.requires(Feature::Operations)?
-            };
+            let begun = client.create(call(request)).await?.into_inner();
             operation::finish(session, begun, wait).await
         }
         BackupCommand::List { vm: None, .. } => statuses(session).await,
         BackupCommand::List { vm: Some(vm), place } => history::list(session, &vm, &place).await,
         BackupCommand::Check { vm, place } => {
             let v1::RepositoryCheck { repository, part, parts, error } =
-                client.check(place.of(&vm)).await.requires(Feature::Upkeep)?;
+                client.check(place.of(&vm)).await?.into_inner();
             if !error.is_empty() {
                 return Err(Failure::unfinished(error));
             }
@@ -292,8 +287,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
                 source: Some(place.of(&vm)),
                 id: id.unwrap_or_default(),
             };
-            let begun =
-                client.verify(waiting_call(request, REPOSITORY_WAIT)).await.requires(Feature::Operations)?;
+            let begun = client.verify(waiting_call(request, REPOSITORY_WAIT)).await?.into_inner();
             operation::finish(session, begun, wait).await
         }
         BackupCommand::Restore { backup: BackupArg { vm, id, place }, to_vm, restore } => {
@@ -311,8 +305,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
                 to_vm: to_vm.to_string(),
                 dry_run,
             };
-            let begun =
-                client.restore(waiting_call(request, REPOSITORY_WAIT)).await.requires(Feature::Operations)?;
+            let begun = client.restore(waiting_call(request, REPOSITORY_WAIT)).await?.into_inner();
             restore::conclude(session, &to_vm, begun, restore).await
         }
     }
@@ -357,10 +350,7 @@ impl Status {
 
 async fn statuses(session: &mut Session<'_>) -> Result {
     let mut client = session.volume_backups();
-    let mut response =
-        client.status(call(BackupStatusRequest::default())).await.requires(Feature::Operations)?;
-    complete_backup_statuses(&mut response.vms, client.checks(call(BackupStatusRequest { stale: true })))
-        .await?;
+    let response = client.status(call(BackupStatusRequest::default())).await?.into_inner();
     let vms: Vec<_> = response.vms.into_iter().map(Status::of).collect();
     let cluster = response.cluster.map(Status::of);
     let rows: Vec<_> = cluster.iter().chain(&vms).collect();

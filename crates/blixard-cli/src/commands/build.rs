@@ -3,13 +3,11 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{BuildLogRequest, FailedBuild, ListFailedBuildsRequest};
-use blixard_model::Feature;
 use blixard_view::{cell, lines, short_commit};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::json::some;
 use crate::output::or_nothing;
@@ -50,7 +48,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BuildCommand) -> Res
         BuildCommand::List { stale } => list(session, stale.stale).await,
         BuildCommand::Log { number } => {
             let request = BuildLogRequest { number: number.unwrap_or(0) };
-            let response = session.builds().log(call(request)).await.requires(Feature::FailedBuilds)?;
+            let response = session.builds().log(call(request)).await?.into_inner();
             let json = json!({ "build": response.build.as_ref().map(build_json), "log": response.log });
             session.print(&json, |out| lines(&response.log).try_for_each(|line| writeln!(out, "{line}")))
         }
@@ -59,7 +57,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BuildCommand) -> Res
 
 async fn list(session: &mut Session<'_>, stale: bool) -> Result {
     let request = ListFailedBuildsRequest { stale };
-    let builds = session.builds().list(call(request)).await.requires(Feature::FailedBuilds)?.builds;
+    let builds = session.builds().list(call(request)).await?.into_inner().builds;
     let json = json!({ "builds": builds.iter().map(build_json).collect::<Vec<_>>() });
     session.print_list(&json, builds.iter().map(|build| build.number), "no failed builds", |out| {
         let mut table = Table::new(["NUMBER", "FAILED", "BY", "COMMIT", "SOURCE", "BUILDER", "REASON"]);

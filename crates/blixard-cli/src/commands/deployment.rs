@@ -8,7 +8,6 @@ use std::io::{self, Write as _};
 use blixard_api::v1::{
     ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest,
 };
-use blixard_model::Feature;
 use blixard_model::alike::{self, Alike, LISTED_MAX};
 use blixard_types::TenantName;
 use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
@@ -17,7 +16,6 @@ use serde_json::{Value, json};
 use tonic::Request;
 
 use crate::args::{StaleArg, deployment_number};
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::json::{self, some};
 use crate::output::table::Table;
@@ -85,11 +83,11 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
         DeploymentCommand::List { tenant, stale } => {
             let tenant = tenant.map_or_default(|tenant| tenant.to_string());
             let response = client.list(call(ListDeploymentsRequest { tenant, stale: stale.stale })).await;
-            return print_list(session, &response.requires(Feature::Rollouts)?.deployments);
+            return print_list(session, &response?.into_inner().deployments);
         }
         DeploymentCommand::Show { number, watch, stale } => {
             let record = follow::get(session, number, stale.stale).await?;
-            crate::resources::deployment::report_notes(session, record.clone()).await;
+            crate::resources::deployment::report_notes(session, &record);
             return if watch {
                 follow::watch(session, record, stale.stale).await
             } else {
@@ -102,7 +100,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
         DeploymentCommand::Resume(number) => client.resume(control(number)?).await,
         DeploymentCommand::Abort(number) => client.abort(control(number)?).await,
     };
-    let record = response.requires(Feature::Rollouts)?;
+    let record = response?.into_inner();
     for line in record.notes.iter().flat_map(|notes| &notes.lines) {
         session.reporter.line(blixard_view::one_line(line));
     }

@@ -103,13 +103,7 @@ impl<'a> Printer<'a> {
         if let Some(Start::Revision(after)) = self.filter.start() {
             return check_compacted(Some(after), self.stream(session, Some(after)).await?);
         }
-        match self.stream(session, default).await? {
-            // An older daemon has no history, so start at the oldest event that it still stores.
-            Some(oldest) if default.is_some() => {
-                check_compacted(None, self.stream(session, Some(oldest)).await?)
-            }
-            oldest => check_compacted(None, oldest),
-        }
+        check_compacted(None, self.stream(session, default).await?)
     }
 
     fn matches(&mut self, event: &Event) -> bool {

@@ -5,14 +5,12 @@ mod sync;
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{ControlGitopsRequest, GitopsRepository, ListGitopsRequest};
-use blixard_model::Feature;
 use blixard_types::GitopsName;
 use blixard_view::{Label as _, cell, one_line, short_commit};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
 use crate::output::table::Table;
@@ -52,7 +50,7 @@ const NONE_DECLARED: &str =
     "no repositories that your roles can see; an admin declares them in `blixard.cluster.gitops`";
 
 async fn read_all(session: &Session<'_>, stale: bool) -> Result<Vec<GitopsRepository>> {
-    Ok(session.gitops().list(call(ListGitopsRequest { stale })).await.requires(Feature::Gitops)?.repositories)
+    Ok(session.gitops().list(call(ListGitopsRequest { stale })).await?.into_inner().repositories)
 }
 
 impl NameArg {
@@ -87,7 +85,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: GitopsCommand) -> Re
         call(ControlGitopsRequest { request_id: request_id()?, name: target.resolve(session).await? });
     let response =
         if is_pause { session.gitops().pause(request).await } else { session.gitops().resume(request).await };
-    let repository = response.requires(Feature::Gitops)?;
+    let repository = response?.into_inner();
     let done = if is_pause { "paused" } else { "resumed" };
     session.print_line(&repository_json(&repository), format_args!("{}: {done}", cell(&repository.name)))
 }

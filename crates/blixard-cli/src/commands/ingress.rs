@@ -6,16 +6,13 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use blixard_api::compat::complete_domains;
 use blixard_api::v1::{self, ListDomainsRequest, RenewCertificateRequest};
-use blixard_model::Feature;
 use blixard_types::Domain;
 use blixard_view::{Label as _, cell, domain_clients, one_line};
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::output::table::Table;
@@ -106,8 +103,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: IngressCommand) -> R
 async fn list(session: &mut Session<'_>, stale: bool) -> Result {
     let mut client = session.network();
     let request = ListDomainsRequest { stale };
-    let mut listed = client.list_domains(call(request)).await.requires(Feature::Ingress)?;
-    complete_domains(&mut listed.domains, client.list_routes(call(request))).await?;
+    let listed = client.list_domains(call(request)).await?.into_inner();
     let sites: Vec<Site> = listed.domains.into_iter().map(Site::from).collect();
     for problem in &listed.problems {
         session.reporter.line(format!("warning: {}", one_line(problem)));
@@ -151,8 +147,8 @@ async fn renew(session: &mut Session<'_>, domain: &Domain) -> Result {
     let response = session
         .network()
         .renew_certificate(waiting_call(request, Duration::from_secs(45)))
-        .await
-        .requires(Feature::Ingress)?;
+        .await?
+        .into_inner();
     let site = Site::from(response.domain.unwrap_or_default());
     if !response.ended {
         return Err(Failure::unfinished(format!("the order for {domain} has not ended"))

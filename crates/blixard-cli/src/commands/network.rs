@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, CheckNetworkRequest};
-use blixard_model::Feature;
 use blixard_model::alike::{self, Alike};
 use blixard_view::{count, one_line};
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::output::{Out, or_nothing};
@@ -31,8 +29,7 @@ pub(crate) enum NetworkCommand {
 }
 
 pub(super) async fn check(session: &mut Session<'_>) -> Result {
-    let checked =
-        session.network().check(call(CheckNetworkRequest {})).await.requires(Feature::ClusterNetwork)?;
+    let checked = session.network().check(call(CheckNetworkRequest {})).await?.into_inner();
     if checked.range.is_empty() {
         return Err(
             Failure::refused("the cluster network is off").hint("run `blixard cluster network enable`")

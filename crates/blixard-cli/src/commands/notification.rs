@@ -3,14 +3,12 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{ListReceiversRequest, NotificationReceiver, TestReceiverRequest};
-use blixard_model::Feature;
 use blixard_types::ReceiverName;
 use blixard_view::{cell, one_line};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::output::table::Table;
@@ -54,8 +52,7 @@ fn receiver_json(receiver: &NotificationReceiver) -> Value {
 
 async fn list(session: &mut Session<'_>, stale: bool) -> Result {
     let request = ListReceiversRequest { stale };
-    let receivers =
-        session.notifications().list(call(request)).await.requires(Feature::Notifications)?.receivers;
+    let receivers = session.notifications().list(call(request)).await?.into_inner().receivers;
     let json = json!({ "receivers": receivers.iter().map(receiver_json).collect::<Vec<_>>() });
     let empty = "no receivers; declare one in `blixard.cluster.notifications`";
     session.print_list(&json, receivers.iter().map(|receiver| &receiver.name), empty, |out| {
@@ -90,7 +87,7 @@ async fn list(session: &mut Session<'_>, stale: bool) -> Result {
 
 async fn test(session: &mut Session<'_>, name: &ReceiverName) -> Result {
     let request = TestReceiverRequest { name: name.to_string() };
-    let sent = session.notifications().test(call(request)).await.requires(Feature::Notifications)?;
+    let sent = session.notifications().test(call(request)).await?.into_inner();
     let errors = [("a message to", &sent.error), ("the heartbeat of", &sent.heartbeat_error)];
     let failures = errors.into_iter().filter(|(_, error)| !error.is_empty());
     Failure::all(

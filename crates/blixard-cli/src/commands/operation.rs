@@ -4,7 +4,6 @@ use std::io;
 use std::time::Duration;
 
 use blixard_api::v1::{self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest};
-use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{Label as _, age, one_line, operation_note, operation_status};
 use clap::Subcommand;
@@ -12,7 +11,6 @@ use serde_json::json;
 
 use crate::args::StaleArg;
 use crate::args::time::parse_duration;
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::operation::{self, OperationWait};
 use crate::output::json::some;
@@ -60,7 +58,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: OperationCommand) ->
         OperationCommand::List { vm, stale } => {
             let request =
                 ListOperationsRequest { vm: vm.map_or_default(|vm| vm.to_string()), stale: stale.stale };
-            let operations = client.list(call(request)).await.requires(Feature::Operations)?.operations;
+            let operations = client.list(call(request)).await?.into_inner().operations;
             let all: Vec<_> = operations.iter().cloned().map(Operation::from).collect();
             let ids = operations.iter().map(|operation| operation.id);
             session.print_list(&json!({ "operations": all }), ids, "no operations", |out| {
@@ -68,15 +66,12 @@ pub(super) async fn run(session: &mut Session<'_>, command: OperationCommand) ->
             })
         }
         OperationCommand::Wait { id, timeout } => {
-            let found = client
-                .get(call(GetOperationRequest { id, wait_ms: 0 }))
-                .await
-                .requires(Feature::Operations)?;
+            let found = client.get(call(GetOperationRequest { id, wait_ms: 0 })).await?.into_inner();
             operation::finish(session, found, OperationWait { no_wait: false, timeout }).await
         }
         OperationCommand::Cancel { id } => {
             let request = CancelOperationRequest { request_id: request_id()?, id };
-            let ended = client.cancel(call(request)).await.requires(Feature::Operations)?;
+            let ended = client.cancel(call(request)).await?.into_inner();
             let mut line = format!("{}: cancelled {} {id}", ended.vm, ended.kind().label());
             if ended.committed {
                 line.push_str(&format!("; see what follows with `blixard operation list {}`", ended.vm));

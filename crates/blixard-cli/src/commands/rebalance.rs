@@ -97,12 +97,8 @@ struct Host {
 
 impl From<v1::RebalanceResponse> for Rebalance {
     fn from(response: v1::RebalanceResponse) -> Self {
-        let moved = |step: v1::VmMove| Move {
-            vm: step.vm,
-            from: step.from,
-            to: step.to,
-            reason: step.because,
-        };
+        let moved =
+            |step: v1::VmMove| Move { vm: step.vm, from: step.from, to: step.to, reason: step.because };
         let percent = |thousandths: u32| f64::from(thousandths) / 10.0;
         let host = |share: v1::HostShare| Host {
             node: share.node,

@@ -8,7 +8,6 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::args::deployment_number;
-use crate::compatibility::{UPGRADE_HINT, lacks_method};
 use crate::error::{Failure, Result};
 use crate::flake::is_source_of;
 use crate::output::repeats::{VmLine, condense_equal};
@@ -39,40 +38,27 @@ pub(crate) struct RollbackArgs {
 
 pub(super) async fn run(session: &mut Session<'_>, args: &RollbackArgs) -> Result {
     session.announce_target();
-    match preview(session, args).await? {
-        Some(preview) if args.dry_run => return write_preview(session, &preview),
-        Some(preview) => {
-            let is_own = preview
-                .deployment
-                .as_ref()
-                .is_some_and(|record| is_source_of(&args.own_flake, &record.source));
-            if session.can_ask && !is_own && !args.confirm {
-                confirm(session, args, &preview).await?;
-            } else {
-                session.reporter.line(undone(session.out, "undoing", &preview));
-            }
-        }
-        None if args.dry_run => {
-            return Err(Failure::refused("this daemon cannot preview a rollback; nothing was changed")
-                .hint(UPGRADE_HINT));
-        }
-        None => {}
+    let preview = preview(session, args).await?;
+    if args.dry_run {
+        return write_preview(session, &preview);
+    }
+    let is_own =
+        preview.deployment.as_ref().is_some_and(|record| is_source_of(&args.own_flake, &record.source));
+    if session.can_ask && !is_own && !args.confirm {
+        confirm(session, args, &preview).await?;
+    } else {
+        session.reporter.line(undone(session.out, "undoing", &preview));
     }
     Box::pin(rollback::run(session, Scope::Flake { to: args.to }, args.wait)).await
 }
 
-/// Returns `None` if the daemon is too old.
-async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<Option<RollbackPreview>> {
+async fn preview(session: &Session<'_>, args: &RollbackArgs) -> Result<RollbackPreview> {
     let deadline = Deadline::after(args.wait.timeout);
     let mut client = session.deployments();
     let request = call(RollbackRequest { to: args.to, ..RollbackRequest::default() });
     tokio::select! {
         biased;
-        response = client.preview_rollback(request) => match response {
-            Ok(response) => Ok(Some(response.into_inner())),
-            Err(status) if lacks_method(&status) => Ok(None),
-            Err(status) => Err(status.into()),
-        },
+        response = client.preview_rollback(request) => Ok(response?.into_inner()),
         () = deadline.reached() => Err(deadline.not_committed()),
     }
 }
@@ -94,7 +80,7 @@ async fn confirm(session: &mut Session<'_>, args: &RollbackArgs, shown: &Rollbac
     if !keys::is_confirmed(keyboard).await {
         return Err(unconfirmed());
     }
-    if preview(session, args).await?.is_some_and(|now| now.undone == shown.undone) {
+    if preview(session, args).await?.undone == shown.undone {
         return Ok(());
     }
     Err(Failure::refused("another deployment or rollback has started meanwhile; nothing was changed")

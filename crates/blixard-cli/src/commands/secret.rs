@@ -8,14 +8,12 @@ use blixard_api::v1::{
     ApplySecretsRequest, DeleteSecretRequest, ListSecretsRequest, SecretInfo, SecretRequest, SecretRollout,
     SetSecretRequest,
 };
-use blixard_model::Feature;
 use blixard_types::{SECRET_MAX_BYTES, SecretId, TenantName};
 use blixard_view::{one_line, utc};
 use clap::Subcommand;
 use serde_json::json;
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::table::Table;
 use crate::output::{NOTHING, Out};
@@ -80,10 +78,7 @@ pub(crate) enum SecretCommand {
         stale: StaleArg,
     },
     /// Delete a secret that no VM uses.
-    #[command(
-        visible_alias = "rm",
-        after_help = "Example:\n  blixard secret delete shop/db-password"
-    )]
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard secret delete shop/db-password")]
     Delete {
         /// Secret name: `tenant/name`, or `name` in your only tenant or in `default`.
         #[arg(value_name = "SECRET")]
@@ -104,7 +99,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
             if !stage {
                 return set(session, &secret, request).await;
             }
-            session.secrets().stage(call(request)).await.requires(Feature::SecretRollouts)?;
+            session.secrets().stage(call(request)).await?.into_inner();
             let line = format_args!("{secret}: staged; roll it out with `blixard secret apply`");
             session.print_line(&json!({ "secret": secret, "staged": true }), line)
         }
@@ -112,19 +107,18 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
             let secrets = secrets.iter().map(ToString::to_string).collect();
             let tenant = tenant.map_or_default(|tenant| tenant.to_string());
             let request = ApplySecretsRequest { request_id: request_id()?, secrets, tenant };
-            let rollout = session.secrets().apply(call(request)).await.requires(Feature::SecretRollouts)?;
+            let rollout = session.secrets().apply(call(request)).await?.into_inner();
             print_rollout(session, &rollout)
         }
         SecretCommand::Discard { secret } => {
             let request = SecretRequest { request_id: request_id()?, secret: secret.to_string() };
-            session.secrets().discard(call(request)).await.requires(Feature::SecretRollouts)?;
+            session.secrets().discard(call(request)).await?.into_inner();
             let line = format_args!("{secret}: discarded the staged value");
             session.print_line(&json!({ "secret": secret, "staged": false }), line)
         }
         SecretCommand::Rollback { secret } => {
             let request = SecretRequest { request_id: request_id()?, secret: secret.to_string() };
-            let rollout =
-                session.secrets().rollback(call(request)).await.requires(Feature::SecretRollouts)?;
+            let rollout = session.secrets().rollback(call(request)).await?.into_inner();
             print_rollout(session, &rollout)
         }
         SecretCommand::List { tenant, stale } => {
@@ -157,7 +151,7 @@ fn read_value(file: Option<&Path>, input: Option<impl Read>) -> Result<Vec<u8>> 
 }
 
 async fn set(session: &mut Session<'_>, id: &SecretId, request: SetSecretRequest) -> Result {
-    let set = session.secrets().set(call(request)).await.requires(Feature::Secrets)?;
+    let set = session.secrets().set(call(request)).await?.into_inner();
     let result = json!({
         "secret": id,
         "version": set.version,
@@ -191,7 +185,7 @@ fn effect(restarting: &[String], deployment: u64) -> String {
 }
 
 async fn list(session: &mut Session<'_>, request: ListSecretsRequest) -> Result {
-    let secrets = session.secrets().list(call(request)).await.requires(Feature::Secrets)?.secrets;
+    let secrets = session.secrets().list(call(request)).await?.into_inner().secrets;
     let view = |info: &SecretInfo| {
         json!({
             "secret": info.secret,
@@ -222,7 +216,7 @@ fn table(out: &mut Out<'_>, secrets: &[SecretInfo]) -> io::Result<()> {
 
 async fn delete(session: &mut Session<'_>, id: &SecretId) -> Result {
     let request = DeleteSecretRequest { request_id: request_id()?, secret: id.to_string() };
-    session.secrets().delete(call(request)).await.requires(Feature::Secrets)?;
+    session.secrets().delete(call(request)).await?.into_inner();
     session.print_line(&json!({ "secret": id, "deleted": true }), format_args!("{id}: deleted"))
 }
 

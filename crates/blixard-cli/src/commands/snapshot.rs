@@ -5,12 +5,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use blixard_api::compat::complete_snapshots;
 use blixard_api::v1::restore_snapshot_request::Source;
 use blixard_api::v1::{
     self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
 };
-use blixard_model::Feature;
 use blixard_types::{SnapshotName, VmId};
 use blixard_view::{Label as _, snapshot_note, snapshot_size};
 use clap::{Args, Subcommand};
@@ -18,7 +16,6 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::operation::restore::{self, RestoreArgs};
 use crate::operation::{self, OperationWait, files};
@@ -131,15 +128,13 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
         SnapshotCommand::Create { vm, name, wait } => {
             let name = name.map_or_default(|name| name.to_string());
             let request = CreateSnapshotRequest { request_id: request_id()?, vm: vm.to_string(), name };
-            let begun = client.create(call(request)).await.requires(Feature::Operations)?;
+            let begun = client.create(call(request)).await?.into_inner();
             operation::finish(session, begun, wait).await
         }
         SnapshotCommand::List { vm, stale } => {
             let request =
                 ListSnapshotsRequest { vm: vm.map_or_default(|vm| vm.to_string()), stale: stale.stale };
-            let mut snapshots = client.list(call(request)).await.requires(Feature::Operations)?.snapshots;
-            let request = v1::ListVolumesRequest { tenant: String::new(), stale: true };
-            complete_snapshots(&mut snapshots, session.volumes().list_identities(call(request))).await?;
+            let snapshots = client.list(call(request)).await?.into_inner().snapshots;
             let all: Vec<_> = snapshots.iter().cloned().map(Snapshot::of).collect();
             let names = snapshots.iter().map(|snapshot| &snapshot.name);
             session.print_list(&json!({ "snapshots": all }), names, "no snapshots", |out| {
@@ -156,7 +151,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
             let (source, dry_run) = (Some(Source::Snapshot(name.to_string())), restore.is_preview());
             let request =
                 RestoreSnapshotRequest { request_id: request_id()?, vm: vm.to_string(), source, dry_run };
-            let begun = client.restore(call(request)).await.requires(Feature::Operations)?;
+            let begun = client.restore(call(request)).await?.into_inner();
             restore::conclude(session, &vm, begun, restore).await
         }
     }
@@ -170,8 +165,7 @@ async fn delete(session: &mut Session<'_>, SnapshotArg { vm, name }: &SnapshotAr
         name: name.to_string(),
         wait_ms: millis(wait),
     };
-    let response =
-        session.snapshots().delete(waiting_call(request, wait)).await.requires(Feature::Operations)?;
+    let response = session.snapshots().delete(waiting_call(request, wait)).await?.into_inner();
     if !response.gone && !no_wait {
         let failure = Failure::unfinished(format!(
             "snapshot {name} of {vm} has not been removed yet by {}",

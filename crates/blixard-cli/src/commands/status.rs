@@ -8,7 +8,6 @@ use blixard_model::alike::Alike;
 use blixard_view::{group_problems, node_status, one_line, problem_subject};
 use serde::Serialize;
 
-use crate::compatibility::lacks_method;
 use crate::error::Result;
 use crate::output::json::some;
 use crate::output::{Format, Out};
@@ -37,7 +36,6 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
             status.problems = Some(health.problems.into_iter().map(Problem::from).collect());
             status.problems_total = Some(health.problems_total);
         }
-        Err(error) if lacks_method(&error) => {}
         Err(error) => {
             session.reporter.warning(format_args!("cannot list the problems: {}", one_line(error.message())));
         }

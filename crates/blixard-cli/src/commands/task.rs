@@ -9,7 +9,6 @@ use blixard_api::v1::task_service_client::TaskServiceClient;
 use blixard_api::v1::{
     CancelTaskRequest, ListTasksRequest, RunTaskRequest, TaskInfo, TaskRun, TaskRunStatus, WaitTaskRequest,
 };
-use blixard_model::Feature;
 use blixard_types::{TenantName, VmId};
 use blixard_view::{Label as _, cell, count, one_line, time_taken, truncate, utc};
 use clap::{Args, Subcommand};
@@ -18,7 +17,6 @@ use tokio::time::Instant;
 
 use crate::args::StaleArg;
 use crate::args::time::parse_duration;
-use crate::compatibility::Requires as _;
 use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::{self, some};
@@ -122,7 +120,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Resu
                 require_arguments(session, &wait.task).await?;
             }
             let request = RunTaskRequest { request_id: request_id()?, vm: wait.task.to_string(), arguments };
-            let run = session.tasks().run(call(request)).await.requires(Feature::TaskRuns)?;
+            let run = session.tasks().run(call(request)).await?.into_inner();
             if no_wait {
                 return print(session, &run);
             }
@@ -134,13 +132,13 @@ pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Resu
         }
         TaskCommand::Wait { wait: WaitArgs { task, timeout }, run } => {
             let request = WaitTaskRequest { vm: task.to_string(), run: run.unwrap_or(0), wait_ms: 0 };
-            let run = session.tasks().wait(call(request)).await.requires(Feature::TaskRuns)?;
+            let run = session.tasks().wait(call(request)).await?.into_inner();
             let run = await_end(session, run, timeout, None).await?;
             conclude(session, &run)
         }
         TaskCommand::Cancel { wait, no_wait } => {
             let request = CancelTaskRequest { request_id: request_id()?, vm: wait.task.to_string() };
-            let run = session.tasks().cancel(call(request)).await.requires(Feature::TaskRuns)?;
+            let run = session.tasks().cancel(call(request)).await?.into_inner();
             if no_wait {
                 return print(session, &run);
             }
@@ -155,7 +153,6 @@ pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Resu
     }
 }
 
-/// An older server would run the task without its arguments. Only a cluster without such servers has this spec key.
 async fn require_arguments(session: &Session<'_>, task: &VmId) -> Result {
     if Vm::from(vm::get(session, task, false).await?).spec.get("arguments").is_some() {
         return Ok(());
@@ -166,7 +163,7 @@ async fn require_arguments(session: &Session<'_>, task: &VmId) -> Result {
 
 async fn logs(session: &mut Session<'_>, task: &VmId, number: Option<u64>, follow: bool) -> Result {
     let get = |run| call(WaitTaskRequest { vm: task.to_string(), run, wait_ms: 0 });
-    let run = session.tasks().wait(get(number.unwrap_or(0))).await.requires(Feature::TaskRuns)?;
+    let run = session.tasks().wait(get(number.unwrap_or(0))).await?.into_inner();
     let mut console = Console::new(session, &run);
     if follow && run.ended_at_ms.is_none() {
         await_end(session, run, None, Some(&mut console)).await?;
@@ -227,7 +224,7 @@ async fn wait_once(
         match tasks
             .wait(waiting_call(request.clone(), wait))
             .await
-            .requires(Feature::TaskRuns)
+            .map(tonic::Response::into_inner)
             .map_err(Failure::from)
         {
             Err(failure) if failure.kind == ErrorKind::Unreachable && retries < RETRIES => retries += 1,
@@ -283,7 +280,7 @@ fn print(session: &mut Session<'_>, run: &TaskRun) -> Result {
 }
 
 async fn list(session: &mut Session<'_>, request: ListTasksRequest, only: Option<&VmId>) -> Result {
-    let mut tasks = session.tasks().list(call(request)).await.requires(Feature::TaskRuns)?.tasks;
+    let mut tasks = session.tasks().list(call(request)).await?.into_inner().tasks;
     if let Some(name) = only.map(VmId::to_string) {
         tasks.retain(|task| task.vm == name);
         if tasks.is_empty() {

@@ -3,13 +3,11 @@
 use std::io;
 
 use blixard_api::v1::{self, ListTenantsRequest};
-use blixard_model::Feature;
 use blixard_view::{cell, size_of_mib};
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::Out;
 use crate::output::table::Table;
@@ -25,11 +23,7 @@ pub(crate) enum TenantCommand {
 }
 
 pub(super) async fn list(session: &mut Session<'_>) -> Result {
-    let listed = session
-        .access()
-        .list_tenants(call(ListTenantsRequest::default()))
-        .await
-        .requires(Feature::AccessControl)?;
+    let listed = session.access().list_tenants(call(ListTenantsRequest::default())).await?.into_inner();
     let tenants: Vec<Tenant> = listed.tenants.into_iter().map(Tenant::from).collect();
     let names = tenants.iter().map(|tenant| &tenant.name);
     session.print_list(

@@ -6,7 +6,6 @@ use std::time::Duration;
 use blixard_api::v1::{
     CreateApiTokenRequest, ListApiTokensRequest, RenewApiTokenRequest, RevokeApiTokenRequest,
 };
-use blixard_model::Feature;
 use blixard_pki::AccessToken;
 use blixard_types::NodeAddress;
 use blixard_view::{one_line, utc};
@@ -14,7 +13,6 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::args::time::parse_duration;
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::resources::api_token::{self, ApiToken};
@@ -91,7 +89,7 @@ async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result {
         note: args.note.unwrap_or_default(),
         addresses: args.addresses.iter().map(ToString::to_string).collect(),
     };
-    let created = session.access().create_token(call(request)).await.requires(Feature::AccessControl)?;
+    let created = session.access().create_token(call(request)).await?.into_inner();
     let info = ApiToken::new(created.info.unwrap_or_default(), (session.out.now_ms)());
     if session.format == Format::Json {
         return json::write(session.out, &ApiToken { token: Some(created.token), ..info });
@@ -105,8 +103,7 @@ async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result {
 }
 
 async fn list(session: &mut Session<'_>) -> Result {
-    let listed =
-        session.access().list_tokens(call(ListApiTokensRequest {})).await.requires(Feature::AccessControl)?;
+    let listed = session.access().list_tokens(call(ListApiTokensRequest {})).await?.into_inner();
     let now_ms = (session.out.now_ms)();
     let tokens: Vec<_> = listed.tokens.into_iter().map(|token| ApiToken::new(token, now_ms)).collect();
     let names = tokens.iter().map(|token| &token.id);
@@ -131,7 +128,7 @@ fn checked_id(id: &str) -> Result<String> {
 async fn renew(session: &mut Session<'_>, id: Option<&str>, expires: Duration) -> Result {
     let id = id.map(checked_id).transpose()?.unwrap_or_default();
     let request = RenewApiTokenRequest { request_id: request_id()?, id, ttl_ms: millis(expires) };
-    let renewed = session.access().renew_token(call(request)).await.requires(Feature::TokenRenewal)?;
+    let renewed = session.access().renew_token(call(request)).await?.into_inner();
     let token = ApiToken::new(renewed, (session.out.now_ms)());
     if token.renewable_until_ms.is_some_and(|limit| limit <= token.expires_at_ms) {
         session.reporter.warning(
@@ -144,7 +141,7 @@ async fn renew(session: &mut Session<'_>, id: Option<&str>, expires: Duration) -
 
 async fn revoke(session: &mut Session<'_>, id: &str) -> Result {
     let request = RevokeApiTokenRequest { id: checked_id(id)? };
-    let revoked = session.access().revoke_token(call(request)).await.requires(Feature::AccessControl)?;
+    let revoked = session.access().revoke_token(call(request)).await?.into_inner();
     let revoked = ApiToken { status: "revoked", ..ApiToken::new(revoked, 0) };
     session.print_line(&revoked, format_args!("{}: revoked", one_line(&revoked.id)))
 }

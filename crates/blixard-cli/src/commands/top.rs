@@ -5,7 +5,6 @@ pub(crate) mod report;
 use std::time::Duration;
 
 use blixard_api::v1::{ClusterHealthRequest, UsageRequest};
-use blixard_model::Feature;
 use blixard_types::TenantName;
 use blixard_view::{one_line, sanitize, utc};
 use clap::{Args, ValueEnum};
@@ -14,7 +13,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::GlobalArgs;
 use crate::args::time::parse_duration;
-use crate::compatibility::Requires as _;
 use crate::connect::{Channel, Target, connect};
 use crate::environment::Environment;
 use crate::error::{ErrorKind, Failure, Result};
@@ -177,9 +175,8 @@ impl Reconnecting {
 async fn read(channel: Channel, args: &TopArgs) -> Result<Top> {
     let mut client = channel.monitoring();
     let tenant = args.tenant.as_ref().map_or_default(ToString::to_string);
-    let health = client.health(call(ClusterHealthRequest::default())).await.requires(Feature::Top)?;
-    let usage =
-        client.usage(call(UsageRequest { nodes: args.node.clone(), tenant })).await.requires(Feature::Top)?;
+    let health = client.health(call(ClusterHealthRequest::default())).await?.into_inner();
+    let usage = client.usage(call(UsageRequest { nodes: args.node.clone(), tenant })).await?.into_inner();
     Ok(Top::new(health, usage, args))
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use blixard_api::hint::with_hint;
 use blixard_api::v1::ClusterHealthRequest;
-use blixard_model::Feature;
 use blixard_web::{Api, Dashboard, Login, OneTimeLink};
 use clap::Args;
 use tokio::net::TcpListener;
@@ -16,7 +15,6 @@ use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tower::ServiceExt as _;
 
-use crate::compatibility::Requires as _;
 use crate::connect::{Channel, reconnect};
 use crate::error::{Failure, Result};
 use crate::output::{Format, json};
@@ -37,7 +35,7 @@ pub(crate) struct UiArgs {
 
 pub(super) async fn run(session: &mut Session<'_>, args: &UiArgs) -> Result {
     session.announce_target();
-    session.monitoring().health(call(ClusterHealthRequest::default())).await.requires(Feature::Dashboard)?;
+    session.monitoring().health(call(ClusterHealthRequest::default())).await?.into_inner();
     let port = args.port.unwrap_or(0);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::usage(format!("cannot listen on 127.0.0.1:{port}: {error}"))

@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 
 use blixard_api::v1::{self, ListUsersRequest};
-use blixard_model::Feature;
 use blixard_view::{cell, user_roles, utc};
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::table::Table;
 use crate::output::{Out, list, or_nothing};
@@ -38,7 +36,7 @@ struct User {
 
 pub(super) async fn run(session: &mut Session<'_>, UserCommand::List(stale): UserCommand) -> Result {
     let request = call(ListUsersRequest { stale: stale.stale });
-    let listed = session.access().list_users(request).await.requires(Feature::TokenUse)?;
+    let listed = session.access().list_users(request).await?.into_inner();
     let now_ms = (session.out.now_ms)();
     let user = |v1::User { name, admin, roles, logins, tokens }| {
         let tokens = tokens.into_iter().map(|token| ApiToken::new(token, now_ms)).collect();

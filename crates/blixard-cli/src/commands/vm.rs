@@ -119,10 +119,7 @@ pub(crate) enum VmCommand {
     /// Stop and delete VMs. Their volumes and files are kept unless `--volumes` is given.
     ///
     /// The command prints the host and the path of the files that it keeps.
-    #[command(
-        visible_alias = "rm",
-        after_help = "Example:\n  blixard vm delete hello --volumes --confirm"
-    )]
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard vm delete hello --volumes --confirm")]
     Delete(DeleteArgs),
     /// Print a guest's console or journal.
     ///

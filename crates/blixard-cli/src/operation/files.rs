@@ -7,12 +7,10 @@ use std::path::Path;
 use blixard_api::v1::files_part::{End, Part};
 use blixard_api::v1::{FileEntry, FilesPart, ReadFilesRequest};
 use blixard_guest::archive::{self, Destination};
-use blixard_model::Feature;
 use blixard_view::{one_line, short_backup_id, size, utc};
 use serde_json::json;
 use tonic::Streaming;
 
-use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
 use crate::output::or_nothing;
@@ -48,7 +46,7 @@ const fn kind(entry: &FileEntry) -> &'static str {
 
 pub(crate) async fn list(session: &mut Session<'_>, request: ReadFilesRequest) -> Result {
     let (mut parts, mut entries) =
-        (session.volume_files().read(request.clone()).await.requires(Feature::Upkeep)?, Vec::new());
+        (session.volume_files().read(request.clone()).await?.into_inner(), Vec::new());
     let end = loop {
         match next(&mut parts).await? {
             Part::Entry(entry) => entries.push(entry),
@@ -118,8 +116,8 @@ pub(crate) async fn copy(
     let mut parts = session
         .volume_files()
         .read(ReadFilesRequest { extract: true, ..request.clone() })
-        .await
-        .requires(Feature::Upkeep)?;
+        .await?
+        .into_inner();
     let (unpacking, mut interrupt, mut bytes) = (archive::unpack(destination), session.take_interrupt(), 0);
     let receive = async {
         loop {

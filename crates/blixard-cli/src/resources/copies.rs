@@ -1,20 +1,15 @@
-//! The copies that a command would drop. An older daemon has none, so that is no error.
+//! The copies that a command would drop.
 
 use blixard_api::v1::{ListSnapshotsRequest, Snapshot};
 use blixard_view::one_line;
 
-use crate::compatibility::lacks_method;
 use crate::error::Result;
 use crate::session::{Session, call};
 
 /// The snapshots that are not being deleted.
 pub(crate) async fn snapshots(session: &Session<'_>) -> Result<Vec<Snapshot>> {
-    match session.snapshots().list(call(ListSnapshotsRequest::default())).await {
-        Err(status) if lacks_method(&status) => Ok(Vec::new()),
-        listed => {
-            Ok(listed?.into_inner().snapshots.into_iter().filter(|snapshot| !snapshot.deleting).collect())
-        }
-    }
+    let listed = session.snapshots().list(call(ListSnapshotsRequest::default())).await?.into_inner();
+    Ok(listed.snapshots.into_iter().filter(|snapshot| !snapshot.deleting).collect())
 }
 
 /// Describes each snapshot and abandoned volume on a node.

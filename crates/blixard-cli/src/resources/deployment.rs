@@ -1,12 +1,11 @@
 //! The summary of a deployment's record.
 
-use blixard_api::compat::complete_deployment;
 use blixard_api::v1::DeploymentRecord;
 use blixard_view::{Label as _, one_line};
 use serde_json::{Value, json};
 
 use crate::output::json::some;
-use crate::session::{Session, call};
+use crate::session::Session;
 
 pub(crate) const fn on_failure(record: &DeploymentRecord) -> &'static str {
     if record.revert_all { "revert-all" } else { "revert-vm" }
@@ -34,16 +33,12 @@ pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
     })
 }
 
-/// Prints what a deployment means for data. The notes are optional, so a failure to read them is ignored.
-pub(crate) async fn report_notes(session: &mut Session<'_>, mut record: DeploymentRecord) {
-    let request = blixard_api::v1::GetDeploymentRequest { number: record.number, stale: true };
-    let Ok(()) = complete_deployment(&mut record, session.deployments().notes(call(request))).await else {
-        return;
-    };
-    for line in record.notes.unwrap_or_default().lines {
+/// Prints what a deployment means for data.
+pub(crate) fn report_notes(session: &mut Session<'_>, record: &DeploymentRecord) {
+    for line in record.notes.iter().flat_map(|notes| &notes.lines) {
         match line.strip_prefix("warning: ") {
             Some(warning) => session.reporter.warning(format_args!("{}", one_line(warning))),
-            None => session.reporter.line(one_line(&line)),
+            None => session.reporter.line(one_line(line)),
         }
     }
 }

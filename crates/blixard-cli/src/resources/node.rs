@@ -101,7 +101,7 @@ pub(crate) struct NodeFacts {
     pub(crate) nix_version: Option<String>,
     /// Version of the daemon.
     pub(crate) version: String,
-    /// Which VMs the host accepts; null if an older daemon does not report it.
+    /// Which VMs the host accepts.
     pub(crate) policy: Option<HostPolicy>,
 }
 

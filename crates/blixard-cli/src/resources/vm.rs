@@ -123,8 +123,7 @@ impl From<v1::Vm> for Vm {
             flake_name: some(vm.flake_name),
             flake_commit: some(vm.flake_commit),
             started_at_ms: (vm.started_at_ms > 0).then_some(vm.started_at_ms),
-            // Derive `finished` from the status too, because an older daemon does not set the field.
-            finished: vm.finished || vm.status == i32::from(v1::VmStatus::Succeeded),
+            finished: vm.finished,
             exit_status: vm.exit_status,
             failures: vm.failures,
             desired_state_requests: vm.wishes,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use blixard_api::compat::complete_volumes;
 use blixard_api::v1::{self, ListVolumesRequest, UsageRequest};
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
@@ -122,14 +121,7 @@ pub(crate) async fn read_all(
     stale: bool,
 ) -> Result<Volumes> {
     let tenant = tenant.map_or_default(ToString::to_string);
-    let mut client = session.volumes();
-    let mut response =
-        client.list(call(ListVolumesRequest { tenant: tenant.clone(), stale })).await?.into_inner();
-    complete_volumes(
-        &mut response.volumes,
-        client.list_identities(call(ListVolumesRequest { tenant, stale: true })),
-    )
-    .await?;
+    let response = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
     let read = ReadAt::new(response.incarnation, response.revision);
     Ok(Volumes { volumes: response.volumes.into_iter().map(Volume::from).collect(), read })
 }

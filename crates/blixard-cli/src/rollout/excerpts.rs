@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_api::v1::GuestJournalRequest;
+use blixard_api::v1::JournalQuery;
 use blixard_types::spec::failed_units;
 use blixard_view::indent_below;
 use tonic::Status;
@@ -35,14 +35,14 @@ pub(super) async fn append(session: &Session<'_>, vms: &[DeployedVm], reports: &
 }
 
 async fn excerpt(session: &Session<'_>, vm: &DeployedVm, unit: &str) -> Result<String, Status> {
-    let request = GuestJournalRequest {
+    let request = JournalQuery {
         vm: vm.vm.clone(),
-        unit: unit.to_owned(),
+        units: vec![unit.to_owned()],
         tail: Some(EXCERPT_ENTRIES),
         generation: Some(vm.generation),
-        ..GuestJournalRequest::default()
+        ..JournalQuery::default()
     };
-    let mut entries = session.guests().journal(request).await?.into_inner();
+    let mut entries = session.guests().query_journal(request).await?.into_inner();
     let mut lines = String::new();
     while let Some(entry) = entries.message().await? {
         lines.push_str(&format!("\n      {}{}", journal_prefix(&entry), indent_below(&entry.text, 8)));

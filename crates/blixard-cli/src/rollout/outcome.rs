@@ -172,7 +172,7 @@ pub(super) fn stage_line(reached: &StageReached, is_pending: bool, detail: &str)
         (Stage::Failed, Some(_)) => ("healthy".to_owned(), ';'),
         (Stage::Waiting, Some(_)) => ("healthy, waiting".to_owned(), ':'),
         (Stage::Stopped, _) if reached.scheduled => ("scheduled".to_owned(), ':'),
-        (Stage::Starting, _) if reached.is_switch() => {
+        (Stage::Starting, _) if reached.switches => {
             return format!("{}: switching{on}", reached.vm);
         }
         (Stage::Checking, _) => (format!("running{on}, checking health"), ':'),

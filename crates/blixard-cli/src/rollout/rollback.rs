@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use blixard_api::v1::{RollbackRequest, RollbackVmRequest, ScaleRequest};
-use blixard_model::Feature;
 use blixard_types::VmId;
 use bytes::Bytes;
 use clap::Args;
@@ -15,7 +14,6 @@ use super::{
     INTERRUPT_WAIT, UNCONFIRMED_HINT, conclude, interrupted, lost, read_events, with_background_hint,
 };
 use crate::args::time::parse_duration;
-use crate::compatibility::name_missing_feature;
 use crate::error::{ErrorKind, Result};
 use crate::session::{Session, request_id};
 
@@ -41,9 +39,9 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
     let deadline = Deadline::after(timeout);
     let id = request_id()?;
     let mut interrupt = session.take_interrupt();
-    let (operation, feature) = match scope {
-        Scope::Flake { .. } | Scope::Vm { .. } => (Operation::Rollback, Feature::Rollouts),
-        Scope::Scale { replicas, .. } => (Operation::Scale(replicas), Feature::Scaling),
+    let operation = match scope {
+        Scope::Flake { .. } | Scope::Vm { .. } => Operation::Rollback,
+        Scope::Scale { replicas, .. } => Operation::Scale(replicas),
     };
     let mut progress = RolloutProgress::of(operation, no_wait);
     let ended = tokio::select! {
@@ -57,7 +55,7 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
     let failure = match ended {
         Some(Ok(Some(good))) => return conclude(session, progress.end(good), no_wait).await,
         Some(Ok(None)) => lost(),
-        Some(Err(status)) => name_missing_feature(status, feature).into(),
+        Some(Err(status)) => status.into(),
         None if deadline.has_passed() => return wait::timed_out(session, deadline, progress, false).await,
         None => return Err(interrupted(&progress)),
     };

@@ -96,14 +96,6 @@ impl AccessService for Services {
         self.reply(request, |request| stored(request.id, NOW_MS))
     }
 
-    async fn renew_token(&self, _: Request<v1::RenewApiTokenRequest>) -> Reply<v1::ApiToken> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Reply<v1::ListUsersResponse> {
-        Err(Status::unimplemented(""))
-    }
-
     async fn rotate_api_key(
         &self,
         request: Request<v1::RotateApiKeyRequest>,
@@ -254,15 +246,6 @@ async fn misplaced_token_is_not_echoed() {
         "--json vm show",
     ] {
         assert_eq!(cluster.blixard(&format!("{words} {}", cluster.token)).await.code, 2, "{words}");
-    }
-}
-
-#[tokio::test]
-async fn older_daemon_cannot_renew_tokens_or_list_users() {
-    let cluster = Cluster::start().await;
-    for words in ["token renew", "user list"] {
-        let ran = cluster.blixard(words).await;
-        assert!(ran.code == 6 && ran.err.contains("this daemon does not support"), "{ran}");
     }
 }
 

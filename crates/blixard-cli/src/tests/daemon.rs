@@ -1,9 +1,11 @@
 //! A fake daemon that responds from a script and records its calls.
 
+mod access;
 mod cluster;
 mod deployment;
 
 use blixard_api::v1;
+use blixard_api::v1::access_service_server::AccessServiceServer;
 use blixard_api::v1::local_service_server::{LocalService, LocalServiceServer};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -83,19 +85,12 @@ pub(super) struct Script {
     pub(super) refused: Option<Status>,
     /// Whether the stream stays open after `events` or `log`.
     pub(super) hang: bool,
-    /// Without records, the daemon predates `DeploymentService`.
+    pub(super) machine_version: Option<blixard_model::StateMachineVersion>,
     pub(super) deployments: Vec<v1::DeploymentRecord>,
-    /// Without one, the daemon predates `PreviewRollback`.
     pub(super) preview: Option<v1::RollbackPreview>,
-    /// Without one, the daemon predates `MonitoringService`.
     pub(super) monitoring: Option<super::top::Cluster>,
-    /// Without a guest, the daemon predates `GuestService`.
     pub(super) guest: Option<super::guest::Echo>,
-    /// Without a network, the daemon predates `NetworkService`.
     pub(super) network: Option<super::network::Network>,
-    /// Without them, the daemon predates `SnapshotService`.
-    pub(super) snapshots: Option<super::restore::Snapshots>,
-    /// Without them, the daemon predates `OperationService`.
     pub(super) moves: Option<super::moves::Moves>,
     /// Instead of `monitoring`, a service that has only the cluster's health.
     pub(super) problems: Option<super::doctor::Problems>,
@@ -121,7 +116,8 @@ impl Daemon {
             .add_optional_service(services.script.network.map(NetworkServiceServer::new))
             .add_optional_service(has_history.then(|| DeploymentServiceServer::new(services.clone())))
             .add_optional_service(services.script.monitoring.map(MonitoringServiceServer::new))
-            .add_optional_service(services.script.snapshots.map(SnapshotServiceServer::new))
+            .add_service(SnapshotServiceServer::new(super::restore::Snapshots))
+            .add_service(AccessServiceServer::new(services.clone()))
             .add_optional_service(services.script.moves.clone().map(OperationServiceServer::new))
             .add_optional_service(services.script.problems.clone().map(MonitoringServiceServer::new))
             .add_service(VolumeServiceServer::new(services.clone()))
@@ -263,7 +259,11 @@ impl VmService for Services {
         assert!(request.earlier_hosts);
         self.reject_group(&request.vm)?;
         self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
-        let lines = stream::iter(self.script.log.clone());
+        let mut log = self.script.log.clone();
+        let is_earlier =
+            |line: &LogLine| line.kind() != v1::LogLineKind::Warning && Some(line.at_ms) < request.since_ms;
+        log.retain(|line| !line.as_ref().is_ok_and(is_earlier));
+        let lines = stream::iter(log);
         if self.script.hang {
             return Ok(Response::new(lines.chain(stream::pending()).boxed()));
         }

@@ -114,14 +114,6 @@ async fn show_groups_many_vms_that_fared_alike() {
     assert_eq!(wide.matches("shop/").count(), 33, "{wide}");
 }
 
-#[tokio::test]
-async fn older_daemon_gets_upgrade_hint() {
-    for words in ["deployment list", "deployment show", "deployment abort", "rollback", "vm rollback web"] {
-        let ran = Daemon::start(Script::default()).blixard(words).await;
-        assert!(ran.code == 6 && ran.err.contains("hint: upgrade blixardd"), "{words}: {ran}");
-    }
-}
-
 /// A rollback of one replica that waits for its turn, followed by `rest`.
 fn rollback(rest: Events, hang: bool) -> Daemon {
     let vms =
@@ -140,6 +132,7 @@ async fn rollback_prints_like_deploy() {
     let daemon = rollback(ending(Stage::Healthy, true), false);
     insta::assert_snapshot!(daemon.blixard("rollback --to 6").await, @"
     --- stderr
+    undoing the latest deployment
     VM shop/web-0: generation 1 (changed)
     recorded as deployment 8
     shop/web-0: waiting: another replica is being updated

@@ -72,7 +72,7 @@ async fn unreachable_peer_fails_with_fix() {
     "#);
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Problems(Vec<v1::Problem>);
 
 #[tonic::async_trait]

@@ -62,20 +62,23 @@ async fn lost_connection_is_not_retried() {
 }
 
 #[tokio::test]
-async fn missing_service_is_refused_with_its_feature_and_a_hint() {
-    let daemon = Daemon::start(Script::default());
-    for (words, feature, hint) in [
-        ("whoami", "access control", "upgrade blixardd"),
-        ("audit", "access control", "upgrade blixardd"),
-        ("secret list", "storing secrets", "upgrade blixardd"),
-        ("task list", "`blixard task`", "upgrade blixardd"),
-        ("cluster rotate-key", "rotating a key", "upgrade blixardd"),
-        ("cluster backup -", "`blixard cluster backup`", "run the command on a node with the `server` role"),
-        ("ui --no-open", "the dashboard", "upgrade Blixard on the cluster"),
-    ] {
+async fn backup_of_the_cluster_needs_a_server() {
+    let ran = Daemon::start(Script::default()).blixard("cluster backup -").await;
+    assert!(
+        ran.code == 6 && ran.err.contains("hint: run the command on a node with the `server` role"),
+        "{ran}"
+    );
+}
+
+#[tokio::test]
+async fn field_that_an_unsupported_cluster_would_ignore_is_refused() {
+    let machine_version = Some(blixard_model::StateMachineVersion::V11);
+    let daemon = Daemon::start(Script { machine_version, ..Script::default() });
+    for words in
+        ["backup create db --pin", "vm move db --leave-directories", "cluster token create --node n2"]
+    {
         let ran = daemon.blixard(words).await;
-        assert_eq!(ran.code, 6, "{words}: {ran}");
-        assert!(ran.err.starts_with(&format!("error: this daemon does not support {feature}")), "{ran}");
-        assert!(ran.err.contains(&format!("hint: {hint}")), "{ran}");
+        assert!(ran.code == 6 && ran.err.contains("all servers together"), "{words}: {ran}");
     }
+    assert_eq!(daemon.calls(), "");
 }

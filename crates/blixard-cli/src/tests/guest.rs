@@ -4,7 +4,7 @@ use blixard_api::v1::deploy_event::Event;
 use blixard_api::v1::guest_input::Input;
 use blixard_api::v1::guest_output::Output;
 use blixard_api::v1::guest_service_server::GuestService;
-use blixard_api::v1::{GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOutput, JournalQuery, Stage};
+use blixard_api::v1::{GuestInput, GuestJournalEntry, GuestOutput, JournalQuery, Stage};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
@@ -29,11 +29,24 @@ impl GuestService for Echo {
     type JournalStream = BoxStream<'static, Result<GuestJournalEntry, Status>>;
     type QueryJournalStream = Self::JournalStream;
 
-    /// An older agent's entries, whose times are set back once and fall between those of the other replica.
+    /// One entry for a unit. Otherwise an older agent's entries, whose times are set back once and fall between those of the other replica.
     async fn query_journal(
         &self,
         request: Request<JournalQuery>,
     ) -> Result<Response<Self::JournalStream>, Status> {
+        if let [unit] = request.get_ref().units.as_slice()
+            && !unit.contains('*')
+        {
+            let entry = GuestJournalEntry {
+                at_ms: 1000,
+                unit: unit.clone(),
+                identifier: "nginx".to_owned(),
+                text: format!("{TITLE}\nnext"),
+                generation: 2,
+                priority: Some(6),
+            };
+            return Ok(Response::new(stream::iter([Ok(entry)]).boxed()));
+        }
         let times = if request.get_ref().vm.ends_with('0') { vec![1, 4, 2] } else { vec![3, 5] };
         let entry =
             |at_ms: u64| Ok(GuestJournalEntry { at_ms, text: at_ms.to_string(), ..Default::default() });
@@ -50,21 +63,6 @@ impl GuestService for Echo {
         });
         let outputs = echoed.chain(stream::iter(self.0.clone()));
         Ok(Response::new(outputs.map(|output| Ok(GuestOutput { output: Some(output) })).boxed()))
-    }
-
-    async fn journal(
-        &self,
-        request: Request<GuestJournalRequest>,
-    ) -> Result<Response<Self::JournalStream>, Status> {
-        let entry = GuestJournalEntry {
-            at_ms: 1000,
-            unit: request.into_inner().unit,
-            identifier: "nginx".to_owned(),
-            text: format!("{TITLE}\nnext"),
-            generation: 2,
-            priority: Some(6),
-        };
-        Ok(Response::new(stream::iter([Ok(entry)]).boxed()))
     }
 }
 
@@ -154,15 +152,6 @@ async fn only_console_on_a_terminal_suggests_the_journal() {
         let ran =
             blixard_with(&daemon.socket(), words, |environment| environment.out_terminal = terminal).await;
         assert_eq!((ran.code, ran.err.contains("add `--journal`")), (0, expected), "{ran}");
-    }
-}
-
-#[tokio::test]
-async fn older_daemon_gets_upgrade_hint() {
-    let daemon = Daemon::start(Script::default());
-    for words in ["vm exec web -- true", "vm logs web --unit nginx", "vm logs web --journal"] {
-        let ran = daemon.blixard(words).await;
-        assert!(ran.code == 6 && ran.err.contains("hint: upgrade"), "{ran}");
     }
 }
 

@@ -9,7 +9,6 @@ use tonic::Status;
 use super::daemon::{Daemon, Script};
 
 use crate::run::run;
-use crate::terminal::Terminal;
 
 fn lines() -> Vec<Result<LogLine, Status>> {
     let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned(), ..LogLine::default() });
@@ -47,21 +46,6 @@ async fn console_follows_last_screen_read_only() {
     assert!(ran.out.ends_with("hello login: \n"), "{ran}");
     assert_eq!(ran.err, "console of default/hello (read-only); press Ctrl-C to exit\n");
     assert_eq!(daemon.calls(), "logs default/hello tail Some(24) follow true");
-}
-
-#[tokio::test]
-async fn console_is_read_only_behind_an_old_daemon() {
-    let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
-    let ran = super::blixard_with(&daemon.socket(), "vm console hello", |environment| {
-        environment.input_is_terminal = true;
-        environment.out_terminal = Some(Terminal::new(|| 80, None, None));
-    })
-    .await;
-    assert!(ran.out.ends_with("hello login: \n"), "{ran}");
-    insta::assert_snapshot!(ran.err, @"
-    note: cannot attach: a node's version of Blixard has no interactive console; see `blixard version`
-    console of default/hello (read-only); press Ctrl-C to exit
-    ");
 }
 
 #[tokio::test]
@@ -134,7 +118,7 @@ async fn following_ends_when_task_has_no_retries_left() {
 }
 
 #[tokio::test]
-async fn since_is_sent_and_applied_locally() {
+async fn since_is_sent_as_a_time() {
     let line = |age_ms, text: &str| {
         Ok(LogLine { at_ms: super::NOW_MS - age_ms, text: text.to_owned(), ..LogLine::default() })
     };

@@ -45,6 +45,9 @@ impl OperationService for Moves {
 
     async fn r#move(&self, request: Request<v1::MoveVmRequest>) -> Reply<v1::MoveVmResponse> {
         let request = request.into_inner();
+        if request.leave_shares {
+            return Ok(Response::new(v1::MoveVmResponse::default()));
+        }
         if request.vm == "shop/web" {
             return Err(Status::not_found("VM shop/web not found"));
         }
@@ -53,11 +56,6 @@ impl OperationService for Moves {
             why_not_live: "the CPUs differ".to_owned(),
             size_mib: 64,
         }))
-    }
-
-    /// Responds as for a VM on a lost host.
-    async fn move_without_shares(&self, _: Request<v1::MoveVmRequest>) -> Reply<v1::MoveVmResponse> {
-        Ok(Response::new(v1::MoveVmResponse::default()))
     }
 
     async fn move_volumes(&self, request: Request<v1::MoveVolumesRequest>) -> Reply<v1::MoveVolumesResponse> {

@@ -229,8 +229,6 @@ async fn check_fails_on_problem() {
 async fn missing_network_is_refused_with_fix() {
     let off = daemon(Network::Off).blixard("network check").await;
     assert!(off.code == 6 && off.err.contains("blixard cluster network enable"), "{off}");
-    let old = Daemon::start(Script::default()).blixard("cluster network status").await;
-    assert!(old.code == 6 && old.err.contains("upgrade blixardd"), "{old}");
 }
 
 fn with_addresses() -> Daemon {

@@ -6,6 +6,7 @@ use blixard_api::v1::{HostTerms, ListNodesResponse, Node, NodeFacts, NodeState, 
 use blixard_api::v1::SetAdmissionResponse;
 
 use super::daemon::{Daemon, Script};
+use super::doctor::Problems;
 use super::vm::vm;
 
 pub(super) fn nodes() -> ListNodesResponse {
@@ -189,6 +190,7 @@ async fn status_counts_nodes_and_vms_by_state() {
         status: StatusResponse { nodes: 2, ..status() },
         nodes: nodes(),
         vms,
+        problems: Some(Problems::default()),
         ..Script::default()
     });
     insta::assert_snapshot!(daemon.blixard("status").await, @"
@@ -199,6 +201,7 @@ async fn status_counts_nodes_and_vms_by_state() {
     Cluster:      0123456789abcdef0123456789abcdef
     Answered by:  a
     Version:      0.1.0
+    Problems:     none
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("status -o json").await, @r#"
@@ -237,8 +240,8 @@ async fn status_counts_nodes_and_vms_by_state() {
         "succeeded": 1
       },
       "failover": null,
-      "problems": null,
-      "problemsTotal": null
+      "problems": [],
+      "problemsTotal": 0
     }
     --- exit 0
     "#);
@@ -253,7 +256,7 @@ async fn status_works_without_leader_or_snapshot() {
         stale: "no leader\nanswers".to_owned(),
         ..status()
     };
-    let daemon = Daemon::start(Script { status, ..Script::default() });
+    let daemon = Daemon::start(Script { status, problems: Some(Problems::default()), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("status -o wide").await, @"
     Nodes:        3
     VMs:          5
@@ -265,6 +268,7 @@ async fn status_works_without_leader_or_snapshot() {
     Incarnation:  1
     Term:         4
     Log:          119 applied of 120
+    Problems:     none
     --- stderr
     warning: showing the last state known to a: no leader answers
     --- exit 0

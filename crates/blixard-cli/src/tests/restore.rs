@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use blixard_api::v1::snapshot_service_server::SnapshotService;
-use blixard_api::v1::{Operation, Restore, RestoreSnapshotRequest, Vm, VmStatus};
+use blixard_api::v1::{
+    ListSnapshotsRequest, ListSnapshotsResponse, Operation, Restore, RestoreSnapshotRequest, Vm, VmStatus,
+};
 use tonic::{Request, Response, Status};
 
 use super::blixard_with;
@@ -16,6 +18,13 @@ pub(super) struct Snapshots;
 
 #[tonic::async_trait]
 impl SnapshotService for Snapshots {
+    async fn list(
+        &self,
+        _: Request<ListSnapshotsRequest>,
+    ) -> Result<Response<ListSnapshotsResponse>, Status> {
+        Ok(Response::new(ListSnapshotsResponse::default()))
+    }
+
     async fn restore(&self, _: Request<RestoreSnapshotRequest>) -> Result<Response<Restore>, Status> {
         let operation = Some(Operation { ended_at_ms: Some(1), ..Operation::default() });
         Ok(Response::new(Restore { operation, deployed: true, ..Restore::default() }))
@@ -26,7 +35,7 @@ impl SnapshotService for Snapshots {
 async fn restore_waits_for_health_deadline_or_timeout() {
     let spec = r#"{"health":{"deadlineMs":1200000}}"#.to_owned();
     let vms = vec![Vm { spec, ..vm("default/db", VmStatus::Running) }];
-    let daemon = Daemon::start(Script { vms, snapshots: Some(Snapshots), ..Script::default() });
+    let daemon = Daemon::start(Script { vms, ..Script::default() });
     // Ctrl-C after these minutes gives 130 if the command is still waiting.
     for (flags, minutes, code) in
         [("", 29, 130), ("", 31, 8), ("--timeout 5m", 6, 8), ("--timeout 50m", 45, 130)]

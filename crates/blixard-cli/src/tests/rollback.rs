@@ -58,13 +58,6 @@ async fn dry_run_names_the_deployment_and_what_remains() {
 }
 
 #[tokio::test]
-async fn dry_run_never_rolls_back_with_an_older_daemon() {
-    let (ran, rolled_back) =
-        on_terminal(Script { preview: None, ..script("") }, "rollback --dry-run", "").await;
-    assert!(ran.code == 6 && ran.err.contains("upgrade blixardd") && !rolled_back, "{ran}");
-}
-
-#[tokio::test]
 async fn another_flake_needs_a_yes_on_a_terminal() {
     for (answer, is_yes) in [("", false), ("\n", false), ("no\n", false), ("y\n", true), ("YES\n", true)] {
         let (ran, rolled_back) = on_terminal(script("path:/blog"), "rollback -q", answer).await;

@@ -212,16 +212,6 @@ async fn terminal_is_live_unless_one_result_is_requested() {
 }
 
 #[tokio::test]
-async fn older_daemon_gets_an_upgrade_hint() {
-    insta::assert_snapshot!(Daemon::start(Script::default()).blixard("top").await, @"
-    --- stderr
-    error: this daemon does not support `blixard top`
-    hint: upgrade blixardd on this node and on every server
-    --- exit 6
-    ");
-}
-
-#[tokio::test]
 async fn short_interval_is_rejected() {
     let ran = top("top --interval 10ms", None).await;
     assert!(ran.code == 2 && ran.err.contains("at least 1s"), "{ran}");

@@ -179,7 +179,7 @@ fn facts(cpus: u32, kvm: bool) -> NodeFacts {
             },
             devices: ["0000:01:00.0".to_owned()].into(),
         },
-        machine_version: StateMachineVersion::V3,
+        machine_version: StateMachineVersion::V9,
         restart_lease_ms: 120_000,
         shared: [
             ("media".parse().unwrap(), SharedStorage::Fenced),

@@ -6,7 +6,7 @@ use super::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Role};
+use crate::model::{ClusterState, Feature, Role};
 
 impl ClusterState {
     /// Records the newest state machine version that a server supports. It may decrease after a downgrade.
@@ -22,6 +22,22 @@ impl ClusterState {
         }
         self.review_version();
         Ok(context.changed())
+    }
+
+    /// Converts the state for each feature that has become active since `before`.
+    pub(super) fn migrate_from(&mut self, before: StateMachineVersion, context: ApplyContext) {
+        let active = self.machine_version;
+        let is_new = |feature| active.has(feature) && !before.has(feature);
+        if is_new(Feature::DataIdentity) {
+            self.identify_original_data();
+        }
+        if is_new(Feature::SettingsHistory) {
+            self.inherit_settings(context);
+        }
+        if is_new(Feature::NoReplicatedCache) {
+            self.evaluations.evict_all();
+            self.drop_unused_specs();
+        }
     }
 
     /// Activates the newest state machine version that all servers support, from the next entry on. The active version

@@ -13,7 +13,7 @@ use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 pub use self::tokens::RecoveredTokens;
 use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
 use crate::model::version::SUPPORTED_VERSIONS;
-use crate::model::{ClusterState, Deletion, Feature, SourceId, Vm};
+use crate::model::{ClusterState, Deletion, SourceId, Vm};
 use crate::time::UnixMillis;
 
 /// The date 2020-01-01, in minutes since 1970. Incarnation numbers that are derived from the time count from this date.
@@ -130,7 +130,7 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
             .keys()
             .filter_map(|id| Some((id.clone(), state.backup_age_ms(id, now)?)))
             .collect(),
-        is_outdated: !state.has(Feature::DataIdentity),
+        is_outdated: !state.machine_version.is_supported(),
     })
 }
 

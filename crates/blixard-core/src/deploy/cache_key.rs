@@ -1,22 +1,19 @@
 //! The key under which the result of an evaluation is cached.
 
-use std::collections::BTreeSet;
-
 use blixard_types::Sha256Hash;
 
 use crate::model::EvaluationKey;
-use crate::ports::nix::{LockedSource, Selection};
+use crate::ports::nix::LockedSource;
 
-/// Prefix hashed into every evaluation cache key, to separate it from other hashes. An entry holds parsed
-/// definitions, so raise the number when the parser reads the same JSON differently.
+/// Prefix hashed into every evaluation cache key, to separate it from other hashes.
 const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v2\0";
 
-/// Computes the cache key for evaluating the selected VMs of a flake source with this evaluator.
+/// Computes the cache key for evaluating a flake source with this evaluator.
 ///
 /// The source's hash covers its lock file. A substitute lock file is identified by its content-addressed path. The
 /// key also includes everything else that a flake can read about itself: its path, directory, revision and dates.
 #[must_use]
-pub fn cache_key(source: &LockedSource, selection: &Selection, evaluator: Sha256Hash) -> EvaluationKey {
+pub fn cache_key(source: &LockedSource, evaluator: Sha256Hash) -> EvaluationKey {
     let mut text = KEY_DOMAIN.to_vec();
     text.extend(evaluator.0);
     text.extend(source.nar_hash.0);
@@ -35,24 +32,6 @@ pub fn cache_key(source: &LockedSource, selection: &Selection, evaluator: Sha256
         put_option(&mut text, git.dirty_rev.as_deref());
         text.push(u8::from(git.submodules));
     }
-    let (kind, names) = match selection {
-        Selection::All => (0, &[][..]),
-        Selection::Named(names) => (1, names.as_slice()),
-        Selection::Configurations(names) => (2, names.as_slice()),
-        Selection::Mixed { named, configurations } => {
-            let first = cache_key(source, &Selection::Named(named.clone()), evaluator);
-            text.push(3);
-            text.extend(first.0.0);
-            (2, configurations.as_slice())
-        }
-    };
-    text.push(kind);
-    // The order and repetition of VM names must not affect the cache key, because the evaluator sorts and
-    // deduplicates them.
-    let names: BTreeSet<&String> = names.iter().collect();
-    for name in names {
-        put(&mut text, name);
-    }
     EvaluationKey(Sha256Hash::of(&text))
 }
 
@@ -68,6 +47,8 @@ fn put_option(text: &mut Vec<u8>, part: Option<&str>) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::fixture::store_path;
 
@@ -85,12 +66,7 @@ mod tests {
     }
 
     fn key(source: &LockedSource) -> EvaluationKey {
-        cache_key(source, &Selection::All, Sha256Hash::of(b"evaluator"))
-    }
-
-    fn named(names: &[&str]) -> EvaluationKey {
-        let names = names.iter().map(|name| (*name).to_owned()).collect();
-        cache_key(&source(), &Selection::Named(names), Sha256Hash::of(b"evaluator"))
+        cache_key(source, Sha256Hash::of(b"evaluator"))
     }
 
     #[test]
@@ -115,15 +91,8 @@ mod tests {
             LockedSource { lock: Some(base.path.clone()), ..base.clone() },
         ];
         let mut keys: Vec<_> = others.iter().chain([&base]).map(key).collect();
-        keys.push(cache_key(&base, &Selection::All, Sha256Hash::of(b"another evaluator")));
-        keys.extend([named(&[]), named(&["a"]), named(&["b"]), named(&["a", "b"]), named(&["ab"])]);
+        keys.push(cache_key(&base, Sha256Hash::of(b"another evaluator")));
         let distinct: BTreeSet<_> = keys.iter().copied().collect();
         assert_eq!(distinct.len(), keys.len());
-    }
-
-    #[test]
-    fn key_ignores_order_of_names() {
-        assert_eq!(named(&["b", "a", "b"]), named(&["a", "b"]));
-        assert_eq!(key(&source()), key(&source()));
     }
 }

@@ -20,9 +20,7 @@ use crate::model::command::{
 };
 use crate::model::pending::WaitingOn;
 use crate::model::rejection::Rejection;
-use crate::model::{
-    ClusterState, Deletion, Desired, Feature, FlakeIdentity, Phase, Principal, Run, Usage, Vm,
-};
+use crate::model::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Principal, Run, Usage, Vm};
 use crate::scheduler::{Planner, SchedulePlan};
 use crate::time::UnixMillis;
 
@@ -190,8 +188,7 @@ pub fn unlisted<'a>(
     let scope = state.flake_scope(listed);
     let workloads: BTreeSet<_> = listed.iter().map(|id| state.workload_of(id)).collect();
     // A retiring VM becomes a member again if the VMs that would replace it are pruned.
-    let has_replacement =
-        |id: &VmId| !state.has(Feature::SettingsHistory) || workloads.contains(state.workload_of(id));
+    let has_replacement = |id: &VmId| workloads.contains(state.workload_of(id));
     let is_left = |(id, vm): &(&VmId, &Vm)| {
         scope.contains(id)
             && state.belongs_to(vm, flake, by)

@@ -9,7 +9,7 @@ use blixard_types::{NodeId, Spec, VmId};
 
 use super::live_copies::{Obstacles, possible_hosts};
 use super::validate::ValidatedVm;
-use crate::model::{ClusterState, Feature};
+use crate::model::ClusterState;
 
 /// The shares and images at absolute paths that are new to a VM, and its other needs that placement does not check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,13 +31,11 @@ fn paths_of(spec: &Spec) -> BTreeSet<String> {
     directories.chain(host_images(spec).map(str::to_owned)).collect()
 }
 
-/// An older host does not report its accounts.
 fn refuses_account(state: &ClusterState, node: NodeId, spec: &Spec) -> bool {
     let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
-    session.zip(spec.account.as_ref()).is_some_and(|(session, account)| {
-        session.facts.machine_version.has(Feature::HostClaims)
-            && !session.facts.settings().accounts.contains(account)
-    })
+    session
+        .zip(spec.account.as_ref())
+        .is_some_and(|(session, account)| !session.facts.settings().accounts.contains(account))
 }
 
 /// `state` is the result of [`ClusterState::before_checks`].

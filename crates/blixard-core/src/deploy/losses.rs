@@ -7,7 +7,7 @@ use blixard_types::spec::Backup;
 
 use crate::model::command::{DeployRollout, Note};
 use crate::model::ingress::{Cover, Guard, Ingress};
-use crate::model::{ClusterState, Feature, FlakeIdentity};
+use crate::model::{ClusterState, FlakeIdentity};
 use crate::rules::groups::workloads_of;
 use crate::rules::settings::wider;
 
@@ -35,11 +35,6 @@ pub fn warnings(state: &ClusterState, vms: &BTreeSet<VmId>, rollout: &DeployRoll
         after.contested.extend(won);
         after.waiting.remove(workload);
     }
-    let caveat = if state.has(Feature::SettingsHistory) {
-        ""
-    } else {
-        "; it will not come back after a revert or a rollback, because state machine version 12 is not active yet"
-    };
     for ((workload, port), guards) in lost_guards(state, &after, &successors, &rollout.data.pruned) {
         let defined = after.defined_guards(&workload, &port);
         for guard in guards {
@@ -47,7 +42,7 @@ pub fn warnings(state: &ClusterState, vms: &BTreeSet<VmId>, rollout: &DeployRoll
                 other.rule.key() == guard.rule.key() && guard.paths.difference(&other.paths).is_empty()
             });
             let verb = if is_replaced { "may admit more clients than with" } else { "loses" };
-            found.insert((workload.clone(), format!("port {port} {verb} its guard {guard}{caveat}")));
+            found.insert((workload.clone(), format!("port {port} {verb} its guard {guard}")));
         }
     }
     found.into_iter().map(|(vm, text)| Note { vm, text, is_warning: true }).collect()

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Spec, VmId};
 
+use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, Note};
 use crate::model::ingress::{Cover, Exposure, Guard};
 use crate::model::rejection::{Rejection, RolloutRejection};
-use crate::model::{ClusterState, Feature};
 use crate::rules::groups::workloads_of;
 
 const AUTH: &str = "auth.vm";
@@ -66,11 +66,9 @@ pub fn dangling(state: &ClusterState, specs: &BTreeMap<&VmId, &Spec>, rollout: &
     let mut after = state.routes_after(specs.keys().copied(), rollout);
     after.routes.retain(|workload, _| !leaves(workload));
     after.aliases.extend(state.ingress.aliases.clone().into_iter().filter(|(workload, _)| !leaves(workload)));
-    if state.has(Feature::SettingsHistory) {
-        after.aliases.extend(deployed.keys().map(|&workload| {
-            (workload.clone(), rollout.settings_of(workload).data.renamed_from.into_iter().collect())
-        }));
-    }
+    after.aliases.extend(deployed.keys().map(|&workload| {
+        (workload.clone(), rollout.settings_of(workload).data.renamed_from.into_iter().collect())
+    }));
     for (vm, routes) in after.http.iter().filter(|(vm, _)| !leaves(vm)) {
         for auth in routes.values().filter_map(|route| route.auth.as_ref()) {
             let Some((present, _)) = state.ingress.sign_in(vm, auth) else { continue };

@@ -6,13 +6,13 @@ use blixard_types::VmId;
 
 use crate::model::command::Note;
 use crate::model::ingress::{Cover, Ingress};
-use crate::model::{ClusterState, Deployment, Feature};
+use crate::model::{ClusterState, Deployment};
 
 const UNTIL: &str = "until its next successful deployment";
 
 /// The warnings for a record that has failed or goes back, about the VMs that no later deployment has changed.
 pub fn notes(state: &ClusterState, number: u64, record: &Deployment) -> Vec<Note> {
-    if !state.has(Feature::SettingsHistory) || record.failure.is_none() && !record.kind.is_rollback() {
+    if record.failure.is_none() && !record.kind.is_rollback() {
         return Vec::new();
     }
     let workloads: BTreeSet<_> = record.vms().map(|id| state.workload_of(id)).collect();

@@ -8,7 +8,6 @@ use blixard_types::spec::{DataSettings, Protection, Rollout, Routes};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, DeployRollout};
-use crate::model::{ClusterState, Feature};
 
 /// The rollout settings that differ from the default, by the name of the VM or group.
 #[must_use]
@@ -35,20 +34,16 @@ pub fn routes(vms: &[ValidatedVm]) -> BTreeMap<VmId, Routes> {
     all.filter(|(_, routes)| !routes.is_empty()).collect()
 }
 
-/// The remaining settings that differ from the default, by the same names. An older cluster stores none, and
-/// [`super::features`] refuses or reports each of their keys.
+/// The remaining settings that differ from the default, by the same names.
 #[must_use]
-pub fn data_settings(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<VmId, DataSettings> {
-    if !state.has(Feature::Handovers) {
-        return BTreeMap::new();
-    }
+pub fn data_settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, DataSettings> {
     let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_data_settings(&vm.definition)));
     all.filter(|(_, settings)| !settings.is_default()).collect()
 }
 
 /// Everything that a deployment stores about these VMs and groups beside their specs.
 #[must_use]
-pub fn rollout(state: &ClusterState, vms: &[ValidatedVm]) -> DeployRollout {
+pub fn rollout(vms: &[ValidatedVm]) -> DeployRollout {
     DeployRollout {
         settings: settings(vms),
         protection: protection(vms),
@@ -63,7 +58,7 @@ pub fn rollout(state: &ClusterState, vms: &[ValidatedVm]) -> DeployRollout {
             .map(|vm| (vm.vm.clone(), vm.definition.health.check_options()))
             .filter(|(_, options)| !options.is_empty())
             .collect(),
-        data: Box::new(DeployData { settings: data_settings(state, vms), ..DeployData::default() }),
+        data: Box::new(DeployData { settings: data_settings(vms), ..DeployData::default() }),
         ..DeployRollout::default()
     }
 }

@@ -7,8 +7,8 @@ use blixard_model::{Settings, codec};
 use blixard_types::{Spec, VmId};
 use serde_json::{Value, json};
 
+use crate::model::ClusterState;
 use crate::model::ingress::Ingress;
-use crate::model::{ClusterState, Feature};
 use crate::rules::switch::boot_view;
 
 /// One changed key of a spec. An absent value is null.
@@ -52,13 +52,10 @@ pub(super) fn planned(state: &ClusterState, id: &VmId, spec: &Spec, settings: &S
         return compare_definitions((spec, &implied), (spec, settings));
     };
     let mut changes = compare_definitions((old_spec, &state.settings_in_force(id)), (spec, settings));
-    if state.has(Feature::SettingsHistory) {
-        let mut of_generation =
-            compare_definitions((old_spec, state.settings_of(generation)), (spec, settings));
-        of_generation.retain(|change| changes.iter().all(|known| known.key != change.key));
-        changes.extend(of_generation);
-        changes.extend(kept(state, state.workload_of(id), settings));
-    }
+    let mut of_generation = compare_definitions((old_spec, state.settings_of(generation)), (spec, settings));
+    of_generation.retain(|change| changes.iter().all(|known| known.key != change.key));
+    changes.extend(of_generation);
+    changes.extend(kept(state, state.workload_of(id), settings));
     changes
 }
 

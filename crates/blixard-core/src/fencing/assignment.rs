@@ -277,7 +277,7 @@ impl Index {
                 spec.set_lan_mac(name, mac_text(mac));
             }
         }
-        name_contested_hosts(state, owner, host, &mut spec);
+        name_contested_hosts(state, owner, &mut spec);
         spec.set_switch_order(state.switch_order(id, vm));
         let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
         Some(Box::new(RunIntent {
@@ -317,18 +317,13 @@ impl Index {
     }
 }
 
-/// Gives HTTP checks their `Host` header if the host's network map lacks it: another VM still serves the domain, or the
-/// host is too old for its routes.
-fn name_contested_hosts(state: &ClusterState, id: &VmId, host: NodeId, spec: &mut Spec) {
+/// Gives HTTP checks their `Host` header if the host's network map lacks it, because another VM still serves the domain.
+fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Spec) {
     let (ingress, workload) = (&state.ingress, state.workload_of(id));
     let is_contested = ingress.waiting.contains_key(workload)
         || !ingress.contested.is_empty()
             && ingress.claims_of(workload).any(|site| ingress.contested.contains_key(&site.location()));
-    let routes = ingress
-        .routes
-        .get(workload)
-        .filter(|_| is_contested || !ingress.http.is_empty() && state.has_plain_proxy(host));
-    let Some(routes) = routes.filter(|_| state.check_host_version(host).is_ok()) else { return };
+    let Some(routes) = ingress.routes.get(workload).filter(|_| is_contested) else { return };
     let original = spec.clone();
     for check in &mut spec.health.checks {
         check.default_host(|port| ClusterState::host_name_of(routes, &original, port));

@@ -136,7 +136,7 @@ pub enum Command {
         /// How many of the VM's newest generations to keep.
         keep: u64,
     },
-    /// Caches the result of a flake evaluation in the cluster state.
+    /// Caches the result of a flake evaluation in the cluster state. Only releases up to 0.4.0 propose it.
     CacheEvaluation(CacheEvaluation),
     /// Records that a builder has reused a wrong result, or that the VM has been deployed again since.
     StaleEvaluation { stale: super::StaleEvaluation, is_resolved: bool },

@@ -1,7 +1,4 @@
-//! The evaluation cache, which avoids evaluating the same source twice.
-//!
-//! A pure evaluation is a function of its key, so an entry is stale only if a builder has reused a result wrongly. The
-//! store paths that it names may have been garbage collected, so users must check them. Out of scope: evaluating a flake.
+//! The wrongly reused evaluations, and the replicated cache of versions up to 12, which their logs still fill.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -120,10 +117,14 @@ impl EvaluationCache {
         self.stale.iter()
     }
 
-    /// Also evicts every entry, because it is not known which ones contain the wrong result.
-    pub(crate) fn add_stale(&mut self, stale: StaleEvaluation) {
+    pub(crate) fn evict_all(&mut self) {
         self.order.clear();
         self.entries.clear();
+    }
+
+    /// Also evicts every entry, because it is not known which ones contain the wrong result.
+    pub(crate) fn add_stale(&mut self, stale: StaleEvaluation) {
+        self.evict_all();
         self.stale.retain(|other| (&other.source, &other.name) != (&stale.source, &stale.name));
         self.stale.push_back(stale);
         if self.stale.len() > STALE_KEPT {

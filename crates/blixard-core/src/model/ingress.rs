@@ -78,7 +78,7 @@ impl Site<'_> {
         format!("{}{}", self.domain, self.path)
     }
 
-    /// Whether a host from before [`super::Feature::HttpRoutes`] can serve it.
+    /// Whether the network map can describe it without a list of routes.
     pub fn is_plain(&self) -> bool {
         self.path.is_empty()
             && self.redirect.is_none()
@@ -232,12 +232,6 @@ impl ClusterState {
             |id: &NodeId| self.nodes.get(id).is_some_and(|node| node.presence == Presence::Present);
         let reports = self.network.reports.iter().filter(move |(id, _)| is_present(id));
         reports.filter_map(|(id, report)| Some((*id, report.proxy.as_ref()?)))
-    }
-
-    /// Whether a host's daemon serves only [plain](Site::is_plain) sites.
-    pub(crate) fn has_plain_proxy(&self, id: NodeId) -> bool {
-        let session = self.nodes.get(&id).and_then(|node| node.session.as_ref());
-        session.is_some_and(|open| !open.facts.machine_version.has(super::Feature::HttpRoutes))
     }
 
     /// Whether a node may have the private keys of the certificates.

@@ -18,7 +18,7 @@ use crate::model::ClusterState;
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with a [`super::Feature`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V12 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V13 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use blixard_types::VmId;
 use blixard_types::spec::Speaks;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterState, Feature, Vm};
+use crate::model::{ClusterState, Vm};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -33,9 +33,6 @@ impl VmDetails {
         vm: &Vm,
         served: &BTreeMap<String, u16>,
     ) -> Option<Self> {
-        if !state.has(Feature::SettingsHistory) {
-            return None;
-        }
         let workload = state.workload_of(owner);
         let generation = vm.generations.get(&vm.run.generation().unwrap_or(vm.target))?;
         let spec = state.specs.get(&generation.spec)?;

@@ -221,7 +221,7 @@ impl MapProxy {
                 })
                 .filter_map(|id| state.network.addresses.get(id).copied())
                 .collect(),
-            records_ipv6: state.network.range.is_some() && state.has(crate::model::Feature::Lans),
+            records_ipv6: state.network.range.is_some(),
             hosts: state.ingress_hosts().map(|(id, _)| id).collect(),
         }
     }

@@ -19,6 +19,12 @@ pub trait ReplicatedMachine: Send + Sync + 'static {
     /// because skipping a command would make replicas diverge.
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt>;
 
+    /// The version of the rules by which the next command is applied, or 0 before the first. A change causes a checkpoint,
+    /// so that no later start replays entries of the earlier version.
+    fn version(&self) -> u32 {
+        0
+    }
+
     /// Captures the replicated state as of the last applied log entry.
     fn checkpoint(&self) -> Checkpoint;
 

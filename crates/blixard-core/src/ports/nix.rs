@@ -13,7 +13,7 @@ use super::sandbox::LimitReached;
 
 pub use evaluator::{
     EvaluateError, Evaluated, EvaluatedVm, EvaluationOptions, FlakeEvaluator, FlakeOutput, GitTree,
-    LockedSource, PartialResult, PartialSink, Restriction, Selection, SourcePosition, StaleResult,
+    LockedSource, PartialResult, PartialSink, Recalled, Restriction, Selection, SourcePosition, StaleResult,
 };
 pub use garbage::{Garbage, GarbageCollector};
 pub use guest_contents::{GuestContents, ListedPath};

@@ -12,7 +12,7 @@ use super::{
     is_lost,
 };
 use crate::model::pending::rough_age;
-use crate::model::{Eligibility, Node};
+use crate::model::{Eligibility, Feature, Node};
 use crate::network::map::NetworkMap;
 use crate::status::ingress::{certificate_problem, ingress_problems, sign_in_problem};
 use crate::time::CLOCKS_DIFFER_MS;
@@ -24,6 +24,7 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         );
     }
     found.open.extend(failover(view));
+    unsupported(view, found);
     bridged_twins(view, found);
     if view.grants.admin {
         duties(view, found);
@@ -46,6 +47,13 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     }
     network(view, found);
     receivers(view, found);
+}
+
+fn unsupported(view: &ClusterView<'_>, found: &mut Problems) {
+    if let Err(error) = view.state.require_everywhere(Feature::Changes) {
+        let summary = format!("the upgrade is not finished. {}", error.hint());
+        found.add(Problem::new(Kind::Node, Subject::Cluster, summary, "node list").held(MAINTENANCE_MS));
+    }
 }
 
 fn failover(view: &ClusterView<'_>) -> Option<Problem> {

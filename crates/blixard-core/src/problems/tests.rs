@@ -12,7 +12,7 @@ use crate::model::command::{
 };
 use crate::model::gitops::Obstacle;
 use crate::model::version::StateMachineVersion;
-use crate::model::{CRASH_LOOP_MS, HealthStatus, StaleEvaluation};
+use crate::model::{CRASH_LOOP_MS, HealthStatus, NodeFacts, StaleEvaluation};
 
 impl Cluster {
     fn found(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<notify::Problem> {
@@ -21,7 +21,7 @@ impl Cluster {
             ClusterView { state: &self.state, grants: &Grants::admin(), observed, waiting, now: self.at };
         let manual = include_str!("../../../../docs/manual/troubleshooting.md");
         assert!(manual.contains(&format!("| `{}` |", kind.name())), "undocumented: {kind:?}");
-        let findings = derive(&view, measured).findings(&self.state).into_iter();
+        let findings = derive(&view, measured).findings().into_iter();
         findings.filter(|(topic, _)| topic.kind == kind).filter_map(|(_, problem)| problem).collect()
     }
 
@@ -123,15 +123,10 @@ fn clocks_that_differ_are_a_problem() {
 }
 
 #[test]
-fn network_problem_is_not_sent_before_its_version() {
+fn host_that_is_too_old_is_a_problem_until_its_upgrade() {
     let mut cluster = cluster();
-    cluster.state.machine_version = StateMachineVersion::V11;
-    let node =
-        NodeMeasurement { network_problems: vec!["no route".to_owned()], ..NodeMeasurement::default() };
-    assert_eq!(
-        cluster.observed(Kind::Network, &Observation::default(), &[(NodeId(1), node)].into()),
-        [""; 0]
-    );
+    cluster.ok(session(1, 2, NodeFacts { machine_version: StateMachineVersion::V11, ..facts(1024) }));
+    cluster.clears(Kind::Node, "Blixard is too old on n1", session(1, 3, facts(1024)));
 }
 
 #[test]
@@ -151,9 +146,6 @@ fn fourth_exit_is_a_crash_loop_until_it_ages_or_is_replaced() {
         cluster.ok(report(1, "web", 1, running(1, HealthStatus::Pending)));
         cluster.ok(healthy());
     }
-    let mut mixed = cluster.clone();
-    mixed.state.machine_version = StateMachineVersion::V10;
-    assert_eq!(mixed.problems(Kind::CrashLoop), [""; 0], "an older server cannot record the delivery");
     cluster.clone().clears(
         Kind::CrashLoop,
         "keeps crashing",

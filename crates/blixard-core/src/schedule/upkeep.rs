@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use blixard_types::{NodeId, RepositoryName, VmId};
 
 use super::backups::{RETRY_MS, has_due_time, is_due, is_due_again};
+use crate::model::ClusterState;
 use crate::model::command::OperationRequest;
 use crate::model::data::{Backend, Operation, Protected, Repository, Upkeep, UpkeepTask};
-use crate::model::{ClusterState, Feature};
 use crate::time::UnixMillis;
 
 /// Retention locks the repository, so it leaves this much time for a following command.
@@ -40,11 +40,7 @@ pub fn key_of(repository: &Repository, node: NodeId) -> String {
 }
 
 fn used_by<'a>(state: &'a ClusterState, vm: &'a VmId) -> Option<UsedRepository<'a>> {
-    let protected = state
-        .data
-        .protected
-        .get(vm)
-        .filter(|protected| protected.backups.last.is_some() && state.has(Feature::Upkeep))?;
+    let protected = state.data.protected.get(vm).filter(|protected| protected.backups.last.is_some())?;
     let name = &protected.settings.backup.as_ref()?.to;
     let repository = state.data.policy.repository(vm.tenant(), name)?;
     Some(UsedRepository {

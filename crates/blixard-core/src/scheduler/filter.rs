@@ -4,16 +4,16 @@ use blixard_model::codec::host::constrained_lan;
 
 use super::requirements::Requirement;
 use crate::model::pending::RefusalReason;
-use crate::model::{Feature, HostSession, Node};
+use crate::model::{HostSession, Node};
 use crate::rules::host;
 
 /// Checks that a host meets a VM's requirements, except capacity.
 pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), RefusalReason> {
+    if node.session.as_ref().is_some_and(|session| !session.facts.machine_version.is_supported()) {
+        return Err(RefusalReason::Outdated);
+    }
     let checked = host::meets(node, &requirement.host);
-    // An older daemon does not report its LAN interface, so it may have one.
-    let has_no_lan = |HostSession { facts, .. }: &HostSession| {
-        facts.machine_version.has(Feature::LanLabel) && facts.settings().lan.is_none()
-    };
+    let has_no_lan = |HostSession { facts, .. }: &HostSession| facts.settings().lan.is_none();
     let lacks_lan = requirement.lan && node.session.as_ref().is_some_and(has_no_lan);
     match checked {
         Ok(())

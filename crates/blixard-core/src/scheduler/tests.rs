@@ -73,20 +73,14 @@ fn each_ineligible_host_has_reason() {
 }
 
 #[test]
-fn old_host_gets_only_specs_that_it_can_read() {
+fn unsupported_host_gets_no_vm() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.ok(register(1, &[Role::Host]));
     let mut old = facts(1000);
-    old.machine_version = crate::model::version::StateMachineVersion::V3;
+    old.machine_version = crate::model::version::StateMachineVersion::V11;
     cluster.ok(session(1, 1, old));
-    let mut new = spec(1);
-    new.health.restart_after_ms = Some(5000);
-    cluster.deploy("new", "a", new);
     cluster.deploy("plain", "a", spec(1));
-    insta::assert_snapshot!(shown(&cluster.state, 0), @"
-    default/plain -> 1 at 1
-    default/new: no eligible node: n1: the host's version of Blixard is too old for the VM's settings: upgrade the host
-    ");
+    insta::assert_snapshot!(shown(&cluster.state, 0), @"default/plain: no eligible node: n1: the host's version of Blixard is too old for the VM's settings: upgrade the host");
 }
 
 #[test]

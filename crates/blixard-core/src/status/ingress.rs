@@ -4,8 +4,8 @@ use blixard_types::spec::Auth;
 use blixard_types::{Domain, VmId};
 
 use crate::deploy::notes::bypass_warning;
+use crate::model::ClusterState;
 use crate::model::ingress::{Guard, Site};
-use crate::model::{ClusterState, Feature};
 use crate::network::map::MapVm;
 use crate::time::UnixMillis;
 
@@ -65,17 +65,6 @@ pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
     for (id, proxy) in state.ingress_hosts() {
         let name = state.name_of(id);
         problems.extend(proxy.problem.as_ref().map(|problem| format!("{name}: {problem}")));
-        if state.has_plain_proxy(id) && !state.ingress.http.is_empty() {
-            problems.push(format!("{name}: it is too old for `auth`, `paths`, `redirectFrom`, `responseHeaders` and `speaks`: upgrade it"));
-        }
-        let session = state.nodes.get(&id).and_then(|node| node.session.as_ref());
-        if !state.ingress.guarded_paths.is_empty()
-            && session.is_some_and(|session| !session.facts.machine_version.has(Feature::GuardedPaths))
-        {
-            problems.push(format!(
-                "{name}: it is too old for `auth.only`, `auth.allowPreflight` and `allowClientsOn`, and guards all requests: upgrade it"
-            ));
-        }
         if proxy.ports.contains(&443) && !state.may_terminate_tls(id) && !state.ingress.wanted().is_empty() {
             problems.push(format!(
                 "{name}: it may have no certificates: list it in `blixard.cluster.ingress.nodes`"

@@ -143,7 +143,6 @@ impl Worker {
     ) -> ! {
         while reasons.changed().await.is_ok() {
             let status = PhaseStatus::Waiting(reasons.borrow_and_update().clone());
-            // An older server rejects it.
             drop(self.try_report(&report(status)).await);
             tokio::time::sleep(PROGRESS_INTERVAL_MAX).await;
         }

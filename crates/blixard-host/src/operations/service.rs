@@ -3,13 +3,11 @@
 use blixard_api::v1::host_data_service_server::{HostDataService, HostDataServiceServer};
 use blixard_api::v1::{
     AcceptDataRequest, AcceptDataResponse, CheckPathsRequest, CheckPathsResponse, ExportVolumeResponse,
-    HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse, HostBackupsRequest,
-    ListVolumeBackupsResponse, ReadExportRequest, VolumeBackup,
+    HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse, ReadExportRequest,
 };
 use blixard_convert::{decode_json, decode_repository, encode_json, vm_id};
-use blixard_core::backups::ListedBackup;
 use blixard_core::model::data::StoredBackup;
-use blixard_core::ports::copies::{BackupQuery, Copies, CopyError};
+use blixard_core::ports::copies::{Copies, CopyError};
 use blixard_types::{OperationId, chain};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -39,28 +37,6 @@ pub(super) fn status(error: CopyError) -> Status {
 
 #[tonic::async_trait]
 impl HostDataService for Operations {
-    async fn list_backups(
-        &self,
-        request: Request<HostBackupsRequest>,
-    ) -> Result<Response<ListVolumeBackupsResponse>, Status> {
-        let HostBackupsRequest { repository, vm } = request.into_inner();
-        let listed = self
-            .copies()?
-            .query_backups(decode_repository(repository)?, BackupQuery::List([vm_id(&vm)?].into()))
-            .await
-            .map_err(status)?;
-        let backup = |ListedBackup { id, taken, added_bytes, .. }| VolumeBackup {
-            id,
-            taken_at_ms: taken.0,
-            added_bytes,
-            ..VolumeBackup::default()
-        };
-        Ok(Response::new(ListVolumeBackupsResponse {
-            backups: listed.into_iter().map(backup).collect(),
-            ..Default::default()
-        }))
-    }
-
     async fn query_backups(
         &self,
         request: Request<HostBackupQuery>,

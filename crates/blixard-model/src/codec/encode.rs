@@ -7,11 +7,10 @@ use blixard_types::spec::{
     VolumeKind,
 };
 use blixard_types::{Spec, VolumeName};
-use serde_json::{Value, json};
 
 use super::labels;
 use super::storage::DIRECTORY_SIZE_MIB;
-use crate::definition::{Definition, Network, Port, Share, Storage, UpdateStrategy};
+use crate::definition::{Auth, Definition, Network, Port, Share, Storage, UpdateStrategy};
 
 /// The part that hosts receive, and whose digest identifies a generation.
 pub fn encode_spec(definition: &Definition) -> Spec {
@@ -128,9 +127,11 @@ pub fn encode_routes(definition: &Definition) -> Routes {
 
 /// The keys of state machine version 11 that hosts do not receive.
 pub fn encode_data_settings(definition: &Definition) -> DataSettings {
-    let mut settings = DataSettings::default();
-    settings.renamed_from = definition.former_id();
-    settings.starts_stopped = definition.starts_stopped();
+    let mut settings = DataSettings {
+        renamed_from: definition.former_id(),
+        starts_stopped: definition.starts_stopped(),
+        ..DataSettings::default()
+    };
     if let Some(backup) = &definition.backup {
         settings.starts_empty = backup.start_empty;
         settings.verify.clone_from(&backup.verify);
@@ -150,21 +151,13 @@ pub fn encode_data_settings(definition: &Definition) -> DataSettings {
 }
 
 fn http_route(port: Port) -> HttpRoute {
-    let mut route = HttpRoute::default();
-    route.paths = port.paths;
-    route.redirect_from = port.redirect_from;
-    route.response_headers = port.response_headers;
-    route.speaks = port.speaks;
-    route.auth = port.auth.map(|written| {
-        let mut auth = released::internal::auth(written.vm, written.port, written.path);
-        auth.headers = written.headers;
-        auth.except = written.except;
-        auth
+    let Port { paths, redirect_from, response_headers, speaks, auth, .. } = port;
+    let auth = auth.map(|Auth { vm, port, path, headers, except, .. }| released::Auth {
+        vm,
+        port,
+        path,
+        headers,
+        except,
     });
-    route
-}
-
-/// The JSON that a guest module would write. It is the inverse of [`Definition::parse`].
-pub fn encode_written(definition: &Definition) -> Value {
-    json!(Definition { labels: labels::written(definition), ..definition.clone() })
+    HttpRoute { paths, redirect_from, response_headers, speaks, auth }
 }

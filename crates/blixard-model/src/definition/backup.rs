@@ -1,7 +1,7 @@
 //! The key `backup`.
 
 use blixard_types::RepositoryName;
-use blixard_types::spec::{Keep, Schedule, internal};
+use blixard_types::spec::{Keep, Schedule, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct Backup {
     /// The name of one of the tenant's repositories in `blixard.cluster.backupRepositories`.
     pub to: RepositoryName,
     /// When a backup is made. With `null`, only `blixard backup create` makes one.
-    #[serde(default = "internal::nightly")]
+    #[serde(default = "input::nightly")]
     pub schedule: Option<Schedule>,
     /// Which backups are kept. Without any number, all of them are.
     #[serde(default)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use blixard_types::Domain;
-use blixard_types::spec::{self as released, HeaderValue, internal};
+use blixard_types::spec::{self as released, HeaderValue, input};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +19,12 @@ const HEADER_BYTES_MAX: usize = 4096;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Health {
     /// How long the VM must stay up to count as healthy if it sends no READY notification, in milliseconds.
-    #[serde(deserialize_with = "internal::milliseconds")]
-    #[schemars(range(max = 3_600_000), transform = internal::or_duration)]
+    #[serde(deserialize_with = "input::milliseconds")]
+    #[schemars(range(max = 3_600_000), transform = input::or_duration)]
     pub active_for_ms: u64,
     /// How long after its start the VM must be healthy, in milliseconds.
-    #[serde(deserialize_with = "internal::milliseconds")]
-    #[schemars(range(min = 1000, max = 86_400_000), transform = internal::or_duration)]
+    #[serde(deserialize_with = "input::milliseconds")]
+    #[schemars(range(min = 1000, max = 86_400_000), transform = input::or_duration)]
     pub deadline_ms: u64,
     /// TCP, HTTP or command checks. The VM is healthy while all of them pass.
     pub checks: Vec<Check>,
@@ -34,8 +34,8 @@ pub struct Health {
     pub units: Vec<String>,
     /// Restart a VM that was healthy once it has been unhealthy for this long, in milliseconds. By default an unhealthy
     /// VM keeps running.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "internal::optional_milliseconds")]
-    #[schemars(with = "Option<internal::RestartAfter>")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "input::optional_milliseconds")]
+    #[schemars(with = "Option<input::RestartAfter>")]
     pub restart_after_ms: Option<u64>,
 }
 
@@ -171,7 +171,7 @@ impl From<released::Check> for Check {
 
 /// Its error names the valid range instead of a Rust type.
 #[derive(Deserialize)]
-struct PortNumber(#[serde(deserialize_with = "internal::port_number")] u16);
+struct PortNumber(#[serde(deserialize_with = "input::port_number")] u16);
 
 // The JSON form of `Check`, which accepts `port` in place of `address`. Its doc comments go into the schema.
 /// A health check. `tcp` and `http` run on the VM's host, and `command` in the guest.

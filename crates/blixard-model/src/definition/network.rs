@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::{
     Egress, HeaderName, HeaderValue, NetworkMode, PathPrefix, Protocol, RequestTarget, Speaks, SpecProblem,
-    internal,
+    input,
 };
 use blixard_types::{Domain, SpecError, Subnet, TenantName};
 use schemars::JsonSchema;
@@ -60,11 +60,11 @@ pub struct Lan {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Port {
     /// The port in the guest.
-    #[serde(deserialize_with = "internal::port_number")]
+    #[serde(deserialize_with = "input::port_number")]
     #[schemars(range(min = 1))]
     pub port: u16,
     /// The port on every host that forwards to the guest while the VM is healthy.
-    #[serde(default, deserialize_with = "internal::optional_port_number")]
+    #[serde(default, deserialize_with = "input::optional_port_number")]
     #[schemars(range(min = 1))]
     pub publish: Option<u16>,
     /// The transport protocol of the port.

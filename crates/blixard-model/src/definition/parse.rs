@@ -3,7 +3,7 @@
 use std::fmt;
 
 use blixard_types::SpecError;
-use blixard_types::spec::{OnPartition, internal};
+use blixard_types::spec::{OnPartition, input};
 use serde_json::Value;
 
 use super::Definition;
@@ -26,8 +26,8 @@ impl Definition {
     /// Fails with the first problem and its key. The schema version is checked first, so that a definition with a later
     /// schema is not reported as having unknown keys.
     pub fn parse(json: &Value) -> Result<Self, SpecError> {
-        internal::check_schema(json)?;
-        let mut definition: Self = internal::read(json)?;
+        input::check_schema(json)?;
+        let mut definition: Self = input::read(json)?;
         // The default of the released type is that of the first release.
         if json.pointer("/placement/onPartition").is_none() {
             definition.placement.on_partition = OnPartition::Auto;
@@ -46,7 +46,7 @@ impl Definition {
             let key = format!("generatedSecrets.{name}");
             definition.ignored.push(IgnoredKey { key, remedy: "add the name to `secrets`" });
         }
-        codec::check_released_rules(&definition, json)?;
+        super::rules::check(&definition)?;
         super::network::check_other_interfaces(&mut definition)?;
         super::network::check_guarded_paths(&definition.ports)?;
         Ok(definition)

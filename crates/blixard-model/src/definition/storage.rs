@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use blixard_types::spec::{FileSystem, ShareProtocol, VolumeKind, internal};
+use blixard_types::spec::{FileSystem, ShareProtocol, VolumeKind, input};
 use blixard_types::{STORE_DIR, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,8 +20,8 @@ pub struct Volume {
     /// host's `image_directories`, and is then used in place.
     pub image: String,
     /// The volume's size in MiB.
-    #[serde(deserialize_with = "internal::mebibytes")]
-    #[schemars(range(min = 1, max = 1_073_741_824), transform = internal::or_size)]
+    #[serde(deserialize_with = "input::mebibytes")]
+    #[schemars(range(min = 1, max = 1_073_741_824), transform = input::or_size)]
     pub size_mib: u64,
     /// Where the volume's data is stored, and whether it survives when the VM is placed on a host again.
     #[serde(default)]

@@ -1,8 +1,16 @@
+mod keys;
+mod rollout;
+
 use blixard_types::spec::Rollout;
+use blixard_types::{Spec, SpecError};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::codec::{decode_spec, encode_spec};
+use crate::codec::{decode_spec, encode_rollout, encode_spec};
+
+fn encoded(json: &Value) -> Result<(Spec, Rollout), SpecError> {
+    Definition::parse(json).map(|definition| (encode_spec(&definition), encode_rollout(&definition)))
+}
 
 fn written(keys: &Value) -> Value {
     let mut json = json!({
@@ -72,7 +80,9 @@ fn labels_of_released_modules_become_facts() {
     };
     assert_eq!(definition.runner, expected);
     assert_eq!(json!(definition.labels), json!({ "blixard/team": "shop" }));
-    assert_eq!(encode_spec(&definition), Rollout::parse_with_spec(&written(&keys)).unwrap().0);
+    let mut stored = keys["labels"].clone();
+    stored["blixard/switch"] = json!("true");
+    assert_eq!(json!(encode_spec(&definition).labels), stored);
 }
 
 #[test]
@@ -96,13 +106,24 @@ fn only_images_have_a_size() {
 #[test]
 fn unusual_shares_keep_their_released_bytes() {
     let spelled_out = json!([{ "name": "other", "image": "a/", "sizeMib": 7 }]);
-    for keys in [
-        json!({ "shares": [share("_My.db", "a"), share("b", "/b"), share("again", "a")] }),
-        json!({ "shares": [share("b", "b"), share("a", "a")], "volumes": spelled_out }),
+    for (keys, volumes) in [
+        (
+            json!({ "shares": [share("_My.db", "a"), share("b", "/b"), share("again", "a")] }),
+            [("my-db", "a/", 1), ("b", "/b/", 1)],
+        ),
+        (
+            json!({ "shares": [share("b", "b"), share("a", "a")], "volumes": spelled_out }),
+            [("other", "a/", 7), ("b", "b/", 1)],
+        ),
     ] {
-        let (released, _) = Rollout::parse_with_spec(&written(&keys)).unwrap();
-        assert_eq!(encode_spec(&parse(&keys)), released);
-        assert_eq!(encode_spec(&decode_spec(&released)), released);
+        let stored = encode_spec(&parse(&keys));
+        let found: Vec<_> = stored
+            .volumes
+            .iter()
+            .map(|volume| (volume.name.as_str(), volume.image.as_str(), volume.size_mib))
+            .collect();
+        assert_eq!(found, volumes);
+        assert_eq!(encode_spec(&decode_spec(&stored)), stored);
     }
 }
 
@@ -113,6 +134,15 @@ fn error_about_a_state_share_names_the_share() {
         (share("state", "a"), "shares[0].tag"),
         (share("_", "a"), "shares[0].tag"),
         (share("a", "disks"), "shares[0].source"),
+        (
+            json!({ "tag": "a", "source": "a", "protocol": "9p", "renamedFrom": "B c" }),
+            "shares[0].renamedFrom",
+        ),
+        (
+            json!({ "tag": "a", "source": "a", "protocol": "9p", "renamedFrom": "state" }),
+            "shares[0].renamedFrom",
+        ),
+        (json!({ "tag": "a", "source": "a", "protocol": "9p", "disposable": true }), "shares[0].disposable"),
     ] {
         let json = written(&json!({ "volumes": volumes, "shares": [share] }));
         assert_eq!(Definition::parse(&json).unwrap_err().key, key);
@@ -138,8 +168,9 @@ fn differences_of_stored_specs_name_written_keys() {
 
 #[test]
 fn label_that_a_release_stored_is_a_difference() {
-    let keys = json!({ "labels": { "blixard/ipv6": "yes", "blixard/boot.kernel": "1" } });
-    let (released, _) = Rollout::parse_with_spec(&written(&keys)).unwrap();
+    let mut released = encode_spec(&parse(&json!({})));
+    released.labels =
+        serde_json::from_value(json!({ "blixard/ipv6": "yes", "blixard/boot.kernel": "1" })).unwrap();
     let after = encode_spec(&parse(&json!({ "network": { "ipv6": true } })));
     let changes = decode_spec(&released).differences(&decode_spec(&after));
     let keys: Vec<_> = changes.into_iter().map(|change| change.key).collect();

@@ -1,6 +1,6 @@
 //! The key `update`.
 
-use blixard_types::spec::{Promote, internal};
+use blixard_types::spec::{Promote, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +33,8 @@ pub struct Update {
     pub promote: Promote,
     /// How long an updated VM must stay healthy before the deployment continues, in milliseconds. The default is 10
     /// seconds with `replicas`, and otherwise 0.
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "internal::optional_milliseconds")]
-    #[schemars(with = "Option<internal::RestartAfter>", extend("default" = null))]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "input::optional_milliseconds")]
+    #[schemars(with = "Option<input::RestartAfter>", extend("default" = null))]
     pub min_healthy_ms: Option<u64>,
     /// Names of VMs of the same tenant that are deployed first. This VM waits until each of them is healthy or, for a
     /// task, has succeeded.

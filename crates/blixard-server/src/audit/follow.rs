@@ -12,7 +12,7 @@ use blixard_types::NodeId;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::record::sequence_number;
 use super::writer::{BATCH_LINES, Message};
@@ -20,8 +20,6 @@ use super::{Shared, files};
 use crate::Server;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The retry delay for a server whose release has no audit log.
-const OLD_SERVER_DELAY: Duration = Duration::from_secs(30);
 /// A stream is restarted after this time, to fetch the records of servers that only its sender can reach.
 const STREAM_LIFETIME: Duration = Duration::from_mins(10);
 /// Minimum time between two checks of the set of servers.
@@ -55,7 +53,6 @@ pub async fn follow_audit(server: Server) {
 async fn follow(server: Server, node: NodeId) {
     loop {
         match timeout(STREAM_LIFETIME, Box::pin(copy(&server, node))).await {
-            Ok(Err(status)) if status.code() == Code::Unimplemented => sleep(OLD_SERVER_DELAY).await,
             Ok(Err(status)) => {
                 tracing::debug!(%node, reason = status.message(), "cannot copy the audit log of a server");
                 sleep(RETRY_DELAY).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::model::command::{CacheEvaluation, VmDefinition};
+use blixard_core::model::command::VmDefinition;
 use blixard_core::store::gc_roots::build_root;
 use blixard_types::{DeploymentId, StorePath};
 use futures_util::FutureExt as _;
@@ -23,7 +23,6 @@ pub(crate) struct Built {
     pub(super) roots: Roots,
     /// Keeps the GC roots until the state refers to them.
     pub(super) guard: BuildGuard,
-    pub(super) cache_entry: Option<CacheEvaluation>,
 }
 
 impl Resolved {
@@ -42,7 +41,7 @@ impl Resolved {
             };
             let evaluated = stage.end(evaluated)?;
             self.check_machine(&evaluated)?;
-            let Evaluated { flake, vms, missing, cache_entry } = evaluated;
+            let Evaluated { flake, vms, missing } = evaluated;
             if is_first_attempt {
                 self.warn_of_older_commit(&flake).await;
                 self.announce_settings(&flake).await;
@@ -61,7 +60,7 @@ impl Resolved {
             match stage.end(building.await) {
                 Ok(built) => {
                     let (vms, roots) = define(&self.server, &self.builder, deployment, vms, &built).await?;
-                    return Ok(Built { flake, vms, roots, guard, cache_entry });
+                    return Ok(Built { flake, vms, roots, guard });
                 }
                 Err(_) if is_first_attempt && self.lost_a_derivation(&vms).await => {
                     tracing::info!("derivations were garbage-collected before the build; evaluating again");

@@ -39,7 +39,7 @@ impl Resolved {
         // The order of the other VMs would reveal which VMs their tenants have.
         flake.rollout.settings = replicas::settings(&vms);
         flake.rollout.protection = replicas::protection(&vms);
-        flake.rollout.data.settings = replicas::data_settings(&state, &vms);
+        flake.rollout.data.settings = replicas::data_settings(&vms);
         let expanded = replicas::expand(vms.clone());
         let renames = self.plan_outgoing(&mut flake, &expanded);
         let mut refused = refusals::unavailable(
@@ -117,7 +117,7 @@ impl Resolved {
             store.read(|state| secrets::check(state, vms))?;
         }
         store.read(|state| refuse_first(store_shares(state, vms)))?;
-        size::check(&self.order, flake, vms, store.read(|state| state.machine_version))
+        size::check(&self.order, flake, vms)
     }
 
     fn other_hosts_guests(

@@ -86,9 +86,7 @@ impl Resolved {
         });
         let (number, mut unlisted) = record.unwrap_or_default();
         let listed = prune::removed(&unlisted);
-        unlisted.extend(
-            self.prune(&flake, base_revision).await.into_iter().filter(|entry| !listed.contains(&entry.vm)),
-        );
+        unlisted.extend(self.unlisted(&flake).into_iter().filter(|entry| !listed.contains(&entry.vm)));
         Ok(Committed { deployment, number, vms, unlisted })
     }
 }

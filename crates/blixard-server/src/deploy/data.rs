@@ -9,11 +9,11 @@ use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{dry_run, host_paths, live_copies, losses, references, refusals, renames};
+use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::data::{Backend, NameSpan};
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::nix::Selection;
 use blixard_types::{NodeId, RepositoryName, TenantName, VmId};
 use futures_util::StreamExt;
@@ -45,9 +45,6 @@ impl Resolved {
     /// Adds the renames and the pruned VMs to the deployment, and returns the refused renames.
     pub(super) fn plan_outgoing(&self, flake: &mut Flake, vms: &[ValidatedVm]) -> Vec<Rejection> {
         self.server.state.read(|state| {
-            if !state.has(Feature::Handovers) {
-                return Vec::new();
-            }
             let gone = self.gone(state, flake);
             let (renames, refused) = renames::plan(state, vms, &flake.rollout, gone.as_ref());
             let gone = gone.unwrap_or_default();
@@ -80,9 +77,6 @@ impl Resolved {
         })?;
         self.warn_of_live_copies(&live_copies, &mut found).await;
         self.warn_of_new_paths(&new_paths, &mut found).await;
-        if !self.server.state.read(|state| state.has(Feature::Handovers)) {
-            return Ok(found.notes);
-        }
         let data = &mut flake.rollout.data;
         let mut repositories: BTreeMap<_, Vec<&VmId>> = BTreeMap::new();
         for ValidatedVm { vm, definition, .. } in vms {

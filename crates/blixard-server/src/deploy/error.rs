@@ -36,7 +36,7 @@ pub(crate) enum DeployError {
     #[error("the deployment has {0} VMs, counting each replica; the limit is {VMS_MAX}")]
     TooManyVms(usize),
     #[error("the definitions of {vms} VMs take {size} bytes in the Raft log, and the limit is {limit}")]
-    TooLarge { vms: usize, size: usize, limit: usize, is_compressed: bool },
+    TooLarge { vms: usize, size: usize, limit: usize },
     /// Has every VM that the requester may not deploy.
     #[error("the role deployer is missing in the tenant of a VM")]
     NotDeployer(Vec<VmId>),

@@ -1,29 +1,24 @@
 //! The evaluate stage: finds a flake's VMs in the cache or with Nix, and validates them.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use blixard_core::deploy::cache_key::cache_key;
-use blixard_core::deploy::features::{self, omit_live_migration};
+use blixard_core::deploy::features;
 use blixard_core::deploy::generated_secrets;
 use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
-use blixard_core::model::command::{CacheEvaluation, DeployRollout};
+use blixard_core::model::command::DeployRollout;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, FlakeName, NamedFlake};
-use blixard_core::ports::nix::{
-    self, EvaluateError, EvaluationOptions, NixProgress, PartialResult, ProgressSink,
-};
-use blixard_model::codec::{self, SpecLabels};
+use blixard_core::model::{FlakeName, NamedFlake};
+use blixard_core::ports::nix::{self, EvaluateError, EvaluatedVm, EvaluationOptions, PartialResult};
+use blixard_model::codec::SpecLabels;
 use blixard_model::definition::UpdateStrategy;
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
 
-use super::cache::{self, Validated};
+use super::cache::Validated;
 use super::early_build::Batches;
 use super::{DeployError, DeployProgress, Flake, Resolved, size};
 
@@ -34,8 +29,6 @@ pub(crate) struct Evaluated {
     pub(crate) vms: Vec<ValidatedVm>,
     /// The runners that must be built.
     pub(crate) missing: BTreeSet<StorePath>,
-    /// The entry to add to the evaluation cache after the commit.
-    pub(super) cache_entry: Option<CacheEvaluation>,
 }
 
 impl Resolved {
@@ -69,33 +62,16 @@ impl Resolved {
         is_first_attempt: bool,
         previewed: &mut Option<Flake>,
     ) -> Result<Evaluated, DeployError> {
-        let source = &self.order.source;
-        let key = cache_key(source, &self.order.selection, self.builder.evaluator.fingerprint());
-        let (found, cache_entry) = if let Some(found) = self.cached(key).await? {
-            self.observer.progress(DeployProgress::Cached).await;
-            self.suggest_settings(|| {
-                found.vms.iter().map(|vm| codec::encode_written(&vm.definition)).collect()
-            })
-            .await;
-            (found, None)
-        } else {
-            let has_warned = Arc::default();
-            let found = self
-                .run_evaluator(batches, noting_warnings(self.nix_progress(), &has_warned), previewed)
-                .await?;
-            // The replicated cache holds no messages. Without an entry there, the builder's own cache repeats them.
-            let entry = if has_warned.load(Ordering::Relaxed) { None } else { cache::entry(key, &found) };
-            (found, entry)
+        self.server.state.read(features::check)?;
+        let found = match self.cached().await? {
+            Some(found) => found,
+            None => self.run_evaluator(batches, previewed).await?,
         };
         let Validated { mut vms, missing, configurations, name, on_failure } = found;
-        let counts_restarts = self.count_restarts(&mut vms);
-        // The version may rise at any time. So one state decides which keys are stored, refused and omitted.
-        let (mut flake, supported, omissions) = self.server.state.read(|state| {
-            let mut flake = self.flake_of(state, &vms, configurations, name)?;
-            flake.rollout.on_failure = on_failure;
-            let supported = features::check(state, &vms, flake.named.as_ref(), &flake.rollout);
-            Ok::<_, DeployError>((flake, supported, features::omissions(state, &vms)))
-        })?;
+        self.count_restarts(&mut vms);
+        let mut flake = self.flake_of(&vms, configurations, name)?;
+        flake.rollout.on_failure = on_failure;
+        let ignored: BTreeSet<_> = flake.warnings.iter().map(ToString::to_string).collect();
         let mut vms = replicas::expand(vms);
         *previewed = self.order.is_preview.then(|| flake.clone());
         if is_first_attempt {
@@ -103,14 +79,9 @@ impl Resolved {
         }
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         super::checks::check_roles(&self.order.grants, &vms)?;
-        supported?;
         blixard_core::rules::refuse_first(self.plan_outgoing(&mut flake, &vms))?;
         self.check_limits(&flake, &vms).await?;
-        // A cache entry refers to the deployed specs, so there is none if they differ from the evaluated ones.
-        let is_adjusted = self
-            .server
-            .state
-            .read(|state| omit_live_migration(state, &mut vms) | keep_former_default(state, &mut vms));
+        self.server.state.read(|state| keep_former_default(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         let mut notes = self.describe_data(&mut flake, &vms).await?;
         let planned =
@@ -119,25 +90,23 @@ impl Resolved {
         flake.new_secrets = new_secrets;
         notes.extend(about_secrets);
         flake.warnings.extend(notes.iter().filter(|note| note.is_warning).cloned());
-        let is_cacheable = !is_adjusted && !counts_restarts && omissions.is_empty();
         if is_first_attempt {
             // A preview reports its warnings with its result.
             let mut deferred = BTreeSet::new();
             if self.order.is_preview {
                 deferred.extend(flake.warnings.iter().map(ToString::to_string));
             }
-            let messages = omissions.into_iter().chain(notes.iter().map(ToString::to_string));
+            let messages = ignored.into_iter().chain(notes.iter().map(ToString::to_string));
             for message in messages.filter(|message| !deferred.contains(message)) {
                 self.observer.progress(DeployProgress::Message(message)).await;
             }
         }
-        Ok(Evaluated { flake, vms, missing, cache_entry: if is_cacheable { cache_entry } else { None } })
+        Ok(Evaluated { flake, vms, missing })
     }
 
     /// In `vms`, a group is still one VM.
     fn flake_of(
         &self,
-        state: &ClusterState,
         vms: &[ValidatedVm],
         configurations: Option<Vec<String>>,
         name: Option<FlakeName>,
@@ -147,7 +116,7 @@ impl Resolved {
             commit: source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone()),
 
             gitops: self.order.gitops.clone(),
-            ..replicas::rollout(state, vms)
+            ..replicas::rollout(vms)
         };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
         size::check_count(replicas::count(vms))?;
@@ -164,21 +133,20 @@ impl Resolved {
         })
     }
 
-    /// Returns whether it has altered a spec.
-    fn count_restarts(&self, vms: &mut [ValidatedVm]) -> bool {
-        let mut is_altered = false;
+    fn count_restarts(&self, vms: &mut [ValidatedVm]) {
         for vm in vms.iter_mut().filter(|vm| vm.definition.update.strategy == UpdateStrategy::Switch) {
             let count = self.server.state.read(|state| state.forced_restarts(&vm.vm, self.order.restarts));
             if count > 0 {
                 vm.spec.set_forced_restarts(count);
-                is_altered = true;
             }
         }
-        is_altered
     }
 
-    async fn suggest_settings(&self, specs: impl FnOnce() -> Vec<serde_json::Value>) {
-        let specs = if self.order.is_preview { specs() } else { return };
+    pub(super) async fn suggest_settings(&self, vms: &[EvaluatedVm]) {
+        if !self.order.is_preview {
+            return;
+        }
+        let specs: Vec<_> = vms.iter().map(|vm| vm.spec.clone()).collect();
         if let Some(text) = self.server.state.read(|state| host_settings::missing(state, &specs)) {
             self.observer.progress(DeployProgress::Message(text)).await;
         }
@@ -187,7 +155,6 @@ impl Resolved {
     async fn run_evaluator(
         &self,
         batches: Option<Batches>,
-        progress: ProgressSink,
         previewed: &mut Option<Flake>,
     ) -> Result<Validated, DeployError> {
         self.check_source().await?;
@@ -210,7 +177,7 @@ impl Resolved {
             },
             self.order.source.clone(),
             self.order.selection.clone(),
-            progress,
+            self.nix_progress(),
             &partial,
         );
         let evaluated = tokio::select! {
@@ -227,14 +194,10 @@ impl Resolved {
         if vms.is_empty() {
             return Err(DeployError::NoVms);
         }
-        self.suggest_settings(|| vms.iter().map(|vm| vm.spec.clone()).collect()).await;
+        self.suggest_settings(&vms).await;
         if self.order.is_preview {
             let valid: Vec<_> = vms.iter().cloned().filter_map(salvage).collect();
-            *previewed = self
-                .server
-                .state
-                .read(|state| self.flake_of(state, &valid, configurations.clone(), name.clone()))
-                .ok();
+            *previewed = self.flake_of(&valid, configurations.clone(), name.clone()).ok();
         }
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
@@ -254,17 +217,4 @@ impl Resolved {
         let missing = self.builder.store.missing(source.lock.iter().cloned().collect()).await?.pop();
         missing.map_or(Ok(()), |path| Err(DeployError::NotUploaded { what: "lock file", path }))
     }
-}
-
-/// Sets `has_warned` if the flake's code warns: with `builtins.warn`, or with a trace, as older versions of `lib.warn` do.
-fn noting_warnings(progress: ProgressSink, has_warned: &Arc<AtomicBool>) -> ProgressSink {
-    let has_warned = Arc::clone(has_warned);
-    Arc::new(move |event| {
-        if let NixProgress::Message { text } = &event
-            && (text.contains("evaluation warning:") || text.starts_with("trace: warning:"))
-        {
-            has_warned.store(true, Ordering::Relaxed);
-        }
-        progress(event);
-    })
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::command::{AutomationCommand, Command, Outcome};
-use blixard_core::model::{ClusterState, EventKind, FailedBuild, Feature};
+use blixard_core::model::{ClusterState, EventKind, FailedBuild};
 use blixard_core::ports::nix::{EvaluateError, NixProgress};
 use blixard_types::text::one_line;
 use blixard_types::{DeploymentId, chain};
@@ -87,7 +87,7 @@ impl Resolved {
     /// A failure to record does not replace the deployment's own error.
     pub(super) async fn record_failure(&self, error: &DeployError) {
         let Self { server, order, .. } = self;
-        if !self.is_recorded(error) || !server.state.read(|state| state.has(Feature::FailedBuilds)) {
+        if !self.is_recorded(error) {
             return;
         }
         let mut reason = chain(error);

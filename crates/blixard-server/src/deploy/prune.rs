@@ -1,5 +1,5 @@
-//! Finds VMs that were removed from the flake, and says what becomes of them. From state machine version 11, the
-//! leader deletes them when their deployment has succeeded.
+//! Finds VMs that were removed from the flake, and says what becomes of them. The leader deletes them when
+//! their deployment has succeeded.
 //!
 //! Deploying only part of a flake prunes nothing. A VM that may have been deployed by the name of a NixOS configuration
 //! is never pruned.
@@ -7,11 +7,9 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run::{self, Absence};
-use blixard_core::model::command::Command;
-use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature, Files};
+use blixard_core::model::ClusterState;
 use blixard_core::ports::nix::Selection;
-use blixard_types::{Revision, VmId};
+use blixard_types::VmId;
 
 use super::{Flake, Resolved};
 
@@ -24,10 +22,7 @@ pub(crate) struct Unlisted {
 /// What a deployment does with a VM that its flake no longer lists.
 pub(crate) enum Fate {
     /// The deployment itself deletes it. If deferred, only once it has succeeded.
-    Surplus {
-        is_deferred: bool,
-    },
-    Pruned,
+    Surplus { is_deferred: bool },
     /// Pruning was not requested, or the flake may still define the VM.
     Left(Absence),
     /// The deletion failed for this reason.
@@ -40,7 +35,7 @@ pub(crate) enum Fate {
 
 /// The VMs that the deployment deletes.
 pub(crate) fn removed(unlisted: &[Unlisted]) -> BTreeSet<VmId> {
-    let removed = unlisted.iter().filter(|entry| matches!(entry.fate, Fate::Surplus { .. } | Fate::Pruned));
+    let removed = unlisted.iter().filter(|entry| matches!(entry.fate, Fate::Surplus { .. }));
     removed.map(|entry| entry.vm.clone()).collect()
 }
 
@@ -57,14 +52,13 @@ impl Resolved {
         let surplus = state.surplus(&flake.vms, &flake.rollout.settings);
         let mut absent = self.absent(state, flake);
         absent.retain(|entry| !surplus.contains(&entry.vm));
-        let is_deferred = state.has(Feature::DeferredScaleDown);
-        let surplus = surplus.into_iter().map(|vm| Unlisted { vm, fate: Fate::Surplus { is_deferred } });
+        let surplus =
+            surplus.into_iter().map(|vm| Unlisted { vm, fate: Fate::Surplus { is_deferred: true } });
         surplus.chain(absent).chain(self.skipped(state, flake)).collect()
     }
 
-    /// A failed deletion does not affect the others or the deployment. A VM that was deployed after `base_revision` is
-    /// kept, because the evaluated commit may predate it.
-    pub(super) async fn prune(&self, flake: &Flake, base_revision: Revision) -> Vec<Unlisted> {
+    /// What the committed deployment does with the VMs that the flake no longer lists.
+    pub(super) fn unlisted(&self, flake: &Flake) -> Vec<Unlisted> {
         let mut unlisted = self.server.state.read(|state| self.absent(state, flake));
         for entry in unlisted.iter_mut().filter(|entry| matches!(entry.fate, Fate::Surplus { .. })) {
             if !self.server.state.read(|state| state.is_outgoing(&entry.vm)) {
@@ -73,38 +67,8 @@ impl Resolved {
                 );
             }
         }
-        for entry in unlisted.iter_mut().filter(|entry| matches!(entry.fate, Fate::Pruned)) {
-            if let Err(reason) = self.delete(flake, entry.vm.clone(), base_revision).await {
-                entry.fate = Fate::NotDeleted(reason);
-            }
-        }
         unlisted.extend(self.server.state.read(|state| self.skipped(state, flake)));
         unlisted
-    }
-
-    async fn delete(&self, flake: &Flake, vm: VmId, base_revision: Revision) -> Result<(), String> {
-        // A flake with a name may have deployed the VM from another location. The command fails if that location changes.
-        let source = self.server.state.read(|state| match state.vms.get(&vm) {
-            Some(present) if flake.identity().matches(present.flake()) => Ok(present.source.clone()),
-            Some(present) => {
-                let owner = present.flake().label();
-                Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id: flake.identity().label() }
-                    .to_string())
-            }
-            None => Ok(flake.location.clone()),
-        })?;
-        let command = Command::DeleteVm {
-            vm,
-            files: Files::Keep,
-            source: Some(source),
-            base_revision: Some(base_revision),
-        };
-        let proposer = self.server.proposer().by(self.order.by);
-        proposer
-            .propose(proposer.fresh_request(), command)
-            .await
-            .map(drop)
-            .map_err(|failure| failure.to_string())
     }
 
     pub(super) fn not_in_flake(&self, state: &ClusterState, flake: &Flake) -> Vec<(VmId, Absence)> {
@@ -122,10 +86,7 @@ impl Resolved {
             self.order.prune || flake.rollout.data.pruned.contains(&vm),
         ) {
             _ if is_renamed(state, flake, &vm) => None,
-            (true, true) if state.has(Feature::Handovers) => {
-                Some(Unlisted { vm, fate: Fate::Surplus { is_deferred: true } })
-            }
-            (true, true) => Some(Unlisted { vm, fate: Fate::Pruned }),
+            (true, true) => Some(Unlisted { vm, fate: Fate::Surplus { is_deferred: true } }),
             (false, false) => None,
             _ => Some(Unlisted { vm, fate: Fate::Left(absence) }),
         };

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, Deploy, DeployData, DeployRollout, Outcome, VmDefinition};
 use blixard_core::model::signature::{BuilderSignature, statement};
-use blixard_core::model::{ClusterState, Feature};
 use blixard_core::rules::groups::workloads_of;
 use blixard_types::{DeploymentId, VmId};
 
@@ -35,7 +35,6 @@ impl Resolved {
         self.server.consensus.linearize().await?;
         let workloads = workloads_of(built.vms.iter().map(|new| &new.vm), &built.flake.rollout.settings);
         self.server.state.read(|state| {
-            state.require(Feature::Operations)?;
             let mut seen = BTreeSet::new();
             let changed =
                 built.vms.iter().filter(|new| is_changed(state, new) && seen.insert(workloads.get(&new.vm)));

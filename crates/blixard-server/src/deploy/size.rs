@@ -4,10 +4,8 @@
 //! proposer enforces the limit.
 
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::model::Feature;
 use blixard_core::model::command::{Command, Deploy, Envelope, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_core::time::UnixMillis;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
@@ -24,22 +22,13 @@ pub(super) fn check_count(count: usize) -> Result<(), DeployError> {
     if count <= VMS_MAX { Ok(()) } else { Err(DeployError::TooManyVms(count)) }
 }
 
-/// Rejects a deployment whose command would exceed the size limit of a Raft log entry at the active state machine
-/// version.
-pub(super) fn check(
-    order: &DeployOrder,
-    flake: &Flake,
-    vms: &[ValidatedVm],
-    version: StateMachineVersion,
-) -> Result<(), DeployError> {
-    match proposer::encode(&largest_entry(order, flake, vms), || version) {
+/// Rejects a deployment whose command would exceed the size limit of a Raft log entry.
+pub(super) fn check(order: &DeployOrder, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
+    match proposer::encode(&largest_entry(order, flake, vms)) {
         Ok(_) => Ok(()),
-        Err(ProposeFailure::Log(ProposeError::TooLarge { size, limit })) => Err(DeployError::TooLarge {
-            vms: vms.len(),
-            size,
-            limit,
-            is_compressed: version.has(Feature::CompressedEntries),
-        }),
+        Err(ProposeFailure::Log(ProposeError::TooLarge { size, limit })) => {
+            Err(DeployError::TooLarge { vms: vms.len(), size, limit })
+        }
         Err(failure) => Err(failure.into()),
     }
 }
@@ -81,20 +70,14 @@ mod tests {
     use blixard_convert::{decode_outcome, encode_envelope};
     use blixard_core::model::Principal;
     use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
+    use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
-    use blixard_types::{ClusterId, LogPosition, RequestId, Spec, StorePath};
+    use blixard_types::{ClusterId, LogPosition, RequestId, Spec};
 
     use super::*;
     use crate::StateStore;
     use crate::deploy::tests;
-
-    const V8: StateMachineVersion = StateMachineVersion::V8;
-    const V9: StateMachineVersion = StateMachineVersion::V9;
-
-    fn store_path(name: &str) -> StorePath {
-        format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
-    }
 
     fn order() -> DeployOrder {
         let by = Some(Principal::User { node: NodeId(3), uid: 1000 });
@@ -117,27 +100,6 @@ mod tests {
             configurations: None,
             previewed: Vec::new(),
         }
-    }
-
-    fn admitted(count: usize) -> Vec<ValidatedVm> {
-        let name = "n".repeat(40);
-        let vm = |number: usize| ValidatedVm {
-            vm: format!("{name}/{name}-{number}").parse().unwrap(),
-            drv: store_path(&format!("microvm-{name}-{number}.drv")),
-            out: store_path(&format!("microvm-{name}-{number}")),
-            system: "x86_64-linux".to_owned(),
-            definition: blixard_model::codec::decode_spec(&Spec::minimal(1, 512)).into(),
-            spec: Spec::minimal(1, 512),
-        };
-        (0..count).map(vm).collect()
-    }
-
-    #[test]
-    fn version_8_accepts_500_vms_and_rejects_1500() {
-        check(&order(), &flake(), &admitted(500), V8).unwrap();
-        let refused = check(&order(), &flake(), &admitted(1500), V8).unwrap_err();
-        assert!(refused.to_string().contains("the limit is 983040"), "{}", refused.to_string());
-        assert_matches!(refused, DeployError::TooLarge { is_compressed: false, .. });
     }
 
     #[test]
@@ -191,9 +153,9 @@ mod tests {
     fn deployment_of_5000_distinct_vms_is_applied() {
         let (order, vms) =
             (DeployOrder { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
-        check(&order, &flake(), &vms, V9).unwrap();
+        check(&order, &flake(), &vms).unwrap();
         let mut entry = largest_entry(&order, &flake(), &vms);
-        let estimate = proposer::encode(&entry, || V9).unwrap().len();
+        let estimate = proposer::encode(&entry).unwrap().len();
 
         let Command::Deploy(deploy) = &mut entry.command else { panic!("not a deployment") };
         (entry.at, deploy.builder, deploy.base_revision) = (UnixMillis(5), None, None);
@@ -202,7 +164,7 @@ mod tests {
             (closure.path_count, closure.nar_size) =
                 (400 + closure.nar_size % 500, closure.nar_size % (3 << 30));
         }
-        let bytes = proposer::encode(&entry, || V9).unwrap();
+        let bytes = proposer::encode(&entry).unwrap();
         assert!(
             bytes.len() <= estimate && estimate <= COMMAND_MAX_BYTES,
             "{} and {estimate} bytes",
@@ -210,7 +172,8 @@ mod tests {
         );
 
         let (state_store, position) = (StateStore::default(), |index| LogPosition { term: 1, index });
-        let command = Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: V9 };
+        let command =
+            Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
         let init = Envelope { request: RequestId([1; 16]), at: entry.at, by: None, command };
         state_store.apply(position(1), &encode_envelope(&init).unwrap()).unwrap();
         let outcome = decode_outcome(&state_store.apply(position(2), &bytes).unwrap()).unwrap();
@@ -225,7 +188,7 @@ mod tests {
             let label = |key: u32| (key.to_string(), noise(&format!("{} {key}", one.vm)).to_string());
             one.spec.labels = (0..64).map(label).collect();
         }
-        let refused = check(&order(), &flake(), &vms, V9).unwrap_err();
+        let refused = check(&order(), &flake(), &vms).unwrap_err();
         assert!(
             refused.to_string().starts_with("the definitions of 500 VMs take "),
             "{}",
@@ -235,13 +198,13 @@ mod tests {
 
     #[test]
     fn small_entry_is_never_compressed() {
-        let entry = largest_entry(&order(), &flake(), &admitted(10));
-        assert_eq!(proposer::encode(&entry, || V9).unwrap(), encode_envelope(&entry).unwrap());
+        let entry = largest_entry(&order(), &flake(), &(0..10).map(realistic).collect::<Vec<_>>());
+        assert_eq!(proposer::encode(&entry).unwrap(), encode_envelope(&entry).unwrap());
     }
 
     #[test]
     fn estimate_is_upper_bound_of_command_size() {
-        let foretold = largest(&admitted(1)[0]);
+        let foretold = largest(&(0..1).map(realistic).collect::<Vec<_>>()[0]);
         let closure = ClosureRef { path_count: 900, nar_size: 3 << 30, ..foretold.closure.clone() };
         let real = VmDefinition { closure, ..foretold.clone() };
         let size = |vms: Vec<VmDefinition>| {

@@ -231,7 +231,7 @@ fn every_missing_secret_is_named_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cache_is_bypassed_on_request_and_after_a_wrong_reuse() {
+async fn cache_is_bypassed_on_request_and_a_deployment_clears_its_wrong_reuse() {
     let scene = Scene::new();
     let (source, _) = scene.flake(&["shop"]).await;
     let again = |number| DeployOrder { request: RequestId([number; 16]), ..order(source.clone()) };
@@ -242,9 +242,8 @@ async fn cache_is_bypassed_on_request_and_after_a_wrong_reuse() {
         scene.bench.elsewhere.append(Command::StaleEvaluation { stale, is_resolved: false });
     }
     scene.deploy(again(3)).await.unwrap();
-    scene.deploy(again(4)).await.unwrap();
     let steps = scene.steps.0.lock().unwrap().join(" ").replace(" committed", "");
-    assert_eq!(steps, "evaluating building evaluating evaluating cached");
+    assert_eq!(steps, "evaluating building evaluating cached");
     let left = scene
         .server
         .state

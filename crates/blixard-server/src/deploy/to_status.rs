@@ -6,7 +6,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_types::chain;
 use tonic::{Code, Status};
 
-use crate::deploy::{DeployError, VMS_MAX};
+use crate::deploy::DeployError;
 use crate::gate::Caller;
 use crate::status;
 use crate::status::SPLIT_HINT;
@@ -35,12 +35,6 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
         DeployError::Invalid(problems) => {
             hinted(Code::InvalidArgument, problems.first().map_or("", ValidationError::hint))
         }
-        DeployError::TooLarge { is_compressed: false, .. } => hinted(
-            Code::ResourceExhausted,
-            &format!(
-                "upgrade blixardd on every server to deploy up to {VMS_MAX} VMs at once, or {SPLIT_HINT}"
-            ),
-        ),
         DeployError::TooLarge { .. } | DeployError::TooManyVms(_) => {
             hinted(Code::ResourceExhausted, SPLIT_HINT)
         }
@@ -112,15 +106,5 @@ mod tests {
         let denied = to_status(&DeployError::NotDeployer(vms.into()), &caller);
         assert!(denied.message().ends_with("the refused VMs are: default/api, blog/db"), "{denied}");
         assert!(hint_of(&denied).unwrap().contains("blixard.vm.tenant"));
-    }
-
-    #[test]
-    fn entry_that_compression_could_shrink_suggests_an_upgrade() {
-        for (is_compressed, hint) in [(false, "upgrade blixardd"), (true, "deploy the flake in parts")] {
-            let error = DeployError::TooLarge { vms: 1500, size: 2, limit: 1, is_compressed };
-            let refused = to_status(&error, &Caller::unrestricted());
-            assert_eq!(refused.code(), Code::ResourceExhausted);
-            assert!(hint_of(&refused).unwrap().starts_with(hint));
-        }
     }
 }

@@ -8,7 +8,7 @@ use blixard_api::hint::with_hint;
 use blixard_convert::principal::told_principal;
 use blixard_core::access::methods::{Method, Need};
 use blixard_core::model::access::{Grants, UserName};
-use blixard_core::model::{ClusterState, Feature, Principal, Role};
+use blixard_core::model::{ClusterState, Principal, Role};
 use blixard_core::time::UnixMillis;
 use blixard_pki::AccessToken;
 use blixard_types::{NodeId, Sha256Hash};
@@ -182,7 +182,7 @@ impl Credential {
                 if now >= token.expires {
                     return Err(invalid(format!("the token of user {} has expired", token.user)));
                 }
-                let is_use_due = token.is_use_due(now) && state.has(Feature::TokenUse);
+                let is_use_due = token.is_use_due(now);
                 Ok(Identity { is_use_due, ..Identity::limited(state, Principal::Named { user: token.user }) })
             }
         }

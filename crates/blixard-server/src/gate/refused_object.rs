@@ -70,9 +70,7 @@ fn object(record: &Record, path: &str, message: &[u8]) -> Option<String> {
         "VolumeBackupService/Pin" | "VolumeBackupService/Unpin" | "VolumeBackupService/Delete" => {
             vm(&v1::ChangeBackupRequest::decode(message).ok()?.source?.vm)
         }
-        "OperationService/Move" | "OperationService/MoveWithoutShares" => {
-            vm(&v1::MoveVmRequest::decode(message).ok()?.vm)
-        }
+        "OperationService/Move" => vm(&v1::MoveVmRequest::decode(message).ok()?.vm),
         "OperationService/MoveVolumes" => node(&v1::MoveVolumesRequest::decode(message).ok()?.node),
         "VmService/Delete" => vm(&v1::DeleteVmRequest::decode(message).ok()?.vm),
         "VmService/Logs" => vm(&v1::LogsRequest::decode(message).ok()?.vm),

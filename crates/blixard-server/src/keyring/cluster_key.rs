@@ -10,8 +10,8 @@ use std::time::Duration;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_api::v1::{GetClusterKeyRequest, PutClusterKeyRequest};
+use blixard_core::model::KeyPurpose;
 use blixard_core::model::command::{Command, SecretCommand};
-use blixard_core::model::{Feature, KeyPurpose};
 use blixard_pki::ClusterKey;
 use blixard_types::{NodeId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
@@ -69,10 +69,7 @@ impl Server {
     /// Fails unless the cluster can rotate a key now.
     pub(crate) async fn check_key_rotation(&self) -> Result<(), Status> {
         self.linearize().await?;
-        self.state.read(|state| {
-            status::require(state, Feature::KeyRotation)?;
-            state.check_key_rotation().map_err(|rejection| status::rejection(&rejection))
-        })
+        self.state.read(|state| state.check_key_rotation().map_err(|rejection| status::rejection(&rejection)))
     }
 
     /// Creates and distributes a key for a rotation, and returns its fingerprint. A failed attempt's key is never
@@ -88,7 +85,6 @@ impl Server {
 }
 
 async fn create(server: &Server) -> Result<(), Status> {
-    server.state.read(|state| status::require(state, Feature::Secrets))?;
     let fresh = ClusterKey::generate().map_err(internal)?;
     let key = server.keyring.cluster_key.proposed.get_or_init(|| fresh);
     distribute(server, key, false).await?;

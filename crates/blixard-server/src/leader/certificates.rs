@@ -9,7 +9,7 @@ use std::time::Duration;
 use blixard_api::v1::InspectNetworkRequest;
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::{Acme, CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
-use blixard_core::model::{ClusterState, Feature, KeyPurpose};
+use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{ClusterKey, WebCertificate};
@@ -101,12 +101,7 @@ impl Issuer {
         let thumbprint = thumbprint.map(|account| account.thumbprint());
         let begin = IngressCommand::Begin { name: name.clone(), attempt, thumbprint };
         server.proposer_here().submit(Command::Ingress(begin)).await?;
-        let mut result = self.obtain(name, &policy, &key).await;
-        if let Err(failure) = &mut result
-            && !server.state.read(|state| state.has(Feature::HttpRoutes))
-        {
-            failure.limited_until = None;
-        }
+        let result = self.obtain(name, &policy, &key).await;
         match &result {
             Ok(_) => tracing::info!(%name, "obtained a certificate"),
             Err(failure) => tracing::warn!(%name, reason = failure.reason, "cannot obtain a certificate"),

@@ -29,6 +29,8 @@ type Work = dyn Fn(Server) -> BoxFuture<'static, Result<(), Status>> + Send + Sy
 pub struct Duty {
     name: &'static str,
     is_needed: fn(&ClusterState) -> bool,
+    /// Whether it runs while the cluster is too old to accept changes.
+    helps_upgrade: bool,
     work: Arc<Work>,
 }
 
@@ -38,13 +40,22 @@ impl Duty {
     where
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        Self { name, is_needed: |_| true, work: Arc::new(move |server| Box::pin(work(server))) }
+        Self {
+            name,
+            is_needed: |_| true,
+            helps_upgrade: false,
+            work: Arc::new(move |server| Box::pin(work(server))),
+        }
     }
 
     /// The condition is checked at each change of the state, so it must be cheap.
     #[must_use]
     pub fn only_if(self, is_needed: fn(&ClusterState) -> bool) -> Self {
         Self { is_needed, ..self }
+    }
+
+    fn is_due(&self, state: &ClusterState) -> bool {
+        (self.helps_upgrade || state.machine_version.is_supported()) && (self.is_needed)(state)
     }
 
     async fn repeat(self, server: Server) {
@@ -76,7 +87,7 @@ pub struct DutyPorts {
 pub fn all(DutyPorts { builds, hosts, acme, webhook, keep_generations }: DutyPorts) -> Vec<Duty> {
     let mut all = certificates::duties(&hosts, &acme);
     all.extend([
-        Duty::new("members", members::run),
+        Duty { helps_upgrade: true, ..Duty::new("members", members::run) },
         Duty::new("digest-check", digest_check::run),
         retention::duty(keep_generations),
         upkeep::duty(Arc::clone(&hosts)),
@@ -97,7 +108,7 @@ pub async fn run(server: Server, duties: Vec<Duty>) {
         changes.mark_unchanged();
         let raft = server.log.raft_status();
         for (duty, slot) in duties.iter().zip(&mut running) {
-            let is_due = raft.leads() && server.state.read(duty.is_needed);
+            let is_due = raft.leads() && server.state.read(|state| duty.is_due(state));
             if let Some((_, task)) = slot.take_if(|(term, _)| !is_due || *term != raft.term) {
                 task.abort();
                 server.duty_failures.forget(duty.name);

@@ -59,7 +59,7 @@ async fn notify(
 async fn findings(monitor: &Monitor) -> Option<Findings> {
     let measured = monitor.measure().await;
     let found = monitor.read(Grants::admin(), move |view| {
-        view.observed.stale.is_none().then(|| problems::derive(view, &measured).findings(view.state))
+        view.observed.stale.is_none().then(|| problems::derive(view, &measured).findings())
     });
     found.await.ok()?
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use blixard_convert::encode_repository;
 use blixard_core::fencing::assignment::data::{History, Upload};
+use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
 use blixard_core::model::data::{Attempt, Repository, UpkeepTask};
-use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::upkeep::{self, UsedRepository};
 use blixard_core::time::UnixMillis;
@@ -29,7 +29,7 @@ const JOBS_AT_ONCE: usize = 4;
 
 pub(super) fn duty(hosts: Arc<dyn ConsoleAccess>) -> Duty {
     Duty::new("repositories", move |server| run(server, Arc::clone(&hosts)))
-        .only_if(|state| state.has(Feature::Upkeep) && !state.data.protected.is_empty())
+        .only_if(|state| !state.data.protected.is_empty())
 }
 
 async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Result<(), Status> {

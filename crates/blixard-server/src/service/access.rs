@@ -14,13 +14,13 @@ use blixard_api::v1::{
 use blixard_core::access::changes::{policy_changes, policy_warnings};
 use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::{ClusterState, Feature, Principal};
+use blixard_core::model::{ClusterState, Principal};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
 
 use super::cluster::require_root_or_admin;
-use crate::{Caller, Server, status};
+use crate::{Caller, Server};
 
 #[derive(Clone)]
 pub struct AccessApi {
@@ -72,28 +72,9 @@ impl AccessService for AccessApi {
         }
         server.linearize().await?;
         let (is_current, response) = server.state.read(|state| {
-            status::require(state, Feature::AccessControl)?;
-            if !policy.nodes.is_empty() {
-                status::require(state, Feature::NodePolicy)?;
-            }
-            if policy.has_ingress_keys() {
-                status::require(state, Feature::Ingress)?;
-            }
-            if !policy.gitops.is_empty() {
-                status::require(state, Feature::Gitops)?;
-            }
-            if !policy.notifications.is_empty() {
-                status::require(state, Feature::Notifications)?;
-            }
-            if policy.has_renewal_keys() {
-                status::require(state, Feature::TokenRenewal)?;
-            }
-            if !policy.backups().is_empty() {
-                status::require(state, Feature::Operations)?;
-            }
             let (changes, warnings) = (policy_changes(state, &policy), policy_warnings(state, &policy));
-            Ok::<_, Status>((state.has_policy(&policy), ApplyPolicyResponse { changes, warnings }))
-        })?;
+            (state.has_policy(&policy), ApplyPolicyResponse { changes, warnings })
+        });
         caller.describe("cluster apply", &response.changes.join(", "));
         if !request.dry_run && !is_current {
             let command = Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(policy) });

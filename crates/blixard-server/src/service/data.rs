@@ -216,14 +216,6 @@ impl OperationService for DataApi {
         moved.map(Response::new)
     }
 
-    async fn move_without_shares(
-        &self,
-        mut request: Request<v1::MoveVmRequest>,
-    ) -> Result<Response<v1::MoveVmResponse>, Status> {
-        request.get_mut().leave_shares = true;
-        self.r#move(request).await
-    }
-
     async fn move_volumes(
         &self,
         request: Request<v1::MoveVolumesRequest>,

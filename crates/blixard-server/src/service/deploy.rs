@@ -12,7 +12,6 @@ mod unresponsive_hosts;
 
 use std::sync::Arc;
 
-use blixard_api::compat::RESTART_KEY;
 use blixard_api::v1::deploy_service_client::DeployServiceClient;
 use blixard_api::v1::deploy_service_server::DeployService;
 use blixard_api::v1::{
@@ -69,7 +68,7 @@ impl DeployService for DeployApi {
     type DeployStream = ResponseStream<DeployEvent>;
 
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
-        let (request, caller) = self.server.called(read_restart_key(request))?;
+        let (request, caller) = self.server.called(request)?;
         let effect = if request.dry_run { Effect::DryRun } else { Effect::Real };
         self.start(request, caller, effect).await
     }
@@ -77,7 +76,7 @@ impl DeployService for DeployApi {
     type PlanStream = ResponseStream<DeployEvent>;
 
     async fn plan(&self, request: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
-        let (request, caller) = self.server.called(read_restart_key(request))?;
+        let (request, caller) = self.server.called(request)?;
         self.start(request, caller, Effect::Plan).await
     }
 
@@ -97,7 +96,6 @@ impl DeployService for DeployApi {
         &self,
         request: Request<ApplyPlanRequest>,
     ) -> Result<Response<Self::ApplyPlanStream>, Status> {
-        let has_restart_key = request.metadata().contains_key(RESTART_KEY);
         let (ApplyPlanRequest { deploy, plan_id }, caller) = self.server.called(request)?;
         let request = deploy.filter(|deploy| !deploy.dry_run);
         let request =
@@ -105,8 +103,7 @@ impl DeployService for DeployApi {
         if plan_id.len() != 16 || !plan_id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Status::invalid_argument("plan_id must be 16 hexadecimal digits"));
         }
-        let restart = request.restart || has_restart_key;
-        self.start(DeployRequest { restart, ..request }, caller, Effect::ApplyPlan(plan_id)).await
+        self.start(request, caller, Effect::ApplyPlan(plan_id)).await
     }
 
     async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
@@ -175,12 +172,6 @@ impl DeployApi {
         let redacted = stream.map(move |event| event.map(|event| redact(&server, &caller, event)));
         Ok(Response::new(Box::pin(redacted)))
     }
-}
-
-/// Sets `restart` if the request has the older form of that field.
-fn read_restart_key(mut request: Request<DeployRequest>) -> Request<DeployRequest> {
-    request.get_mut().restart |= request.metadata().contains_key(RESTART_KEY);
-    request
 }
 
 async fn run(

@@ -23,14 +23,14 @@ use blixard_core::model::StepPhase;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Note;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
-use blixard_core::model::{ClusterState, Deployment, Feature};
+use blixard_core::model::{ClusterState, Deployment};
 use blixard_types::spec::REPLICAS_MAX;
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
 
 use super::{ResponseStream, answers, deploy};
-use crate::{Caller, ConsoleAccess, Server, status};
+use crate::{Caller, ConsoleAccess, Server};
 
 /// Number of progress events buffered for a slow caller.
 const EVENTS_QUEUED: usize = 1024;
@@ -93,13 +93,6 @@ impl DeploymentService for DeploymentApi {
         let mut response = self.respond(number, &caller)?;
         response.get_mut().notes = self.server.state.read(|state| notes(state, &caller, number));
         Ok(response)
-    }
-
-    async fn notes(
-        &self,
-        request: Request<GetDeploymentRequest>,
-    ) -> Result<Response<DeploymentNotes>, Status> {
-        Ok(self.get(request).await?.map(|record| record.notes.unwrap_or_default()))
     }
 
     async fn promote(
@@ -196,7 +189,6 @@ impl DeploymentService for DeploymentApi {
         caller.describe("vm scale", &format!("to {replicas}"));
         caller.require_on(&group, TenantRole::Deployer)?;
         let request = self.begin(&request_id).await?;
-        self.server.state.read(|state| status::require(state, Feature::Scaling))?;
         let wanted = (0..replicas.min(REPLICAS_MAX)).filter_map(|index| group.replica(index).ok());
         self.server.wait_for_surplus_replicas(&wanted.collect()).await;
         let command = Command::Rollout(RolloutCommand::Scale { group, replicas });
@@ -206,11 +198,10 @@ impl DeploymentService for DeploymentApi {
 }
 
 impl DeploymentApi {
-    /// Parses the request ID of a change, and checks that every server supports rollouts.
+    /// Parses the request ID of a change, and waits until this server's state is current.
     async fn begin(&self, request_id: &[u8]) -> Result<RequestId, Status> {
         let request = self.server.request_id(request_id)?;
         self.server.linearize().await?;
-        self.server.state.read(|state| status::require(state, Feature::Rollouts))?;
         Ok(request)
     }
 

@@ -6,7 +6,7 @@ use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::timings::timeout_ms;
-use blixard_core::model::{ClusterState, Feature, Fence, Node, Presence, Principal};
+use blixard_core::model::{ClusterState, Fence, Node, Presence, Principal};
 use blixard_types::{NodeId, chain};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -70,7 +70,7 @@ async fn await_hosts(server: &Server) -> Result<(), Status> {
 /// Pauses failover if the cluster loses its quorum when this server stops. Otherwise every host's lease would expire,
 /// and its VMs would be killed.
 pub async fn pause_before_shutdown(server: &Server) {
-    let can_pause = |state: &ClusterState| state.has(Feature::FailoverPause) && state.fencing.since.is_some();
+    let can_pause = |state: &ClusterState| state.fencing.since.is_some();
     if !server.state.read(can_pause) || !is_needed_for_quorum(server).await {
         return;
     }

@@ -17,7 +17,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, Instance};
 use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use self::journal::JournalCall;
 use self::leaderless::Deadline;
@@ -60,7 +60,7 @@ impl GuestService for GuestApi {
         let open = GuestOpen { vm: name.to_string(), ..open };
         let first = GuestInput { input: Some(Input::Open(open)) };
         let input = stream::iter([first]).chain(input.filter_map(|message| std::future::ready(message.ok())));
-        let failed = self.explain_failure(vm, host, "the guest agent");
+        let failed = self.explain_failure(vm, host);
         let mut client = self.hosts.guests_of(host).await.map_err(&failed)?;
         let deadline = Deadline::new(has_token.then(|| self.server.clone()));
         let output = client.session(deadline.input(input)).await.map_err(&failed)?.into_inner();
@@ -85,19 +85,10 @@ impl GuestService for GuestApi {
 }
 
 impl GuestApi {
-    /// Passes on the host's own errors, and adds context to transport errors. An older host lacks `feature`.
-    fn explain_failure(
-        &self,
-        vm: VmId,
-        host: NodeId,
-        feature: &'static str,
-    ) -> impl Fn(Status) -> Status + Send + Sync + use<> {
+    /// Passes on the host's own errors, and adds context to transport errors.
+    fn explain_failure(&self, vm: VmId, host: NodeId) -> impl Fn(Status) -> Status + Send + Sync + use<> {
         let host = self.server.state.read(|state| state.name_of(host));
         move |status| {
-            if status.code() == Code::Unimplemented {
-                let old = Status::failed_precondition(format!("host {host} does not support {feature}"));
-                return with_hint(old, &format!("upgrade blixardd on {host}"));
-            }
             if status::is_remote(&status) {
                 return status;
             }

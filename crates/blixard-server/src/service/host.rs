@@ -20,7 +20,7 @@ use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent};
 use blixard_core::model::command::Command;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature, HostSession, Phase, Run, VmReport};
+use blixard_core::model::{ClusterState, HostSession, Phase, Run, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_types::{Incarnation, NodeId, Revision};
 use futures_util::stream::FuturesUnordered;
@@ -187,7 +187,6 @@ fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
                 VmReport::Running { generation: vm.booted.unwrap_or(*generation), health: health.clone() },
             );
         }
-        // An older host skips this report.
         if let Some(last) = &vm.last_diagnosis {
             add(
                 last.epoch,
@@ -233,11 +232,11 @@ fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello
 fn lacks_version(state: &ClusterState, hello: &Hello) -> bool {
     let session = state.nodes.get(&hello.node).and_then(|node| node.session.as_ref());
     let is_outdated = |open: &HostSession| {
-        let lacks_cpu = state.has(Feature::Moves) && open.facts.cpu != hello.facts.cpu;
         open.daemon == hello.daemon
-            && (open.facts.machine_version != hello.facts.machine_version || lacks_cpu)
+            && (open.facts.machine_version != hello.facts.machine_version
+                || open.facts.cpu != hello.facts.cpu)
     };
-    state.has(Feature::HostVersions) && session.is_some_and(is_outdated)
+    state.machine_version.is_supported() && session.is_some_and(is_outdated)
 }
 
 async fn send(
@@ -340,6 +339,8 @@ async fn propose_report(
         Err(ProposeFailure::Rejected(rejection)) => {
             Ok(ReportAnswer { sequence, refusal: rejection.to_string() })
         }
+        // An error would end the stream, and with it the host's lease.
+        Err(ProposeFailure::Unsupported(error)) => Ok(ReportAnswer { sequence, refusal: error.to_string() }),
         Err(failure) => Err(failure.into()),
     }
 }

@@ -86,7 +86,6 @@ pub(super) fn new_node_name(text: &str) -> Result<NodeName, Status> {
     Ok(name)
 }
 
-/// This also keeps the command from older servers, because a cluster with them has no token for a name.
 fn check_rejoin(
     state: &ClusterState,
     admit: &AdmitNode,

@@ -13,24 +13,23 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::network_service_server::NetworkService;
 use blixard_api::v1::{
     AnnounceTunnelRequest, CheckNetworkRequest, CheckNetworkResponse, EnableNetworkRequest,
-    EnableNetworkResponse, HostNetworkCheck, IngressRoute, InspectNetworkRequest, InspectNetworkResponse,
-    ListDomainsRequest, ListDomainsResponse, ListRequestsRequest, ListRequestsResponse, ListRoutesResponse,
-    NetworkHost, NetworkStatusRequest, NetworkStatusResponse, RenewCertificateRequest,
-    RenewCertificateResponse,
+    EnableNetworkResponse, HostNetworkCheck, InspectNetworkRequest, InspectNetworkResponse,
+    ListDomainsRequest, ListDomainsResponse, ListRequestsRequest, ListRequestsResponse, NetworkHost,
+    NetworkStatusRequest, NetworkStatusResponse, RenewCertificateRequest, RenewCertificateResponse,
 };
 use blixard_convert::{address_range, decode_network_report, port_number};
+use blixard_core::model::Role;
 use blixard_core::model::command::{Command, NetworkCommand, Outcome};
-use blixard_core::model::{Feature, Role};
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::ingress::AcmeClient;
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 use futures_util::future::join_all;
 use ipnet::Ipv4Net;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
+use crate::Server;
 use crate::hosts::ConsoleAccess;
-use crate::{Server, status};
 
 /// How long a host has to list its routes.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,10 +86,7 @@ impl NetworkService for NetworkApi {
         let id = self.server.request_id(&request.request_id)?;
         let requested = address_range(&request.range)?;
         self.server.linearize().await?;
-        let current = self
-            .server
-            .state
-            .read(|state| status::require(state, Feature::ClusterNetwork).map(|()| state.network.range))?;
+        let current = self.server.state.read(|state| state.network.range);
         let range = requested.or(current).unwrap_or(AddressRange::DEFAULT);
         let inspections = self.inspect_hosts(false).await;
         check_overlap(range, &inspections)?;
@@ -136,16 +132,6 @@ impl NetworkService for NetworkApi {
         let (request, caller) = self.server.called(request)?;
         self.server.linearize_unless(request.stale).await?;
         Ok(Response::new(self.domains(&caller)))
-    }
-
-    async fn list_routes(
-        &self,
-        request: Request<ListDomainsRequest>,
-    ) -> Result<Response<ListRoutesResponse>, Status> {
-        let domains = self.list_domains(request).await?.into_inner().domains;
-        let routes = domains.into_iter().filter_map(|domain| Some((domain.url, domain.route?)));
-        let routes = routes.filter(|(_, route)| *route != IngressRoute::default()).collect();
-        Ok(Response::new(ListRoutesResponse { routes }))
     }
 
     async fn list_requests(
@@ -241,11 +227,8 @@ fn status_view(map: &NetworkMap) -> NetworkStatusResponse {
 
 fn check_view(Inspection { host, result }: Inspection) -> HostNetworkCheck {
     let result = result.unwrap_or_else(|status| {
-        let problem = if status.code() == Code::Unimplemented {
-            format!("The daemon does not support the cluster network. Upgrade blixardd on {host}.")
-        } else {
-            format!("The daemon did not respond ({}). Run `blixard doctor` on {host}.", status.message())
-        };
+        let problem =
+            format!("The daemon did not respond ({}). Run `blixard doctor` on {host}.", status.message());
         InspectNetworkResponse { problems: vec![problem], ..InspectNetworkResponse::default() }
     });
     HostNetworkCheck { node: host, result: Some(result) }

@@ -58,8 +58,12 @@ impl PeerService for PeerApi {
         // Use the leader's clock, so that timestamps do not depend on which server forwarded the command.
         envelope.at = self.server.clock.wall();
         let log = &self.server.log;
-        let entry = proposer::encode(&envelope, || self.server.state.read(|state| state.machine_version))
-            .map_err(|failure| Status::invalid_argument(failure.to_string()))?;
+        self.server
+            .state
+            .read(|state| state.admit(&envelope.command))
+            .map_err(|error| crate::status::upgrade(&error))?;
+        let entry =
+            proposer::encode(&envelope).map_err(|failure| Status::invalid_argument(failure.to_string()))?;
         let result = match log.propose(entry).await {
             // Return the log position of the proposed command itself. The last applied index that the Raft log reports
             // may still be older.

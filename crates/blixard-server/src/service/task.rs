@@ -11,7 +11,7 @@ use blixard_convert::{task_run_view, vm_id};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
 use blixard_core::model::rejection::TaskRejection;
-use blixard_core::model::{ClusterState, Feature, TaskRun, TaskState, Vm};
+use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
 use blixard_types::VmId;
@@ -109,7 +109,6 @@ impl TaskApi {
             if !state.is_task(vm) {
                 return Err(status::rejection(&TaskRejection::NotATask { vm: id.clone() }.into()));
             }
-            status::require(state, Feature::TaskRuns)?;
             let problem = if vm.task.runs.is_empty() { "has no recorded run" } else { "has no such run" };
             let hint = format!("run `blixard task list {id}` to see its recent runs");
             Err(with_hint(Status::not_found(format!("task {id} {problem}")), &hint))

@@ -3,20 +3,18 @@
 use std::collections::BTreeSet;
 
 use blixard_api::v1::choose_data_request::Choice;
-use blixard_api::v1::data_identities::{Entry, entry};
 use blixard_api::v1::volume_service_server::VolumeService;
 use blixard_api::v1::{
-    AcceptDataRequest, ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DataIdentities,
-    DeleteVolumeRequest, DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse,
-    ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse,
-    Restore,
+    AcceptDataRequest, ChooseDataRequest, ChooseDataResponse, CopyVolumesRequest, DeleteVolumeRequest,
+    DeleteVolumeResponse, ExportVolumeRequest, ExportVolumeResponse, ForgetVolumesRequest,
+    ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
 };
 use blixard_convert::{encode_json, vm_id, volume_id, volume_view};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Desired, Feature, Phase, Run};
+use blixard_core::model::{ClusterState, Desired, Phase, Run};
 use blixard_model::Backing;
 use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
@@ -48,7 +46,7 @@ impl VolumeApi {
                 .created_images(vm, |_| true)
                 .ok()
                 .filter(|(node, _)| state.data_host(vm, *node).is_ok())?;
-            state.check_host_has(node, Feature::RestoreChecks).ok().map(|()| (node, volumes))
+            Some((node, volumes))
         });
         let Some((node, volumes)) = found else { return Ok(false) };
         let request = AcceptDataRequest { vm: vm.to_string(), volumes: encode_json("volumes", &volumes)? };
@@ -102,24 +100,6 @@ fn next_start_warnings(
         warnings.push(format!("{vm} {fact}; to get its data back, {}", restore_hint(vm, backup_age_ms)));
     }
     warnings
-}
-
-fn identities<'a>(state: &'a ClusterState, vm: &'a VmId) -> impl Iterator<Item = Entry> + 'a {
-    let of_volumes = state.images_of(vm).filter_map(|(name, volume)| {
-        Some((name, entry::Image::Instance(volume.instance.0), volume.identity?))
-    });
-    let of_snapshots = state.data.snapshots_of(vm).flat_map(|(snapshot, record)| {
-        record
-            .identities
-            .iter()
-            .map(|(name, data)| (name, entry::Image::Snapshot(snapshot.to_string()), *data))
-    });
-    of_volumes.chain(of_snapshots).map(|(name, image, data)| Entry {
-        vm: vm.to_string(),
-        volume: name.to_string(),
-        image: Some(image),
-        data: data.to_string(),
-    })
 }
 
 #[tonic::async_trait]
@@ -177,25 +157,6 @@ impl VolumeService for VolumeApi {
         self.server.wait(request.wait_ms, gone).await?;
         let gone = self.server.state.read(gone);
         Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone }))
-    }
-
-    async fn list_identities(
-        &self,
-        request: Request<ListVolumesRequest>,
-    ) -> Result<Response<DataIdentities>, Status> {
-        let (ListVolumesRequest { tenant, stale }, caller) = self.server.called(request)?;
-        let tenant = parse_optional::<TenantName>(&tenant)?;
-        self.server.linearize_unless(stale).await?;
-        Ok(Response::new(self.server.state.read(|state| {
-            let is_listed = |vm: &&VmId| {
-                caller.sees(vm.tenant()) && tenant.as_ref().is_none_or(|only| only == vm.tenant())
-            };
-            let vms: BTreeSet<&VmId> = state.disk_owners().filter(is_listed).collect();
-            DataIdentities {
-                cluster: state.identity.map_or_default(|identity| identity.cluster.to_string()),
-                entries: vms.into_iter().flat_map(|vm| identities(state, vm)).collect(),
-            }
-        })))
     }
 
     async fn choose(

@@ -8,11 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 pub use self::text::{HeaderName, HeaderValue, PathPrefix, RequestTarget};
 use super::parse::{duplicate, range, rule_broken};
-use super::{DOMAINS_MAX, Route, Spec, SpecError, SpecProblem};
+use super::{DOMAINS_MAX, Route, Routes, Spec, SpecError};
 use crate::{Domain, TenantName, VmId};
 
 /// The most headers or exceptions in a list.
@@ -25,7 +24,6 @@ pub type HttpRoutes = BTreeMap<String, HttpRoute>;
 /// How the ingress handles the requests for one port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct HttpRoute {
     /// The paths of the domains that lead to this port, such as `/api`. The longest one wins, and the guest gets the whole
     /// path. If the list is empty, all do.
@@ -60,7 +58,6 @@ pub enum Speaks {
 /// Forward authentication through a VM that runs a service such as oauth2-proxy or Authelia.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Auth {
     /// The sign-in VM or group, as `NAME` or `TENANT/NAME`. One of another tenant must list this one in `network.allowFrom`.
     pub vm: String,
@@ -107,12 +104,6 @@ impl Auth {
             rule_broken(format!("{key}.vm"), &self.vm, "expected NAME or TENANT/NAME")
         } else if self.except.iter().any(|path| path.trimmed().is_empty()) {
             rule_broken(format!("{key}.except"), &"/", "this would open every path; remove it")
-        } else if !spec.interfaces.is_empty() || spec.is_on_lan() {
-            rule_broken(
-                format!("{key}.vm"),
-                &self.vm,
-                "the VM's own `interfaces` or `network.lans` would bypass the sign-in; remove them",
-            )
         } else {
             Ok(())
         }
@@ -120,9 +111,6 @@ impl Auth {
 }
 
 impl HttpRoute {
-    /// The keys of this type in `ports.NAME`.
-    pub(super) const KEYS: [&str; 5] = ["auth", "paths", "redirectFrom", "responseHeaders", "speaks"];
-
     /// Each domain and path that the port claims, and whether it only redirects. The path of a whole domain is empty.
     pub fn locations<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = (&'a Domain, &'a str, bool)> {
         let paths = || self.paths.iter().map(PathPrefix::trimmed).chain(self.paths.is_empty().then_some(""));
@@ -166,12 +154,15 @@ impl HttpRoute {
     }
 }
 
-/// Reads the settings from the JSON from which `spec` was parsed.
-pub(super) fn parse(json: &Value, spec: &Spec) -> Result<HttpRoutes, SpecError> {
-    let (mut all, mut seen) = (HttpRoutes::new(), BTreeSet::new());
-    for (name, port) in json.get("ports").and_then(Value::as_object).into_iter().flatten() {
-        let (route, http): (Route, HttpRoute) =
-            (read(name, port, &Route::KEYS)?, read(name, port, &HttpRoute::KEYS)?);
+/// Checks the settings of all ports, and that no two of them claim one location.
+///
+/// # Errors
+/// Returns the first problem and its key.
+pub fn check_http_routes(all: &HttpRoutes, routes: &Routes, spec: &Spec) -> Result<(), SpecError> {
+    let mut seen = BTreeSet::new();
+    for name in spec.ports.keys() {
+        let route = routes.get(name).cloned().unwrap_or_default();
+        let http = all.get(name).cloned().unwrap_or_default();
         for (domain, path, is_redirect) in http.locations(&route) {
             let key = format!("ports.{name}.{}", if is_redirect { "redirectFrom" } else { "domains" });
             let location = format!("{domain}{path}");
@@ -187,77 +178,7 @@ pub(super) fn parse(json: &Value, spec: &Spec) -> Result<HttpRoutes, SpecError> 
         }
         if http != HttpRoute::default() {
             http.validate(name, &route, spec)?;
-            all.insert(name.clone(), http);
         }
     }
-    Ok(all)
-}
-
-fn read<T: serde::de::DeserializeOwned>(name: &str, port: &Value, keys: &[&str]) -> Result<T, SpecError> {
-    let selected: Value = keys.iter().filter_map(|key| Some((*key, port.get(key)?.clone()))).collect();
-    serde_path_to_error::deserialize(selected).map_err(|error| SpecError {
-        key: format!("ports.{name}.{}", error.path()),
-        problem: SpecProblem::Shape(error.into_inner().to_string()),
-    })
-}
-
-/// Adds the settings to the JSON schema of [`Spec`].
-pub(super) fn extend_schema(root: &mut Value) {
-    let http_schema = schemars::schema_for!(HttpRoute).to_value();
-    for (from, to) in [("properties", "/$defs/Port/properties"), ("$defs", "/$defs")] {
-        if let Some(object) = root.pointer_mut(to).and_then(Value::as_object_mut) {
-            object.extend(http_schema.get(from).and_then(Value::as_object).cloned().unwrap_or_default());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use crate::spec::{DataSettings, Rollout};
-
-    fn spec(keys: &str) -> serde_json::Value {
-        let keys = keys.replace("SSO", r#""vm": "sso", "path": "/check?group=a""#);
-        let port: serde_json::Value =
-            serde_json::from_str(&format!(r#"{{"port": 80, "domains": ["a.test"], {keys}}}"#)).unwrap();
-        let api = json!({ "port": 81, "domains": ["a.test"], "paths": ["/api/"] });
-        json!({ "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "identity": {}, "network": {}, "ports": { "api": api, "web": port } })
-    }
-
-    #[test]
-    fn settings_are_written_as_they_were_read() {
-        let json = spec(
-            r#""auth": {SSO, "headers": ["Remote-User"]}, "speaks": "h2c", "responseHeaders": {"A": "b"}, "redirectFrom": ["b.test"]"#,
-        );
-        let (spec, rollout) = Rollout::parse_with_spec(&json).unwrap();
-        let (settings, mut again) =
-            (DataSettings::parse(&json, &spec).unwrap(), rollout.to_json_with_spec(&spec).unwrap());
-        settings.write(&mut again, &spec);
-        assert!(settings.http["web"].auth.is_some());
-        assert_eq!(DataSettings::parse(&again, &spec).unwrap(), settings);
-    }
-
-    #[test]
-    fn unsafe_or_ambiguous_settings_are_refused() {
-        for (keys, key) in [
-            (r#""paths": ["/api"]"#, "web.domains"),
-            (r#""paths": ["/a/*"]"#, "web.paths[0]"),
-            (r#""paths": ["/a/../b"]"#, "web.paths[0]"),
-            (r#""paths": ["/a\n  bind :22"]"#, "web.paths[0]"),
-            (r#""redirectFrom": ["A.test"]"#, "web.redirectFrom"),
-            (r#""responseHeaders": {"a": "b\r\nc: d"}"#, "web.responseHeaders.a"),
-            (r#""auth": {SSO, "headers": ["Content-Length"]}"#, "web.auth.headers[0]"),
-            (r#""auth": {SSO, "except": ["/"]}"#, "web.auth.except"),
-            (r#""auth": {SSO}, "publish": 8080"#, "web.publish"),
-            (r#""auth": {SSO}, "port": 81"#, "api.port"),
-            (r#""paths": ["/admin"], "allowClients": ["10.0.0.0/8"], "port": 81"#, "api.port"),
-        ] {
-            assert_eq!(
-                Rollout::parse_with_spec(&spec(keys)).unwrap_err().key,
-                format!("ports.{key}"),
-                "{keys}"
-            );
-        }
-    }
+    Ok(())
 }

@@ -1,14 +1,8 @@
 //! The keys `network.lans` and `network.ipv6`.
 //!
-//! Hosts need them, and the released types cannot gain a field. So a [`Spec`] stores them as labels.
+//! A [`Spec`] stores them as labels.
 
-use std::collections::BTreeMap;
-
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::Value;
-
-use super::parse::{is_mac, range, read, rule_broken};
+use super::parse::{is_mac, range, rule_broken};
 use super::switch::{LABEL_BOOT, LABEL_SWITCH};
 use super::{Spec, SpecError};
 
@@ -19,29 +13,6 @@ const AUTO: &str = "auto";
 const LANS_MAX: u64 = 8;
 /// What [`is_lan_name`] accepts.
 pub const LAN_NAME_RULE: &str = "a LAN's name has 1 to 11 lower-case letters, digits or `-`";
-
-#[derive(Deserialize)]
-struct Written {
-    network: Option<WrittenNetwork>,
-}
-
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-struct WrittenNetwork {
-    /// The LANs that the VM is on beside the cluster network, by their names in the hosts' `network.lans`. The guest has the
-    /// interface `lan-NAME` for each.
-    lans: BTreeMap<String, Lan>,
-    /// Whether the VM can open IPv6 connections through its host, under the same `egress`.
-    ipv6: bool,
-}
-
-/// A VM's interface on a LAN.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-struct Lan {
-    /// The MAC address on the LAN. By default, the cluster chooses a stable one.
-    mac: Option<String>,
-}
 
 /// Whether `lan-NAME` is a valid name for an interface.
 #[must_use]
@@ -90,31 +61,5 @@ impl Spec {
             ),
             _ => Ok(()),
         })
-    }
-}
-
-/// Removes the keys from a written spec, and returns their labels.
-pub(super) fn take_labels(json: &mut Value) -> Result<Vec<(String, String)>, SpecError> {
-    if !json.get("network").is_some_and(Value::is_object) {
-        return Ok(Vec::new());
-    }
-    let WrittenNetwork { lans, ipv6 } = read::<Written>(json)?.network.unwrap_or_default();
-    if let Some(Value::Object(network)) = json.get_mut("network") {
-        network.retain(|key, _| key != "lans" && key != "ipv6");
-    }
-    let lans = lans
-        .into_iter()
-        .map(|(name, Lan { mac })| (format!("{LABEL_LANS}{name}"), mac.unwrap_or_else(|| AUTO.to_owned())));
-    Ok(lans.chain(ipv6.then(|| (LABEL_IPV6.to_owned(), true.to_string()))).collect())
-}
-
-pub(super) fn extend_schema(root: &mut Value) {
-    let written = schemars::schema_for!(WrittenNetwork).to_value();
-    for (from, to) in [("/properties", "/$defs/Network/properties"), ("/$defs", "/$defs")] {
-        if let (Some(Value::Object(keys)), Some(Value::Object(object))) =
-            (written.pointer(from), root.pointer_mut(to))
-        {
-            object.extend(keys.clone());
-        }
     }
 }

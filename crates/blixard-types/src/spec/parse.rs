@@ -61,17 +61,14 @@ pub enum SpecProblem {
 }
 
 impl Spec {
-    /// Parses and validates a spec.
+    /// Parses and validates a stored spec. These rules must never become stricter, because they apply to old logs.
     ///
     /// # Errors
     /// Returns the first problem and its key. The schema version is checked first, so that a spec with a later schema
     /// is not reported as having unknown keys.
     pub fn from_json(json: &Value) -> Result<Self, SpecError> {
         check_schema(json)?;
-        let mut stored = json.clone();
-        let labels = super::lan::take_labels(&mut stored)?;
-        let mut spec: Self = read(&stored)?;
-        spec.labels.extend(labels);
+        let mut spec: Self = read(json)?;
         spec.default_on_partition(json);
         spec.validate()?;
         Ok(spec)
@@ -370,10 +367,12 @@ pub(super) fn range(key: &str, value: u64, allowed: RangeInclusive<u64>) -> Resu
     Err(SpecError { key: key.to_owned(), problem: SpecProblem::Range { value, low, high } })
 }
 
-pub(super) fn rule_broken(key: String, value: &dyn Display, rule: &'static str) -> Result<(), SpecError> {
+/// Fails, because the value of a key breaks a rule.
+pub fn rule_broken(key: String, value: &dyn Display, rule: &'static str) -> Result<(), SpecError> {
     Err(SpecError { key, problem: SpecProblem::Rule { value: value.to_string(), rule } })
 }
 
-pub(super) fn duplicate(key: String, value: &dyn Display) -> Result<(), SpecError> {
+/// Fails, because the value of a key is used twice.
+pub fn duplicate(key: String, value: &dyn Display) -> Result<(), SpecError> {
     Err(SpecError { key, problem: SpecProblem::Duplicate { value: value.to_string() } })
 }

@@ -3,8 +3,6 @@
 //! An absolute `image` is used in place. One that ends with a slash is the directory of a share: a share that holds state is
 //! stored together with such a volume, and so takes part in everything that volumes do.
 
-use serde_json::{Value, json};
-
 use super::parse::rule_broken;
 use super::{Share, Spec, SpecError, Volume, VolumeKind};
 
@@ -48,7 +46,11 @@ impl Spec {
             || matches!(local.as_slice(), [(_, only)] if is_directory(&only.image))
     }
 
-    pub(super) fn check_directories(&self) -> Result<(), SpecError> {
+    /// Checks that each directory among the volumes belongs to a share that can hold state.
+    ///
+    /// # Errors
+    /// Returns the first problem and its key.
+    pub fn check_directories(&self) -> Result<(), SpecError> {
         for (at, volume) in self.volumes.iter().enumerate().filter(|(_, volume)| is_directory(&volume.image))
         {
             match self.shares.iter().enumerate().find(|(_, share)| self.volume_of(share) == Some(volume)) {
@@ -71,27 +73,4 @@ impl Spec {
         }
         Ok(())
     }
-}
-
-/// A copy of a written spec in which each share that holds state has its volume.
-pub(super) fn with_share_volumes(json: &Value) -> Value {
-    let mut with = json.clone();
-    for share in json.get("shares").and_then(Value::as_array).into_iter().flatten() {
-        let [Some(tag), Some(source)] = ["tag", "source"].map(|key| share.get(key)?.as_str()) else {
-            continue;
-        };
-        let (name, image) = (tag.to_ascii_lowercase().replace(['_', '.'], "-"), json!(format!("{source}/")));
-        if (!is_in_place(source) || share.get("state") == Some(&Value::Bool(true)))
-            && let Some(Value::Array(volumes)) =
-                with.as_object_mut().map(|keys| keys.entry("volumes").or_insert(json!([])))
-            && volumes.iter().all(|volume| volume.get("image") != Some(&image))
-        {
-            // A directory has no size, so it counts as the smallest volume.
-            volumes.push(json!({
-                "name": name.trim_matches('-'), "image": image, "sizeMib": 1,
-                "mountPoint": share.get("mountPoint"), "renamedFrom": share.get("renamedFrom"),
-            }));
-        }
-    }
-    with
 }

@@ -3,13 +3,11 @@
 //! A flake writes these settings inside a VM's spec, as `replicas` and keys of `update`. They are not part of
 //! [`Spec`](super::Spec): hosts never receive them, and changing them restarts nothing.
 
-mod parse;
+mod validate;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::parse::extend_schema;
-pub use self::parse::parse_after;
 use super::{Claim, Protection, Routes, Spec, VmKind, VolumeKind};
 use crate::VmId;
 
@@ -142,6 +140,3 @@ impl OnFailure {
         *self == Self::default()
     }
 }
-
-#[cfg(test)]
-mod tests;

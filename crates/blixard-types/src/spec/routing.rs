@@ -35,9 +35,6 @@ pub struct Route {
 }
 
 impl Route {
-    /// The keys of this type in `ports.NAME`.
-    pub(super) const KEYS: [&str; 3] = ["allowClients", "domains", "preferLocal"];
-
     /// The `Host` header of an HTTP check that sets none.
     #[must_use]
     pub fn host_name(&self) -> Option<&Domain> {

@@ -204,18 +204,4 @@ mod tests {
             assert_eq!(Unit::Milliseconds.parse(text), None, "{text}");
         }
     }
-
-    #[test]
-    fn every_duration_and_size_key_allows_a_string() {
-        let root = crate::spec::json_schema();
-        let objects = root["$defs"].as_object().unwrap().values().chain([&root]);
-        let properties = objects.filter_map(|object| object["properties"].as_object()).flatten();
-        let quantities = properties.filter(|(key, _)| key.ends_with("Ms") || key.ends_with("Mib"));
-        // An optional key is a choice between the quantity and null.
-        let quantities = quantities.map(|(key, schema)| {
-            (key, if schema["anyOf"][1]["type"] == "null" { &schema["anyOf"][0] } else { schema })
-        });
-        let types: Vec<_> = quantities.map(|(key, schema)| (key, &schema["anyOf"][1]["type"])).collect();
-        assert!(types.len() >= 8 && types.iter().all(|(_, kind)| *kind == "string"), "{types:?}");
-    }
 }

@@ -1,6 +1,5 @@
 //! The status of backups, the recent operations, and the snapshots.
 
-use blixard_api::compat::complete_backup_statuses;
 use blixard_api::v1::{
     BackupStatus, BackupStatusRequest, BackupStatusResponse, ListOperationsRequest, ListSnapshotsRequest,
     Operation, OperationStatus, Snapshot,
@@ -62,9 +61,7 @@ pub(super) async fn show(visit: Context) -> PageResult {
 pub(super) async fn backup_statuses(api: &Api) -> Result<BackupStatusResponse, tonic::Status> {
     let mut client = api.volume_backups();
     let request = BackupStatusRequest { stale: true };
-    let mut statuses = client.status(request).await?.into_inner();
-    complete_backup_statuses(&mut statuses.vms, client.checks(request)).await?;
-    Ok(statuses)
+    Ok(client.status(request).await?.into_inner())
 }
 
 pub(super) fn backup_table(backups: &[&BackupStatus]) -> Markup {

@@ -1,6 +1,5 @@
 //! The domains of the ingress.
 
-use blixard_api::compat::complete_domains;
 use blixard_api::v1::{IngressDomain, ListDomainsRequest};
 use blixard_view::{Label as _, domain_clients};
 use maud::{Markup, html};
@@ -13,8 +12,7 @@ use crate::view::widget::{self, cells, optional, url_link, vm_name};
 pub(super) async fn list(visit: Context) -> PageResult {
     let mut client = visit.api().network();
     let request = ListDomainsRequest { stale: true };
-    let mut listed = client.list_domains(request).await?.into_inner();
-    complete_domains(&mut listed.domains, client.list_routes(request)).await?;
+    let listed = client.list_domains(request).await?.into_inner();
     let (shown, total) = visit.listing.select(&listed.domains, |site| format!("{} {}", site.domain, site.vm));
     let table = widget::table(
         ["URL", "Healthy", "VM", "Clients", "Certificate", "Expires", "Problem"],

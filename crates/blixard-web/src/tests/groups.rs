@@ -63,10 +63,3 @@ async fn viewer_causes_no_refused_log_calls() {
     client.shows("/groups/a/b/logs", "needs the role operator in tenant a").await;
     assert_eq!(client.api.received::<LogsRequest>("VmService/Logs"), None);
 }
-
-#[tokio::test]
-async fn older_daemon_gets_an_upgrade_hint() {
-    let mut client = Client::signed_in().await;
-    client.api.fails("MonitoringService/SearchGroups", Status::unimplemented(""));
-    client.shows("/groups", "upgrade blixardd").await;
-}

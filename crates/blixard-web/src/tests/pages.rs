@@ -18,7 +18,7 @@ fn fill_with(api: &FakeApi, text: &str) {
         &message!(Vm { vm: "a/b", spec, generations: [message!(Generation { by: text })] }),
     );
     api.returns("VmService/Logs", &message!(LogLine { text, at_ms: u64::MAX }));
-    api.returns("GuestService/Journal", &message!(GuestJournalEntry { text }));
+    api.returns("GuestService/QueryJournal", &message!(GuestJournalEntry { text }));
     let verdict = message!(NodeVerdict { verdict: node_verdict::Verdict::Refusal(text.to_owned()) });
     api.returns("VmService/Explain", &message!(ExplainVmResponse { verdicts: [verdict] }));
     let closure = message!(ClosureDiff {
@@ -277,19 +277,11 @@ async fn values_have_the_words_and_formats_of_the_cli() {
 async fn site_without_its_sign_in_is_red() {
     let url = "https://wiki.test";
     let route = message!(IngressRoute { sign_in: "a/sso", error: "no user can sign in" });
-    // Release 0.3.0 returns the route only from `ListRoutes`.
-    for field in [Some(route.clone()), None] {
-        let mut client = Client::signed_in().await;
-        let site =
-            message!(IngressDomain { url, replicas: 1_u64, healthy_replicas: 1_u64, route: field.clone() });
-        client.api.returns("NetworkService/ListDomains", &message!(ListDomainsResponse { domains: [site] }));
-        let routes = [(url.to_owned(), route.clone())].into();
-        client.api.returns("NetworkService/ListRoutes", &ListRoutesResponse { routes });
-        for text in [r#"badge bad">1 of 1"#, "signed-in", "no user can sign in"] {
-            client.shows("/domains", text).await;
-        }
-        let older_call = client.api.received::<ListDomainsRequest>("NetworkService/ListRoutes");
-        assert_eq!(older_call.is_some(), field.is_none());
+    let mut client = Client::signed_in().await;
+    let site = message!(IngressDomain { url, replicas: 1_u64, healthy_replicas: 1_u64, route });
+    client.api.returns("NetworkService/ListDomains", &message!(ListDomainsResponse { domains: [site] }));
+    for text in [r#"badge bad">1 of 1"#, "signed-in", "no user can sign in"] {
+        client.shows("/domains", text).await;
     }
 }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use blixard_api::hint::hint_of;
 use blixard_core::fencing::assignment::data::{History, Upload};
+use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
 use blixard_core::model::data::{Attempt, UpkeepTask};
-use blixard_core::model::{ClusterState, Feature};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::backups::is_due;
 use blixard_core::schedule::upkeep;
@@ -42,8 +42,7 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
                 tracing::warn!(reason, "the cluster's scheduled backup has failed");
             }
             let retention =
-                result.as_ref().ok().filter(|_| server.state.read(|state| state.has(Feature::Problems)));
-            let retention = retention.map(|(_, error)| DataCommand::EndClusterRetention(error.clone()));
+                result.as_ref().ok().map(|(_, error)| DataCommand::EndClusterRetention(error.clone()));
             let proposer = server.proposer();
             for command in
                 [DataCommand::EndClusterBackup(result.map(|(taken, _)| taken))].into_iter().chain(retention)
@@ -62,9 +61,7 @@ async fn check_if_due(BackupApi { server, .. }: &BackupApi, restic: &Restic) -> 
         let (tenant, repository) = state.data.policy.cluster_repository()?;
         let backups = &state.data.cluster_backup;
         let status = state.data.upkeep.get(&repository.url);
-        let is_due = state.has(Feature::Upkeep)
-            && backups.last.is_some()
-            && upkeep::is_check_due(repository, status, backups.since, at);
+        let is_due = backups.last.is_some() && upkeep::is_check_due(repository, status, backups.since, at);
         is_due.then(|| {
             (
                 tenant,

@@ -6,7 +6,6 @@
 pub(crate) mod flakes;
 mod haproxy;
 mod host;
-mod older_api;
 mod programs;
 mod storage;
 #[path = "../../src/system.rs"]
@@ -45,7 +44,6 @@ use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
-use tower::util::MapRequestLayer;
 
 use crate::HOME;
 use host::{FakeHost, Sockets};
@@ -138,9 +136,7 @@ impl FakeNode {
             Ok(request)
         };
         let connections = blixard_transport::socket_listener::incoming(UnixListener::bind(path).unwrap());
-        let server = blixard_transport::http2::socket_server()
-            .layer(InterceptorLayer::new(identify))
-            .layer(MapRequestLayer::new(older_api::log_call));
+        let server = blixard_transport::http2::socket_server().layer(InterceptorLayer::new(identify));
         tokio::spawn(server.serve_with_incoming(self.gate.guard(listener, routes), connections));
     }
 
@@ -218,7 +214,6 @@ impl FakeNode {
                 bootstrap::announce(self.server.clone(), "n1".parse().unwrap(), FIRST_ROLES.into(), None)
                     .await;
             }
-            ["older-reads", name] => return older_api::compare_reads(&host::socket(FIRST), name).await,
             ["messages"] => return self.webhook.take().concat(),
             ["units", name] => return self.hosts[&node(name)].running().await,
             _ => panic!("unknown control: {words:?}"),

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
@@ -94,6 +94,17 @@ pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
 }
 
 pub(super) fn run(workspace: &Workspace, program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    let status = started(program, command(workspace, program, arguments)?.status())?;
+    anyhow::ensure!(status.success(), "{program} failed ({status})");
+    Ok(())
+}
+
+/// Runs a linter, and leaves its result to the caller.
+pub(super) fn output(workspace: &Workspace, program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
+    started(program, command(workspace, program, arguments)?.output())
+}
+
+fn command(workspace: &Workspace, program: &str, arguments: &[&str]) -> anyhow::Result<Command> {
     // `.ci/install-linters` puts the pinned versions there.
     let prefix = workspace.target().join("linters");
     let pinned = prefix.join("bin");
@@ -105,9 +116,12 @@ pub(super) fn run(workspace: &Workspace, program: &str, arguments: &[&str]) -> a
         // conda-forge's `tsc` finds its files through this variable.
         command.env("CONDA_PREFIX", prefix);
     }
-    match command.status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => anyhow::bail!("{program} failed ({status})"),
+    Ok(command)
+}
+
+fn started<T>(program: &str, result: std::io::Result<T>) -> anyhow::Result<T> {
+    match result {
+        Ok(value) => Ok(value),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             anyhow::bail!("{program} is not installed; put it on the PATH or run .ci/install-linters")
         }

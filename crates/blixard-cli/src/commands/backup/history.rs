@@ -1,14 +1,11 @@
 //! Lists, pins, unpins and deletes the backups of one VM.
 
-use blixard_api::compat::complete_backups;
 use blixard_api::v1::{BackupDetails, ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
-use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{one_line, short_backup_id, size, utc};
 use serde_json::{Value, json};
 
 use super::{NamedBackup, Place, REPOSITORY_WAIT};
-use crate::compatibility::Requires;
 use crate::error::Result;
 use crate::output::json::some;
 use crate::output::or_nothing;
@@ -24,11 +21,7 @@ fn json_of(backup: &VolumeBackup) -> Value {
 }
 
 async fn read(session: &Session<'_>, vm: &VmId, place: &Place) -> Result<ListVolumeBackupsResponse> {
-    let mut client = session.volume_backups();
-    let request = || waiting_call(place.of(vm), REPOSITORY_WAIT);
-    let mut listed = client.list(request()).await.requires(Feature::Operations)?;
-    complete_backups(&mut listed.backups, &vm.to_string(), client.history(request())).await?;
-    Ok(listed)
+    Ok(session.volume_backups().list(waiting_call(place.of(vm), REPOSITORY_WAIT)).await?.into_inner())
 }
 
 fn cluster_of(backup: &VolumeBackup) -> String {
@@ -71,15 +64,14 @@ fn request(
 }
 
 pub(super) async fn pin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
-    let details = session.volume_backups().pin(request(backup, false)).await.requires(Feature::PinBackup)?;
+    let details = session.volume_backups().pin(request(backup, false)).await?.into_inner();
     let result =
         if details.pinned { "was already pinned".to_owned() } else { changed("is pinned", backup, &details) };
     print_change(session, backup, details, &result)
 }
 
 pub(super) async fn unpin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
-    let details =
-        session.volume_backups().unpin(request(backup, false)).await.requires(Feature::DataIdentity)?;
+    let details = session.volume_backups().unpin(request(backup, false)).await?.into_inner();
     let result = if details.pinned {
         changed("is no longer pinned", backup, &details)
     } else {
@@ -104,7 +96,7 @@ fn print_change(
     result: &str,
 ) -> Result {
     let new_id = some(details.new_id.clone());
-    let mut json = json_of(&details.into());
+    let mut json = json_of(&details.backup.unwrap_or_default());
     if let Some(keys) = json.as_object_mut() {
         keys.insert("newId".to_owned(), new_id.into());
     }
@@ -113,8 +105,7 @@ fn print_change(
 
 pub(super) async fn delete(session: &mut Session<'_>, backup: &NamedBackup, dry_run: bool) -> Result {
     session.announce_target();
-    let details =
-        session.volume_backups().delete(request(backup, dry_run)).await.requires(Feature::DataIdentity)?;
+    let details = session.volume_backups().delete(request(backup, dry_run)).await?.into_inner();
     let facts = [
         (details.pinned, ", pinned"),
         (!details.of_this_cluster, ", made by another cluster"),
@@ -124,7 +115,7 @@ pub(super) async fn delete(session: &mut Session<'_>, backup: &NamedBackup, dry_
     let taken = utc(details.backup.as_ref().map_or(0, |backup| backup.taken_at_ms));
     let verb = if dry_run { "would delete" } else { "deleted" };
     session.print_line(
-        &json!({ "backup": json_of(&details.into()), "dryRun": dry_run }),
+        &json!({ "backup": json_of(&details.backup.unwrap_or_default()), "dryRun": dry_run }),
         format_args!("{}: {verb} backup {} from {taken}{facts}", backup.vm, short_backup_id(&backup.id)),
     )
 }

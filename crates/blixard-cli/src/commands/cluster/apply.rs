@@ -3,12 +3,10 @@
 use std::io::Write as _;
 
 use blixard_api::v1::ApplyPolicyRequest;
-use blixard_model::Feature;
 use blixard_view::{count, lines, one_line};
 use clap::Args;
 use serde_json::json;
 
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::{Format, json};
 use crate::session::{Session, call, request_id};
@@ -39,7 +37,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: ApplyArgs) -> Result {
     let (policy, messages) = session.nix.policy(&flake)?;
     lines(&messages).for_each(|line| session.reporter.line(line));
     let request = ApplyPolicyRequest { request_id: request_id()?, policy, dry_run };
-    let applied = session.access().apply_policy(call(request)).await.requires(Feature::AccessControl)?;
+    let applied = session.access().apply_policy(call(request)).await?.into_inner();
     for warning in &applied.warnings {
         session.reporter.warning(one_line(warning));
     }

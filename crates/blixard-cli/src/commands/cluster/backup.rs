@@ -7,13 +7,11 @@ use std::path::{Path, PathBuf};
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
-use blixard_model::Feature;
 use blixard_view::{count, size};
 use clap::Args;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::session::{Session, call};
@@ -38,6 +36,15 @@ pub(crate) struct BackupArgs {
     pub(crate) recipients: Vec<String>,
 }
 
+/// Only servers have the service.
+fn hint_at_role(status: tonic::Status) -> Failure {
+    if status.code() != tonic::Code::Unimplemented {
+        return status.into();
+    }
+    Failure::refused("this node cannot back up the cluster")
+        .hint("run the command on a node with the `server` role")
+}
+
 pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
     let BackupArgs { file, recipients } = args;
     let encrypted = !recipients.is_empty();
@@ -47,7 +54,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
             .hint("pass a file name, or redirect standard output and leave out `--json`"));
     }
     let request = call(CreateBackupRequest { recipients });
-    let stream = session.backups().create_backup(request).await.requires(Feature::ClusterBackup)?;
+    let stream = session.backups().create_backup(request).await.map_err(hint_at_role)?.into_inner();
     let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {
         // Unlike other output, a backup that ends at a closed pipe is a failure.
         let unwritable = |error| Failure::internal(error).context("cannot write the backup".to_owned());

@@ -3,11 +3,10 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{SetFailoverRequest, StatusRequest};
-use blixard_model::Feature;
 use clap::Subcommand;
 
-use crate::compatibility::{Requires as _, unsupported};
 use crate::error::Result;
+use crate::error::too_old;
 use crate::output::{Format, json};
 use crate::resources::failover::Failover;
 use crate::resources::status::read_status;
@@ -36,11 +35,11 @@ pub(crate) enum FailoverCommand {
 pub(super) async fn run(session: &mut Session<'_>, command: FailoverCommand) -> Result {
     let status = if matches!(command, FailoverCommand::Status) {
         let status = read_status(session, StatusRequest::default()).await?;
-        status.failover.ok_or_else(|| unsupported(Feature::FailoverPause))?
+        status.failover.ok_or_else(too_old)?
     } else {
         let paused = matches!(command, FailoverCommand::Pause);
         let request = SetFailoverRequest { request_id: request_id()?, paused };
-        session.cluster().set_failover(call(request)).await.requires(Feature::FailoverPause)?
+        session.cluster().set_failover(call(request)).await?.into_inner()
     };
     let failover = Failover::from(status);
     if session.format == Format::Json {

@@ -3,14 +3,12 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, EnableNetworkRequest, NetworkStatusRequest};
-use blixard_model::Feature;
 use blixard_types::network::AddressRange;
 use blixard_view::one_line;
 use clap::Subcommand;
 use serde::Serialize;
 
 use crate::args::StaleArg;
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::json::{self, some};
 use crate::output::table::Table;
@@ -46,7 +44,7 @@ async fn enable(session: &mut Session<'_>, range: Option<AddressRange>) -> Resul
     let range = range.map_or_default(|range| range.to_string());
     let request = EnableNetworkRequest { request_id: request_id()?, range };
     let v1::EnableNetworkResponse { range, changed, unchecked_hosts } =
-        session.network().enable(call(request)).await.requires(Feature::ClusterNetwork)?;
+        session.network().enable(call(request)).await?.into_inner();
     let enabled = Enabled { range, changed, unchecked_hosts };
     if !enabled.unchecked_hosts.is_empty() {
         session.reporter.warning(format_args!(
@@ -67,8 +65,7 @@ async fn enable(session: &mut Session<'_>, range: Option<AddressRange>) -> Resul
 
 async fn status(session: &mut Session<'_>, stale: bool) -> Result {
     let request = call(NetworkStatusRequest { stale });
-    let status =
-        NetworkStatus::from(session.network().status(request).await.requires(Feature::ClusterNetwork)?);
+    let status = NetworkStatus::from(session.network().status(request).await?.into_inner());
     session.print(&status, |out| status.write(out))
 }
 

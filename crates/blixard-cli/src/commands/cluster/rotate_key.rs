@@ -4,14 +4,12 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
-use blixard_model::Feature;
 use blixard_view::{count, one_line};
 use clap::Args;
 use data_encoding::HEXLOWER;
 use serde_json::json;
 
 use crate::args::time::parse_duration;
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::{Format, json};
 use crate::resources::api_token::{self, ApiToken};
@@ -52,7 +50,7 @@ pub(crate) struct RotateApiKeyArgs {
 
 pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) -> Result {
     let request = RotateKeyRequest { request_id: request_id()?, status_only: false };
-    let mut progress = session.secrets().rotate_key(call(request)).await.requires(Feature::KeyRotation)?;
+    let mut progress = session.secrets().rotate_key(call(request)).await?.into_inner();
     if !args.no_wait {
         let followed = tokio::time::timeout(args.timeout, follow(session, &mut progress)).await;
         followed.unwrap_or_else(|_| Err(timed_out(&progress)))?;
@@ -91,7 +89,7 @@ async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> 
             .secrets()
             .rotate_key(call(request))
             .await
-            .requires(Feature::KeyRotation)
+            .map(tonic::Response::into_inner)
             .map_err(Failure::from)
         {
             Ok(response) => *progress = response,
@@ -113,7 +111,7 @@ fn timed_out(progress: &RotateKeyResponse) -> Failure {
 
 pub(super) async fn api_key(session: &mut Session<'_>, args: RotateApiKeyArgs) -> Result {
     let request = RotateApiKeyRequest { request_id: request_id()?, confirm: args.confirm };
-    let listed = session.access().rotate_api_key(call(request)).await.requires(Feature::KeyRotation)?;
+    let listed = session.access().rotate_api_key(call(request)).await?.into_inner();
     let now_ms = (session.out.now_ms)();
     let view = |token| match ApiToken::new(token, now_ms) {
         token if args.confirm => ApiToken { status: "revoked", ..token },

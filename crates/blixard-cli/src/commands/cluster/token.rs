@@ -78,12 +78,10 @@ async fn create(
         ttl_ms: millis(ttl),
         node: node.as_ref().map_or_default(ToString::to_string),
     };
-    let response = session.cluster().create_token(call(request)).await?.into_inner();
-    if node.is_some() && response.node.is_empty() {
-        session
-            .reporter
-            .warning(format_args!("the server is too old for `--node`, so this token admits any name"));
+    if node.is_some() {
+        session.require_supported_cluster().await?;
     }
+    let response = session.cluster().create_token(call(request)).await?.into_inner();
     let token = Token::from(response);
     // Print only the token, so that it can be redirected to a file.
     session.print_line(&token, &token.token)
@@ -114,7 +112,7 @@ async fn revoke(session: &mut Session<'_>, token: &str) -> Result {
 #[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 struct Token {
     token: String,
-    /// The join token's ID; null if an older server does not report it.
+    /// The join token's ID.
     id: Option<String>,
     roles: Vec<&'static str>,
     expires_at_ms: u64,

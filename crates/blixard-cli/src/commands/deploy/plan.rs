@@ -2,10 +2,8 @@
 
 use std::io::Write as _;
 
-use blixard_api::compat::with_restart;
 use blixard_api::v1::deploy_event::Planned;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
-use blixard_model::Feature;
 use blixard_model::alike::{self, Alike};
 use blixard_view::{Label as _, one_line};
 use clap::Args;
@@ -127,23 +125,18 @@ struct Vm {
     warnings: Vec<String>,
 }
 
-/// Starts the call that the flags select. Plans have their own methods, because an older daemon would ignore a request
-/// field and deploy the flake.
+/// Starts the call that the flags select.
 pub(super) async fn start(
     session: &Session<'_>,
     request: DeployRequest,
     args: &DeployArgs,
 ) -> Result<Streaming<DeployEvent>, Status> {
     let mut client = session.deploy();
-    let needs_metadata = request.restart && !session.cluster_has(Feature::ApiFields).await;
-    let request = with_restart(
-        tonic::Request::new(DeployRequest { restart: request.restart && !needs_metadata, ..request }),
-        needs_metadata,
-    );
+    if request.restart {
+        session.require_supported_cluster().await?;
+    }
     let response = match args.plan.clone() {
-        Some(plan_id) => {
-            client.apply_plan(request.map(|deploy| ApplyPlanRequest { deploy: Some(deploy), plan_id })).await
-        }
+        Some(plan_id) => client.apply_plan(ApplyPlanRequest { deploy: Some(request), plan_id }).await,
         None if args.plan_only => client.plan(request).await,
         None if args.rehearse => client.rehearse(request).await,
         None => client.deploy(request).await,
@@ -174,9 +167,8 @@ pub(super) fn write(session: &mut Session<'_>, planned: Planned, unlisted: Vec<U
 
 impl From<PlannedVm> for Vm {
     fn from(vm: PlannedVm) -> Self {
-        let is_switch = vm.is_switch();
         let action = match vm.fate() {
-            Fate::Stays if is_switch => "switches",
+            Fate::Stays if vm.switches => "switches",
             Fate::Stays => "stays",
             Fate::Restarts => "restarts",
             Fate::Placed => "starts",
@@ -192,7 +184,7 @@ impl From<PlannedVm> for Vm {
             builds: vm.builds,
             action,
             node: json::some(vm.node),
-            detail: if is_switch { None } else { json::some(vm.detail) },
+            detail: json::some(vm.detail),
             wave: (vm.wave > 0).then_some(vm.wave),
             canary: vm.canary,
             changes: Changes::new(vm.spec_changes, vm.closure),

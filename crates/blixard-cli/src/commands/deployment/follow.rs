@@ -6,13 +6,11 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{DeploymentRecord, DeploymentStatus, GetDeploymentRequest};
-use blixard_model::Feature;
 use blixard_view::duration;
 use clap::Args;
 
 use super::{next_command, record_json, write_record};
 use crate::args::{deployment_number, time};
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::repeats::Repeats;
 use crate::output::{Format, json};
@@ -38,7 +36,7 @@ pub(crate) struct WaitArgs {
 
 pub(super) async fn get(session: &Session<'_>, number: Option<u64>, stale: bool) -> Result<DeploymentRecord> {
     let request = GetDeploymentRequest { number: number.unwrap_or(0), stale };
-    Ok(session.deployments().get(call(request)).await.requires(Feature::Rollouts)?)
+    Ok(session.deployments().get(call(request)).await?.into_inner())
 }
 
 /// Waits until the record differs from `known`.

@@ -5,13 +5,11 @@ use std::time::Duration;
 use blixard_api::v1::{
     GetDeploymentRequest, GetGitopsRequest, GitopsRepository, GitopsStatus, SyncGitopsRequest,
 };
-use blixard_model::Feature;
 use blixard_view::{Label as _, cell, duration, one_line, short_commit};
 use clap::Args;
 
 use super::{NameArg, repository_json};
 use crate::args::time::parse_duration;
-use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
 use crate::output::repeats::Repeats;
@@ -53,7 +51,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         force: args.force,
         take_over: args.take_over,
     };
-    let mut known = session.gitops().sync(call(request)).await.requires(Feature::Gitops)?;
+    let mut known = session.gitops().sync(call(request)).await?.into_inner();
     let request_number = known.last_request;
     let name = cell(&name);
     if args.no_wait {
@@ -74,7 +72,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
             noted = known.deployment;
             let request = GetDeploymentRequest { number: noted, stale: true };
             if let Ok(record) = session.deployments().get(call(request)).await {
-                crate::resources::deployment::report_notes(session, record.into_inner()).await;
+                crate::resources::deployment::report_notes(session, record.get_ref());
             }
         }
         if is_served && is_reached {

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use blixard_api::LOGGED_REQUESTS_MAX;
 use blixard_api::v1::{IngressRequest, ListRequestsRequest};
-use blixard_model::Feature;
 use blixard_types::Domain;
 use blixard_view::{one_line, utc};
 use clap::Args;
 
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::json::{some, write_line};
 use crate::output::{Format, or_nothing};
@@ -36,7 +34,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
     let mut known = Vec::new();
     loop {
         let call = waiting_call(request.clone(), Duration::from_secs(10));
-        let mut found = session.network().list_requests(call).await.requires(Feature::HttpRoutes)?;
+        let mut found = session.network().list_requests(call).await?.into_inner();
         if !request.positions.is_empty() && found.requests.len() == LOGGED_REQUESTS_MAX as usize {
             found.warnings.push("requests arrive too fast, so some are left out".to_owned());
         }

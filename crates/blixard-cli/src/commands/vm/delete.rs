@@ -147,8 +147,7 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
     }
 }
 
-/// The files that remain after a VM is deleted. The path is relative if their host is unreachable or runs an
-/// older version.
+/// The files that remain after a VM is deleted. The path is relative if their host is unreachable.
 fn kept_lines(deleted: &Deleted) -> Option<VmLine<'_>> {
     let vm = &deleted.vm;
     let mut lines = Vec::new();

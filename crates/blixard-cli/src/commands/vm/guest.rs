@@ -19,7 +19,6 @@ use blixard_api::v1::guest_input::Input;
 use blixard_api::v1::guest_open::Operation;
 use blixard_api::v1::guest_output::Output;
 use blixard_api::v1::{GuestEof, GuestInput, GuestOpen, GuestOutput};
-use blixard_model::Feature;
 use blixard_types::VmId;
 use bytes::Bytes;
 use clap::Subcommand;
@@ -29,7 +28,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::args::GlobalArgs;
-use crate::compatibility::{Requires as _, name_missing_feature};
 use crate::connect::{Channel, Target, connect_once};
 use crate::environment::{Environment, SUCCESS};
 use crate::error::{ErrorKind, Failure, Result};
@@ -143,7 +141,7 @@ async fn open(channel: Channel, vm: &VmId, operation: Operation) -> Result<(Inpu
         .send(Input::Open(GuestOpen { vm: vm.to_string(), operation: Some(operation), sparse: true }))
         .await;
     let response = channel.guests().session(ReceiverStream::new(queue)).await;
-    Ok((inputs, Outputs(response.requires(Feature::GuestAccess)?)))
+    Ok((inputs, Outputs(response?.into_inner())))
 }
 
 /// The sending half of a session.
@@ -172,9 +170,7 @@ struct Outputs(Streaming<GuestOutput>);
 impl Outputs {
     /// The next message. The last one is `Exit`, so the end of the stream is an error.
     async fn next(&mut self) -> Result<Output, Status> {
-        while let Some(message) =
-            self.0.message().await.map_err(|status| name_missing_feature(status, Feature::GuestAccess))?
-        {
+        while let Some(message) = self.0.message().await? {
             if let Some(output) = message.output {
                 return Ok(output);
             }

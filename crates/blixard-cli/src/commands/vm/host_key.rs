@@ -3,13 +3,11 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{HostKeyRequest, HostKeyResponse};
-use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::one_line;
 use serde_json::{Value, json};
 use tonic::Status;
 
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::group::{Group, write_json};
@@ -50,7 +48,7 @@ async fn replica_host_keys(session: &mut Session<'_>, group: &Group) -> Result {
 
 async fn read(session: &Session<'_>, vm: &VmId) -> Result<HostKeyResponse, Status> {
     let request = HostKeyRequest { vm: vm.to_string() };
-    session.secrets().host_key(call(request)).await.requires(Feature::Secrets)
+    Ok(session.secrets().host_key(call(request)).await?.into_inner())
 }
 
 fn key_json(vm: &VmId, key: &HostKeyResponse) -> Value {

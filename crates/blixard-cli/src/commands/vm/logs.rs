@@ -160,7 +160,6 @@ async fn suggest_journal(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) 
 
 async fn print_console(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -> Result {
     let request = request(session, args, vm);
-    let since_ms = request.since_ms;
     let mut run = CurrentRun::default();
     let mut lines = session.vms().logs(request).await?.into_inner();
     let mut ending = if args.follow { Ending::NotYet } else { Ending::Never };
@@ -172,8 +171,7 @@ async fn print_console(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) ->
                 if line.kind() == LogLineKind::Warning {
                     session.out.flush()?;
                     session.reporter.warning(one_line(&line.text));
-                // Filter the lines here too, because a host with an older Blixard version ignores `since_ms`.
-                } else if line.at_ms >= since_ms.unwrap_or_default() {
+                } else {
                     if let Some(text) = run.marker_before(&line).filter(|_| session.format != Format::Json) {
                         write(session, args, None, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
                     }

@@ -5,14 +5,12 @@ use std::io::Write as _;
 use blixard_api::v1::{
     CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest, MoveVmResponse, OperationKind,
 };
-use blixard_model::Feature;
 use blixard_types::VmId;
 use blixard_view::{mebibytes, move_downtime, move_route, one_line};
 use clap::Args;
 use serde_json::json;
 
 use crate::args::VmArg;
-use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::operation::{self, OperationWait};
 use crate::output::json::some;
@@ -51,20 +49,19 @@ pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
     if args.cancel {
         return cancel(session, vm).await;
     }
-    let needs_older_call = args.leave_directories && !session.cluster_has(Feature::ApiFields).await;
+    if args.leave_directories {
+        session.require_supported_cluster().await?;
+    }
     let request = MoveVmRequest {
         request_id: request_id()?,
         vm: vm.to_string(),
         node: args.to.clone().unwrap_or_default(),
         live: (args.live || args.restart).then_some(args.live),
         dry_run: args.dry_run,
-        leave_shares: args.leave_directories && !needs_older_call,
+        leave_shares: args.leave_directories,
     };
-    let MoveVmResponse { operation, why_not_live, size_mib } = if needs_older_call {
-        session.operations().move_without_shares(call(request)).await.requires(Feature::DataIdentity)?
-    } else {
-        session.operations().r#move(call(request)).await.requires(Feature::Moves)?
-    };
+    let MoveVmResponse { operation, why_not_live, size_mib } =
+        session.operations().r#move(call(request)).await?.into_inner();
     let Some(operation) = operation else {
         let verb = if args.dry_run { "would be released" } else { "released" };
         let line = format!("{vm}: {verb} from its host, without the files of its shares");
@@ -92,7 +89,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
 
 async fn cancel(session: &mut Session<'_>, vm: &VmId) -> Result {
     let request = ListOperationsRequest { vm: vm.to_string(), stale: false };
-    let operations = session.operations().list(call(request)).await.requires(Feature::Moves)?.operations;
+    let operations = session.operations().list(call(request)).await?.into_inner().operations;
     let open =
         operations.into_iter().find(|open| open.kind() == OperationKind::Move && open.ended_at_ms.is_none());
     let id = open.map(|open| open.id).ok_or_else(|| {
@@ -100,7 +97,7 @@ async fn cancel(session: &mut Session<'_>, vm: &VmId) -> Result {
             .hint(format!("run `blixard operation list {vm}` to see its recent moves"))
     })?;
     let request = CancelOperationRequest { request_id: request_id()?, id };
-    let ended = session.operations().cancel(call(request)).await.requires(Feature::Moves)?;
+    let ended = session.operations().cancel(call(request)).await?.into_inner();
     let line = one_line(&format!("{vm}: cancelled move {id}; it stays on {}", ended.from_node));
     session.print_line(&Operation::from(ended), line)
 }

@@ -2,11 +2,9 @@
 
 use blixard_api::v1::RestoreSnapshotRequest;
 use blixard_api::v1::restore_snapshot_request::{Rollback, Source};
-use blixard_model::Feature;
 use clap::Args;
 
 use crate::args::VmArg;
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::operation::OperationWait;
 use crate::operation::restore::{self, RestoreArgs};
@@ -54,6 +52,6 @@ async fn with_data(session: &mut Session<'_>, args: &VmRollbackArgs) -> Result {
         source,
         dry_run: restore.is_preview(),
     };
-    let begun = session.snapshots().restore(call(request)).await.requires(Feature::Operations)?;
+    let begun = session.snapshots().restore(call(request)).await?.into_inner();
     restore::conclude(session, vm, begun, restore).await
 }

@@ -88,7 +88,7 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     Ok(())
 }
 
-/// Formats the list of nodes that have the VM's Nix closure. An older daemon does not report them.
+/// Formats the list of nodes that have the VM's Nix closure.
 fn copies(vm: &Vm) -> Option<String> {
     let on = vm.closure_on.join(", ");
     match (&vm.no_standby_reason, vm.closure_on.is_empty()) {

@@ -2,12 +2,10 @@
 
 use blixard_api::v1::ChooseDataRequest;
 use blixard_api::v1::choose_data_request::Choice;
-use blixard_model::Feature;
 use blixard_types::{NodeName, VmId};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
-use crate::compatibility::Requires;
 use crate::error::Result;
 use crate::session::{Session, call, request_id};
 
@@ -39,7 +37,7 @@ pub(super) async fn run(
         None => (Choice::Current(true), "its current volumes".to_owned()),
     };
     let request = ChooseDataRequest { request_id: request_id()?, vm: vm.to_string(), choice: Some(choice) };
-    session.volumes().choose(call(request)).await.requires(Feature::DataIdentity)?;
+    session.volumes().choose(call(request)).await?.into_inner();
     session.print_line(
         &json!({ "vm": vm, "empty": empty, "current": current, "node": node }),
         format_args!("{vm}: starts with {data}"),

@@ -1,12 +1,10 @@
 //! `blixard volume copy`.
 
 use blixard_api::v1::CopyVolumesRequest;
-use blixard_model::Feature;
 use blixard_types::{NodeName, SnapshotName, VmId};
 use clap::Args;
 
 use super::VolumesOf;
-use crate::compatibility::Requires as _;
 use crate::error::Result;
 use crate::operation::restore::{self, RestoreArgs};
 use crate::session::{Session, call, request_id};
@@ -40,7 +38,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: CopyVolumesArgs) -> Res
         node: args.node.map_or_default(|name| name.to_string()),
         dry_run: args.restore.is_preview(),
     };
-    let begun = session.volumes().copy(call(request)).await.requires(Feature::Upkeep)?;
+    let begun = session.volumes().copy(call(request)).await?.into_inner();
     session.reporter.line(format_args!("{}: source of the copy", args.source.vm));
     restore::conclude(session, &args.target, begun, args.restore).await
 }

@@ -8,7 +8,6 @@ use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_api::v1::export_volume_response::{Extent, Part};
 use blixard_api::v1::{self, ExportVolumeRequest, ExportVolumeResponse};
-use blixard_model::Feature;
 use blixard_types::{SnapshotName, VolumeId};
 use blixard_view::{one_line, size};
 use clap::Args;
@@ -16,7 +15,6 @@ use serde_json::json;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use crate::compatibility::Requires as _;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::operation::OperationProgress;
 use crate::session::{Session, millis};
@@ -70,7 +68,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     let file = (!is_piped).then(|| create(args)).transpose()?;
     let snapshot = args.snapshot.as_ref().map_or_default(ToString::to_string);
     let request = ExportVolumeRequest { volume: args.volume.to_string(), snapshot };
-    let parts = session.volumes().export(request).await.requires(Feature::Operations)?;
+    let parts = session.volumes().export(request).await?.into_inner();
     let mut interrupt = session.take_interrupt();
     let (size_bytes, data_bytes) = tokio::select! {
         received = receive(session, parts, file.as_ref().map(|file| (file, args.file.as_path()))) => received?,

@@ -69,7 +69,7 @@ impl DeploymentService for Services {
         &self,
         _: Request<RollbackRequest>,
     ) -> Result<Response<RollbackPreview>, Status> {
-        self.script.preview.clone().map(Response::new).ok_or_else(|| Status::unimplemented(""))
+        Ok(Response::new(self.script.preview.clone().unwrap_or_default()))
     }
 
     type ScaleStream = Streamed<DeployEvent>;

@@ -45,12 +45,16 @@ impl Tracked {
     }
 
     fn new() -> Self {
-        Self::created_at(StateMachineVersion::V5)
+        Self::created_at(StateMachineVersion::V9)
     }
 
     fn upgraded() -> Self {
-        let mut this = Self::created_at(StateMachineVersion::V4);
-        this.ok(Command::AnnounceVersion { node: NodeId(9), newest: StateMachineVersion::V5 });
+        let mut this = Self::created_at(StateMachineVersion::V1);
+        this.ok(Command::AnnounceVersion { node: NodeId(9), newest: StateMachineVersion::V9 });
+        // The hosts can now announce their versions.
+        for node in [1, 2] {
+            this.ok(session(node, 1, facts(4096)));
+        }
         this
     }
 
@@ -256,7 +260,7 @@ fn ports_of_hosts_cannot_be_published() {
 #[test]
 fn upgraded_cluster_keeps_network_disabled() {
     let mut net = Tracked::upgraded();
-    assert_eq!(net.cluster.state.machine_version, StateMachineVersion::V5);
+    assert_eq!(net.cluster.state.machine_version, StateMachineVersion::V9);
     assert!(!serde_json::to_string(&net.cluster.state).unwrap().contains("network"));
     let mut checked = networked();
     checked.health.checks = vec![Check::Tcp { address: ":80".to_owned() }];
@@ -268,8 +272,8 @@ fn upgraded_cluster_keeps_network_disabled() {
 }
 
 #[test]
-fn network_commands_need_version_5() {
-    let mut net = Tracked::created_at(StateMachineVersion::V4);
+fn network_commands_need_version_9() {
+    let mut net = Tracked::created_at(StateMachineVersion::V1);
     assert!(net.refused(enable("10.213.0.0/16")).ends_with("version 5"));
 }
 
@@ -277,7 +281,7 @@ fn network_commands_need_version_5() {
 fn network_keys_need_upgraded_host() {
     let mut net = Tracked::new();
     let mut old = facts(4096);
-    old.machine_version = StateMachineVersion::V4;
+    old.machine_version = StateMachineVersion::V1;
     net.ok(session(1, 1, old));
     net.ok(add("web", networked()));
     assert_matches!(net.apply(place("web", 1, 1)), Err(Rejection::Unfit { .. }));

@@ -64,9 +64,9 @@ fn refused(cluster: &mut Cluster, command: Command) -> AccessRejection {
 }
 
 #[test]
-fn commands_need_version_7() {
+fn commands_need_version_9() {
     let mut cluster = Cluster::with_hosts(&[]);
-    cluster.state.machine_version = StateMachineVersion::V6;
+    cluster.state.machine_version = StateMachineVersion::V1;
     for command in [policy("{}"), token(1, "admin", 1, ""), revoke(1)] {
         assert_eq!(refused(&mut cluster, command), AccessRejection::Unsupported);
     }
@@ -176,16 +176,6 @@ fn foreign_or_expired_token_is_not_renewed() {
 }
 
 #[test]
-fn renewal_and_token_use_need_version_10() {
-    let limits =
-        [r#"{ "tokenRenewalLimitMs": 1 }"#, r#"{ "users": { "ci": { "tokenRenewalLimitMs": 0 } } }"#];
-    let commands = [renew(1, 1), Command::Access(AccessCommand::RecordTokenUse { hash: hash(1) })];
-    for command in limits.map(policy).into_iter().chain(commands) {
-        assert_eq!(command.feature().unwrap().since(), StateMachineVersion::V10, "{command:?}");
-    }
-}
-
-#[test]
 fn removing_user_revokes_tokens() {
     let mut cluster = teams();
     cluster.ok(token(1, "ci", 9, ""));
@@ -239,8 +229,8 @@ fn expired_tokens_make_room_at_limit() {
 }
 
 #[test]
-fn secret_events_begin_with_version_7() {
-    for (version, expected) in [(StateMachineVersion::V6, 0), (StateMachineVersion::V7, 2)] {
+fn changes_of_secrets_are_events() {
+    for (version, expected) in [(StateMachineVersion::V9, 2), (StateMachineVersion::V13, 2)] {
         let mut cluster = Cluster::with_hosts(&[]);
         cluster.state.machine_version = version;
         let id = || "shop/key".parse().unwrap();

@@ -143,7 +143,7 @@ fn unchanged_deployment_clears_fetch_failure_from_version_3() {
     use crate::fixture::{facts, place, report, session};
     use crate::model::version::StateMachineVersion;
     use crate::model::{Run, Unplaced, VmReport};
-    for (version, cleared) in [(StateMachineVersion::V2, false), (StateMachineVersion::V3, true)] {
+    for (version, cleared) in [(StateMachineVersion::V1, false), (StateMachineVersion::V9, true)] {
         let mut cluster = cluster();
         cluster.state.machine_version = version;
         cluster.ok(session(2, 1, facts(4096)));

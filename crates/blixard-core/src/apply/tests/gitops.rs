@@ -237,7 +237,6 @@ fn credential_is_lent_only_on_request_and_to_its_own_server() {
     let mut cluster = cluster();
     assert!(!tracker(&cluster).policy.lends_credential_to("https://example.org/private"));
     let lending = policy(&declared(&json!({ "credentialForInputs": true })));
-    assert_eq!(lending.feature(), Some(crate::model::Feature::GitopsInputs));
     cluster.ok(lending);
     assert!(tracker(&cluster).policy.lends_credential_to("https://example.org/private"));
     for url in ["https://example.org@a.test/x", "https://example.org:8/x", "ssh://example.org/x", "file:///x"]

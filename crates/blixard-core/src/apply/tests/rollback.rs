@@ -126,9 +126,9 @@ fn last_healthy_generation_is_never_pruned() {
 }
 
 #[test]
-fn version_2_rolls_back_after_five_failed_starts() {
+fn version_1_rolls_back_after_five_failed_starts() {
     let mut cluster = upgraded(spec(100), spec(100));
-    cluster.state.machine_version = StateMachineVersion::V2;
+    cluster.state.machine_version = StateMachineVersion::V1;
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     for epoch in 2..2 + u64::from(FAILURES_MAX) {
         assert_eq!(target(&cluster), 2);
@@ -144,7 +144,7 @@ fn version_2_rolls_back_after_five_failed_starts() {
 
 #[test]
 fn host_failures_roll_back_by_the_health_deadline() {
-    let (old, new) = (StateMachineVersion::V3, StateMachineVersion::V4);
+    let (old, new) = (StateMachineVersion::V1, StateMachineVersion::V9);
     for (version, deadline_ms, attempts) in [(old, 5000, FAILURES_MAX), (new, 120_000, 2), (new, 5000, 1)] {
         let mut second = spec(100);
         second.health.deadline_ms = deadline_ms;
@@ -252,8 +252,8 @@ fn redeploying_failed_generation_adds_new_one() {
 }
 
 #[test]
-fn reverted_flake_clears_rollback_from_version_2() {
-    for (version, remains) in [(1, true), (2, false)] {
+fn reverted_flake_clears_rollback_from_version_9() {
+    for (version, remains) in [(1, true), (9, false)] {
         let mut cluster = upgraded(spec(100), spec(100));
         cluster.state.machine_version = StateMachineVersion(version);
         cluster.ok(report(1, "web", 1, unhealthy(2)));

@@ -213,9 +213,9 @@ fn only_changed_schedule_restarts_at_deployment() {
 }
 
 #[test]
-fn version_7_records_no_runs() {
+fn version_1_records_no_runs() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    cluster.state.machine_version = StateMachineVersion::V7;
+    cluster.state.machine_version = StateMachineVersion::V1;
     cluster.deploy("job", "a", task());
     attempt(&mut cluster, succeeded());
     assert_eq!(cluster.apply(run()), Err(TaskRejection::Unsupported.into()));

@@ -12,7 +12,7 @@ use crate::model::data::{
     CopySource, Identities, Image, Images, Move, MoveMethod, NameSpan, Operation, OperationKind,
     OperationPhase, Rename, SnapshotKey,
 };
-use crate::model::{ClusterState, Feature, VolumeDisposition};
+use crate::model::{ClusterState, VolumeDisposition};
 use crate::time::UnixMillis;
 
 /// What a host must do with the copies of volumes. It removes the working files of everything that is not listed, but
@@ -227,17 +227,15 @@ impl DataOrders {
                     step: step(state, operation),
                     stored_as: operation.stored_as.clone(),
                     identities: arriving(state, operation, host),
-                    replaces: replaced(state, operation, host),
+                    replaces: replaced(state, operation),
                 },
             );
         }
     }
 }
 
-fn replaced(state: &ClusterState, operation: &Operation, host: NodeId) -> Option<BTreeSet<VolumeName>> {
-    let is_checked = operation.is_restore()
-        && operation.phase == OperationPhase::Copying
-        && state.host_has(host, Feature::RestoreChecks);
+fn replaced(state: &ClusterState, operation: &Operation) -> Option<BTreeSet<VolumeName>> {
+    let is_checked = operation.is_restore() && operation.phase == OperationPhase::Copying;
     is_checked.then(|| state.replaced_images(operation).into_keys().collect())
 }
 
@@ -377,8 +375,6 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
     let settings = state.data.protected.get(id).and_then(|protected| protected.settings.backup.as_ref());
     let is_extra = settings.is_some_and(|backup| backup.to != *repository);
     let settings = settings.filter(|backup| backup.to == *repository);
-    // From version 11, retention runs for the whole repository.
-    let may_remove = !state.has(Feature::Upkeep);
     let history = History {
         identities: operation.identities.clone(),
         series: state.backup_series(id),
@@ -391,7 +387,8 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         history,
         cluster: state.identity?.cluster,
         taken: operation.copied.unwrap_or(operation.started),
-        keep: settings.filter(|_| may_remove).map_or_default(|backup| backup.keep),
+        // Retention runs for the whole repository.
+        keep: blixard_types::spec::Keep::default(),
         initializes: *initializes,
         limit_kib: state
             .data

@@ -7,7 +7,7 @@ use blixard_types::spec::{Check, Protocol, VmKind};
 use blixard_types::{Spec, VmId};
 
 use super::RunIntent;
-use crate::model::{ClusterState, Feature, Generation, HealthHistory, PORTS_CHECKED_MAX, StepPhase, Vm};
+use crate::model::{ClusterState, Generation, HealthHistory, PORTS_CHECKED_MAX, StepPhase, Vm};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Expectations {
@@ -36,12 +36,11 @@ impl Expectations {
     /// one or there is nothing to observe.
     #[must_use]
     pub fn of(state: &ClusterState, id: &VmId) -> Option<Self> {
-        let vm = state.vms.get(id).filter(|_| state.has(Feature::Diagnoses))?;
+        let vm = state.vms.get(id).filter(|_| state.machine_version.is_supported())?;
         let spec = state.target_spec(vm).filter(|spec| spec.kind == VmKind::Service)?;
         let ports = public_ports(state, id, spec);
         let has_http_check = spec.health.checks.iter().any(|check| matches!(check, Check::Http { .. }));
-        let reports_redirects = has_http_check && state.has(Feature::CheckOptions);
-        if ports.is_empty() && spec.agent.is_none() && !reports_redirects {
+        if ports.is_empty() && spec.agent.is_none() && !has_http_check {
             return None;
         }
         let target = vm.target_generation()?;
@@ -55,7 +54,13 @@ impl Expectations {
         }
         let is_proven = continued.is_some_and(was_healthy) || was_healthy(target) && !is_watched(state, id);
         let check_options = state.settings_of(target).check_options.clone();
-        Some(Self { required: &required & &ports, ports, is_proven, check_options, reports_redirects })
+        Some(Self {
+            required: &required & &ports,
+            ports,
+            is_proven,
+            check_options,
+            reports_redirects: has_http_check,
+        })
     }
 }
 

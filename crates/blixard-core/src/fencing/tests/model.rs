@@ -63,7 +63,7 @@ enum Flaw {
     ExtensionEndsAtRestart,
     /// A daemon reports that its deadline has replaced an extended one, although its older lease watchdog keeps that.
     UnconfirmedShortening,
-    /// A host keeps an `auto` VM running, although the state records that its epoch is fenced.
+    /// A host keeps a VM running, although the state records that its epoch is fenced.
     HostInfersKeep,
     /// A VM that must not run twice is treated like one with `onPartition = "replace"`.
     ReplacedWithoutOptIn,

@@ -140,19 +140,6 @@ impl Policy {
         BackupPolicy { repositories: self.backup_repositories.clone(), cluster: self.backup.clone() }
     }
 
-    /// Whether the policy has a key for the ingress or for outbound limits, which older servers cannot read.
-    pub fn has_ingress_keys(&self) -> bool {
-        let has_keys =
-            |allow: &Allow| !(allow.domains.is_empty() && allow.egress.is_all() && allow.networks.is_empty());
-        !self.ingress.is_empty() || self.tenants.values().any(|tenant| has_keys(&tenant.allow))
-    }
-
-    /// Whether the policy has a limit for renewing tokens, which older servers cannot read.
-    pub fn has_renewal_keys(&self) -> bool {
-        self.token_renewal_limit_ms.is_some()
-            || self.users.values().any(|user| user.token_renewal_limit_ms.is_some())
-    }
-
     /// Whether a user exists under this policy.
     pub(crate) fn keeps(&self, user: UserName) -> bool {
         user == UserName::ADMIN || self.users.contains_key(&user)

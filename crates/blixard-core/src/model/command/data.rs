@@ -77,38 +77,7 @@ pub enum DataChoice {
     Node(NodeId),
 }
 
-impl DataCommand {
-    pub(crate) const fn needs_upkeep(&self) -> bool {
-        matches!(
-            self,
-            Self::Begin { request: OperationRequest::Copy(_), .. }
-                | Self::EndUpkeep { .. }
-                | Self::MissVerification { .. }
-                | Self::Report { report: DataReport::Phase { status: PhaseStatus::Waiting(_), .. }, .. }
-        )
-    }
-
-    /// Whether the command needs state machine version 11.
-    pub(crate) fn needs_identities(&self) -> bool {
-        match self {
-            Self::Begin {
-                request: OperationRequest::RestoreBackup(restore) | OperationRequest::Verify(restore),
-                ..
-            } => !restore.backup.identities.is_empty(),
-            Self::Begin {
-                request: OperationRequest::PinnedBackup { .. } | OperationRequest::MoveWithoutShares(_),
-                ..
-            }
-            | Self::Report {
-                report: DataReport::Inventory(_) | DataReport::Portable(_) | DataReport::Imported(_),
-                ..
-            }
-            | Self::Choose { .. }
-            | Self::ReleaseShares { .. } => true,
-            _ => false,
-        }
-    }
-}
+impl DataCommand {}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]

@@ -3,7 +3,6 @@
 use blixard_types::{Domain, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
-use crate::model::Feature;
 use crate::model::ingress::{Issued, OrderFailure};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,13 +23,4 @@ pub enum IngressCommand {
     Renew {
         domain: Domain,
     },
-}
-
-impl IngressCommand {
-    pub(in crate::model) const fn feature(&self) -> Feature {
-        match self {
-            Self::End { result: Err(OrderFailure { limited_until: Some(_), .. }), .. } => Feature::HttpRoutes,
-            _ => Feature::Ingress,
-        }
-    }
 }

@@ -11,7 +11,7 @@ use crate::model::version::StateMachineVersion;
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 4096), (2, 4096)]);
-    cluster.state.machine_version = StateMachineVersion::V6;
+    cluster.state.machine_version = StateMachineVersion::V9;
     cluster
 }
 
@@ -105,9 +105,9 @@ fn same_path_on_other_node_needs_both_names() {
 }
 
 #[test]
-fn name_is_not_stored_before_version_6() {
+fn name_is_not_stored_before_version_9() {
     let mut cluster = cluster();
-    cluster.state.machine_version = StateMachineVersion::V5;
+    cluster.state.machine_version = StateMachineVersion::V1;
     apply(&mut cluster, "path:/a", Some("infra"), &["web"]).unwrap();
     assert!(!serde_json::to_string(cluster.vm("web")).unwrap().contains("named"));
 }

@@ -135,13 +135,6 @@ impl GitopsPolicy {
         is_valid.then_some(Remote { is_ssh, authority: if is_ssh { authority } else { host }, user, path })
     }
 
-    /// Whether a server before state machine version 11 would reject it.
-    pub(crate) fn has_newer_keys(&self) -> bool {
-        self.credential_for_inputs
-            || has_hidden_name(&self.directory)
-            || self.remote().is_some_and(|remote| !remote.is_ssh && remote.user.is_some())
-    }
-
     /// Whether the credential may be used for the input with this URL.
     pub fn lends_credential_to(&self, url: &str) -> bool {
         let input = Self { url: url.to_owned(), ..self.clone() };

@@ -201,6 +201,14 @@ pub struct EvaluationOptions {
     pub is_preview: bool,
 }
 
+/// A result from the builder's cache.
+#[derive(Debug)]
+pub struct Recalled {
+    pub evaluated: Evaluated,
+    /// The warnings and traces of its evaluation.
+    pub messages: Vec<String>,
+}
+
 /// A reused result that a later evaluation has contradicted. The evaluator no longer reuses it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaleResult {
@@ -241,9 +249,16 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
     /// cannot be read.
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath>;
 
-    /// A hash of everything in the evaluator that can affect an evaluation's result: its Nix expression and its
-    /// settings.
-    fn fingerprint(&self) -> Sha256Hash;
+    /// The result of an earlier evaluation of exactly this source, if the builder's cache has all of it. Runs no Nix, so
+    /// the store may lack its paths.
+    fn recall(
+        &self,
+        _flake_id: String,
+        _source: LockedSource,
+        _selection: Selection,
+    ) -> BoxFuture<'_, Option<Recalled>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// A restriction on the builder node that made a flake evaluation fail, and that a local `nix build` may not have.

@@ -7,7 +7,7 @@ use blixard_types::spec::Claim;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner};
-use crate::model::{ClusterState, Feature, NoDevice, Vm};
+use crate::model::{ClusterState, NoDevice, Vm};
 use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
 
@@ -62,11 +62,9 @@ pub(super) fn are_free(
             None => state.vms.get(*id).is_some_and(returns) && fits(known),
         })
     };
-    if state.has(Feature::HostClaims) {
-        for claim in &requirements.claims {
-            if let Some(holder) = claims.0.get(claim).into_iter().flatten().find(holds) {
-                return Err(NoDevice::claimed(claim, holder));
-            }
+    for claim in &requirements.claims {
+        if let Some(holder) = claims.0.get(claim).into_iter().flatten().find(holds) {
+            return Err(NoDevice::claimed(claim, holder));
         }
     }
     let wanted = &requirements.requirement.host.devices;

@@ -11,7 +11,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use blixard_types::{Epoch, NodeId, VmId};
 
 use super::{Planner, score};
-use crate::model::{ClosurePresence, ClusterState, Feature, Phase, Run, Vm};
+use crate::model::{ClosurePresence, ClusterState, Phase, Run, Vm};
 use crate::scheduler::choose::{Rank, Standing, comes_close};
 use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
@@ -137,7 +137,7 @@ impl Planner {
     /// The need of a task or an unplaced VM. `None` for the VMs whose copy serves a failover.
     fn need_of_spare(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<Need> {
         let is_movable_task = || state.is_task(vm) && spare::pinned_to(state, id, vm).is_none();
-        if !state.has(Feature::SpareCopies) || (vm.run.host().is_some() && !is_movable_task()) {
+        if vm.run.host().is_some() && !is_movable_task() {
             return None;
         }
         // A VM has one standby host, so another is no gain unless this one is going down, or is also the builder.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use blixard_types::{NodeId, VmId};
 
 use super::locations::holders;
-use crate::model::{ClusterState, Deletion, Desired, Eligibility, Feature, Node, Presence, Role, Vm};
+use crate::model::{ClusterState, Deletion, Desired, Eligibility, Node, Presence, Role, Vm};
 
 /// Whether a node is up, and is not expected to go down.
 fn stays(node: &Node) -> bool {
@@ -17,7 +17,7 @@ fn stays(node: &Node) -> bool {
 /// Whether a node can be asked to keep a copy.
 pub(crate) fn can_keep(state: &ClusterState, node: NodeId) -> bool {
     let can = |node: &Node| stays(node) && node.roles.contains(&Role::Host) && node.session.is_some();
-    state.has(Feature::SpareCopies) && state.nodes.get(&node).is_some_and(can)
+    state.nodes.get(&node).is_some_and(can)
 }
 
 /// The nodes that stay up, and have the VM's closure or are about to start the VM.

@@ -11,16 +11,20 @@ use crate::model::command::{Command, NetworkCommand};
 use crate::model::version::StateMachineVersion;
 use crate::model::{HealthStatus, Role};
 
-/// A cluster that was upgraded to version 5, so its network is disabled. The hosts have this much memory.
+/// A cluster that was upgraded from version 1, so its network is disabled. The hosts have this much memory.
 fn upgraded(memory_mib: &[u64]) -> Cluster {
     let mut cluster = Cluster::default();
-    let machine_version = StateMachineVersion::V4;
+    let machine_version = StateMachineVersion::V1;
     cluster.ok(Command::InitCluster { cluster: ClusterId([1; 16]), machine_version });
     for (node, &memory_mib) in (1..).zip(memory_mib) {
         cluster.ok(register(node, if node == 1 { &[Role::Server, Role::Host] } else { &[Role::Host] }));
         cluster.ok(session(node, 1, facts(memory_mib)));
     }
-    cluster.ok(Command::AnnounceVersion { node: NodeId(1), newest: StateMachineVersion::V5 });
+    cluster.ok(Command::AnnounceVersion { node: NodeId(1), newest: StateMachineVersion::V13 });
+    // The hosts can now announce their versions.
+    for (node, &memory_mib) in (1..).zip(memory_mib) {
+        cluster.ok(session(node, 1, facts(memory_mib)));
+    }
     cluster.arm();
     cluster
 }
@@ -45,16 +49,6 @@ fn lan_vm_waits_for_host_with_lan_interface() {
     cluster.ok(session(2, 1, with_lan));
     cluster.arm();
     assert_eq!(shown(&cluster.state, 0), "default/web -> 2 at 1\n");
-}
-
-#[test]
-fn host_too_old_to_report_lan_interface_stays_eligible() {
-    let mut cluster = upgraded(&[1000]);
-    let mut old = facts(1000);
-    old.machine_version = StateMachineVersion::V5;
-    cluster.ok(session(1, 2, old));
-    cluster.deploy("web", "a", in_mode(NetworkMode::Lan, 100));
-    assert_eq!(shown(&cluster.state, 0), "default/web -> 1 at 1\n");
 }
 
 #[test]

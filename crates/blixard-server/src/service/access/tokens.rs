@@ -4,14 +4,14 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, RenewApiTokenRequest};
 use blixard_core::model::access::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
-use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal, Role};
+use blixard_core::model::{ClusterState, KeyPurpose, Principal, Role};
 use blixard_pki::{AccessToken, TokenSecret};
 use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use tonic::Status;
 
 use super::AccessApi;
+use crate::Caller;
 use crate::gate::token_id;
-use crate::{Caller, status};
 
 /// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 16;
@@ -33,7 +33,6 @@ impl AccessApi {
             return Err(Status::invalid_argument("the note is too long"));
         }
         server.linearize().await?;
-        server.state.read(|state| status::require(state, Feature::AccessControl))?;
         let addresses = self.addresses(&addresses)?;
         let secret = [server.entropy.id(), server.entropy.id()].concat().try_into().map(TokenSecret);
         let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;

@@ -90,7 +90,7 @@ fn is_drained(state: &ClusterState, node: NodeId) -> bool {
 
 fn sole_copy_view(copy: &SoleCopy) -> StayingVm {
     let reason = match &copy.last_error {
-        _ if !copy.is_copied => "no other host can keep a copy, or a server is not upgraded".to_owned(),
+        _ if !copy.is_copied => "no other host can keep a copy".to_owned(),
         Some(error) => format!("another host cannot fetch it: {error}"),
         None => "another host is fetching it".to_owned(),
     };

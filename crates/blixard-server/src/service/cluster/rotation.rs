@@ -49,18 +49,7 @@ fn check_nodes(state: &ClusterState) -> Result<(), Status> {
     if state.registry.authority.is_none() {
         return Err(status::rejection(&MembershipRejection::NoAuthority.into()));
     }
-    status::require(state, Feature::CaRotation)?;
-    let is_older = |node: &&Node| {
-        let version = node.session.as_ref().map(|session| session.facts.machine_version);
-        version.is_some_and(|version| !version.max(node.machine_version).has(Feature::CaRotation))
-    };
-    let older: Vec<_> = certified(state).filter(is_older).map(|node| node.name.as_str()).collect();
-    if older.is_empty() {
-        return Ok(());
-    }
-    let older = older.join(", ");
-    let text = format!("{} needs a newer blixardd on {older}", Feature::CaRotation.label());
-    Err(with_hint(Status::failed_precondition(text), &format!("upgrade blixardd on {older}")))
+    state.require_everywhere(Feature::Changes).map_err(|error| status::upgrade(&error))
 }
 
 fn certified(state: &ClusterState) -> impl Iterator<Item = &Node> {
@@ -111,11 +100,11 @@ mod tests {
         state.registry.authority = Some(Sha256Hash([7; 32]));
         for node in state.nodes.values_mut() {
             node.certificates.push_back(CertificateSerial(1));
-            node.session.as_mut().unwrap().facts.machine_version = StateMachineVersion::V3;
+            node.session.as_mut().unwrap().facts.machine_version = StateMachineVersion::V12;
         }
         check_nodes(&state).unwrap();
         let host = state.nodes.get_mut(&NodeId(HOST)).unwrap();
         host.session.as_mut().unwrap().facts.machine_version = StateMachineVersion::UNNUMBERED;
-        assert_eq!(hint_of(&check_nodes(&state).unwrap_err()).unwrap(), "upgrade blixardd on n3");
+        assert!(hint_of(&check_nodes(&state).unwrap_err()).unwrap().starts_with("Blixard is too old on n3:"));
     }
 }

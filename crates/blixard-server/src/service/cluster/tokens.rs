@@ -4,7 +4,7 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::{ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, TokenInfo};
 use blixard_convert::roles_to;
 use blixard_core::model::command::{Command, MembershipCommand};
-use blixard_core::model::{ClusterState, Feature, Principal, Token};
+use blixard_core::model::{ClusterState, Principal, Token};
 use blixard_core::time::UnixMillis;
 use blixard_pki::JoinToken;
 use blixard_types::Sha256Hash;
@@ -12,7 +12,6 @@ use tonic::Status;
 
 use super::ClusterApi;
 use crate::gate::token_id;
-use crate::status;
 
 impl ClusterApi {
     pub(super) async fn tokens(&self) -> Result<ListTokensResponse, Status> {
@@ -34,7 +33,6 @@ impl ClusterApi {
         self.server.linearize().await?;
         let now = self.server.clock.wall();
         let (token, shown) = self.server.state.read(|state| {
-            status::require(state, Feature::JoinTokenRevocation)?;
             let (hash, token) = find(state, &request.token)?;
             Ok::<_, Status>((hash, view(state, hash, token, now)))
         })?;

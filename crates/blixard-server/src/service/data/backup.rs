@@ -9,7 +9,6 @@ use blixard_api::v1::{
 use blixard_convert::{backup_status_view, vm_id};
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::generated_secrets;
-use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
@@ -22,6 +21,22 @@ use super::{DataApi, refused};
 use crate::leader::upkeep::UpkeepJob;
 use crate::service::parse_optional;
 use crate::status;
+
+fn details_of(backup: v1::VolumeBackup) -> v1::BackupDetails {
+    let v1::VolumeBackup { vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms, .. } =
+        backup.clone();
+    v1::BackupDetails {
+        backup: Some(backup),
+        vm,
+        cluster,
+        of_this_cluster,
+        data,
+        pinned,
+        last_copy,
+        verified_at_ms,
+        new_id: String::new(),
+    }
+}
 
 impl DataApi {
     /// `change` returns `None` if the backup is as requested.
@@ -45,16 +60,10 @@ impl DataApi {
         let mut reader = self.reader(&source, &vm).await?;
         let all = reader.list().await?;
         let found = reader.find(&all, &request.id)?;
-        let mut details = v1::BackupDetails::from(reader.view(&all, found));
+        let mut details = details_of(reader.view(&all, found));
         if !request.dry_run
             && let Some(change) = change(found)
         {
-            if matches!(change, BackupQuery::Pin(_)) {
-                self.server.state.read(|state| {
-                    status::require(state, Feature::PinBackup)?;
-                    state.check_host_has(reader.node, Feature::PinBackup).map_err(refused)
-                })?;
-            }
             details.new_id = reader.change(found, &change).await?.unwrap_or_default();
         }
         Ok(Response::new(details))
@@ -104,15 +113,6 @@ impl VolumeBackupService for DataApi {
         })))
     }
 
-    async fn checks(
-        &self,
-        request: Request<BackupStatusRequest>,
-    ) -> Result<Response<v1::BackupChecks>, Status> {
-        let statuses = self.status(request).await?.into_inner().vms;
-        let vms = statuses.into_iter().filter_map(|status| Some((status.vm, status.checks?))).collect();
-        Ok(Response::new(v1::BackupChecks { vms }))
-    }
-
     async fn create(
         &self,
         request: Request<CreateVolumeBackupRequest>,
@@ -133,14 +133,6 @@ impl VolumeBackupService for DataApi {
         self.server.begin(&caller, &request.request_id, &vm, backup).await.map(Response::new)
     }
 
-    async fn create_pinned(
-        &self,
-        mut request: Request<CreateVolumeBackupRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
-        request.get_mut().pin = true;
-        self.create(request).await
-    }
-
     async fn list(
         &self,
         request: Request<BackupSource>,
@@ -156,12 +148,6 @@ impl VolumeBackupService for DataApi {
             repository: reader.name.to_string(),
             node: reader.node_name,
         }))
-    }
-
-    async fn history(&self, request: Request<BackupSource>) -> Result<Response<v1::BackupHistory>, Status> {
-        let ListVolumeBackupsResponse { backups, repository, node } = self.list(request).await?.into_inner();
-        let backups = backups.into_iter().map(v1::BackupDetails::from).collect();
-        Ok(Response::new(v1::BackupHistory { backups, repository, node }))
     }
 
     async fn pin(
@@ -200,10 +186,7 @@ impl VolumeBackupService for DataApi {
         caller.require_on(&vm, TenantRole::Operator)?;
         let reader = self.reader(&source, &vm).await?;
         let job = self.server.state.read(|state| {
-            status::require(state, Feature::Upkeep)?;
-            let repository = state
-                .check_host_has_identities(reader.node)
-                .and_then(|()| state.usable_repository(vm.tenant(), &reader.name));
+            let repository = state.usable_repository(vm.tenant(), &reader.name);
             Ok::<_, Status>(UpkeepJob::check(
                 state,
                 vm.tenant(),

@@ -2,7 +2,6 @@
 
 use blixard_api::v1::{CopyVolumesRequest, Restore};
 use blixard_convert::vm_id;
-use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{CopyRequest, OperationRequest};
 use tonic::{Request, Status};
@@ -10,7 +9,6 @@ use tonic::{Request, Status};
 use super::DataApi;
 use super::repository::hosts_for;
 use crate::service::parse_optional;
-use crate::status;
 
 impl DataApi {
     pub(in crate::service) async fn copy(
@@ -28,7 +26,6 @@ impl DataApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.server.linearize().await?;
         let nodes = self.server.state.read(|state| {
-            status::require(state, Feature::Upkeep)?;
             let mut nodes = hosts_for(state, &vm, &request.node)?;
             nodes.sort_by_key(|node| state.volumes_of(&from).all(|(_, volume)| volume.node != *node));
             Ok::<_, Status>(nodes)

@@ -9,7 +9,6 @@ use blixard_api::v1::{
     BackupSource, FileEntry, FilesPart, HostFilesRequest, OpenRepository, ReadFilesRequest,
 };
 use blixard_convert::{encode_json, vm_id};
-use blixard_core::model::Feature;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::data::Images;
 use blixard_core::ports::files::{FilesQuery, FilesSource};
@@ -112,11 +111,10 @@ impl VolumeFileService for DataApi {
             Some(name) => self.find_snapshot(&vm, &name).await?,
             None => self.find_backup(&vm, &source, &request.backup).await?,
         };
-        let (located, host) = self.server.state.read(|state| {
-            status::require(state, Feature::Upkeep)
-                .and_then(|()| state.check_host_has_identities(node).map_err(refused))?;
-            Ok::<_, Status>((state.locate_file(&vm, &volumes, &request.path), state.name_of(node)))
-        })?;
+        let (located, host) = self
+            .server
+            .state
+            .read(|state| (state.locate_file(&vm, &volumes, &request.path), state.name_of(node)));
         let (volume, path) = match located {
             Ok(found) => found,
             Err(mounts) => return above(&request, &mounts, end).map(Response::new),

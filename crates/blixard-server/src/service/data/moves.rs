@@ -5,11 +5,11 @@ use blixard_api::v1::{
     self, MoveVmRequest, MoveVmResponse, MoveVolumesRequest, MoveVolumesResponse, RemainingVm,
 };
 use blixard_convert::{operation_view, vm_id};
+use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, FenceCommand, MoveRequest, OperationRequest};
 use blixard_core::model::data::Operation;
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_core::model::{ClusterState, Feature};
 use blixard_core::scheduler::Planner;
 use blixard_core::scheduler::drain::{self, DrainBlocker, DrainPlan, volumes};
 use blixard_core::scheduler::moves::{self, NoTarget};
@@ -128,10 +128,7 @@ impl Server {
             caller.only_reads();
         }
         self.linearize().await?;
-        let node = self.state.read(|state| {
-            state.has(Feature::Moves).then_some(()).ok_or_else(|| refused(DataRejection::Unsupported))?;
-            find_node(state, &request.node)
-        })?;
+        let node = self.state.read(|state| find_node(state, &request.node))?;
         caller.acts_on(self.state.read(|state| state.name_of(node)));
         if !request.dry_run {
             let (max_parallel, within_ms) = (request.max_parallel, request.deadline_in_ms);

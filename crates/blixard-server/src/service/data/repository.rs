@@ -10,7 +10,7 @@ use blixard_core::model::command::Download;
 use blixard_core::model::data::{BackupStatus, NameSpan, StoredBackup};
 use blixard_core::model::pending::rough_age;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{ClusterState, Feature, Role};
+use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::time::UnixMillis;
 use blixard_types::{ClusterId, NodeId, NodeName, RepositoryName, VmId};
@@ -27,7 +27,6 @@ pub(super) struct Reader {
     vm: VmId,
     series: Vec<NameSpan>,
     cluster: ClusterId,
-    has_identities: bool,
     status: BackupStatus,
     opened: UnixMillis,
     pub(super) name: RepositoryName,
@@ -41,7 +40,6 @@ pub(super) struct Reader {
 
 /// The repository that a request means.
 pub(super) fn repository_of(state: &ClusterState, vm: &VmId, named: &str) -> Result<RepositoryName, Status> {
-    status::require(state, Feature::Operations)?;
     let settings = state.data.protected.get(vm).and_then(|protected| protected.settings.backup.as_ref());
     if let Some(name) = parse_optional(named)?.or_else(|| settings.map(|backup| backup.to.clone())) {
         return Ok(name);
@@ -202,8 +200,7 @@ impl Reader {
         let (backup, volumes) = describe(&mut self.client, &self.repository, (&self.vm, &self.name), found)
             .await
             .map_err(|error| self.failed(&error))?;
-        let backup =
-            if self.has_identities { backup } else { StoredBackup { identities: [].into(), ..backup } };
+
         Ok(self
             .nodes
             .iter()
@@ -235,9 +232,7 @@ impl DataApi {
         let repository = encode_repository(server.open_repository(vm.tenant(), repository).await?)?;
         let (client, node_name) =
             (self.hosts.data_of(node).await?, server.state.read(|state| state.name_of(node)));
-        let (mut series, identity, has_identities) = server
-            .state
-            .read(|state| (state.backup_series(&vm), state.identity, state.has(Feature::DataIdentity)));
+        let (mut series, identity) = server.state.read(|state| (state.backup_series(&vm), state.identity));
         // Until a VM's old name is used again, it still finds the backups that were made under it.
         if let Some(span) =
             series.last_mut().filter(|_| server.state.read(|state| !state.vms.contains_key(&vm)))
@@ -253,7 +248,6 @@ impl DataApi {
             vm,
             series,
             cluster,
-            has_identities,
             status,
             opened: server.clock.wall(),
             name,

@@ -126,7 +126,6 @@ pub(super) fn unlisted_view(Unlisted { vm, fate }: Unlisted) -> UnlistedVm {
     let view = UnlistedVm { vm: vm.to_string(), ..UnlistedVm::default() };
     let (kept, detail) = match fate {
         Fate::Surplus { is_deferred } => return UnlistedVm { removed: true, deferred: is_deferred, ..view },
-        Fate::Pruned => return UnlistedVm { removed: true, ..view },
         Fate::Left(Absence::Gone) => return view,
         Fate::Left(Absence::Configuration) => (
             true,

@@ -1,6 +1,5 @@
 //! Forwards deployment calls from a server that is not a builder to one that is.
 
-use blixard_api::compat::with_restart;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::deploy_service_client::DeployServiceClient;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest};
@@ -28,21 +27,12 @@ impl DeployApi {
         caller.delegate();
         let failed = move |status: Status| builder_lost(&name, status);
         let mut client = DeployServiceClient::new(channel).max_decoding_message_size(EVENT_MAX);
-        // A builder of release 0.3.0 ignores the field, so the metadata accompanies it.
-        let restarts = request.restart;
         let events = match effect {
-            Effect::Real | Effect::DryRun => {
-                client.deploy(with_restart(on_behalf_of(by, request), restarts)).await
-            }
-            Effect::Plan => client.plan(with_restart(on_behalf_of(by, request), restarts)).await,
+            Effect::Real | Effect::DryRun => client.deploy(on_behalf_of(by, request)).await,
+            Effect::Plan => client.plan(on_behalf_of(by, request)).await,
             Effect::Rehearse => client.rehearse(on_behalf_of(by, request)).await,
             Effect::ApplyPlan(plan_id) => {
-                client
-                    .apply_plan(with_restart(
-                        on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id }),
-                        restarts,
-                    ))
-                    .await
+                client.apply_plan(on_behalf_of(by, ApplyPlanRequest { deploy: Some(request), plan_id })).await
             }
         };
         let events = events.map_err(&failed)?;

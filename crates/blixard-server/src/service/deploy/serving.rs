@@ -7,12 +7,11 @@ use blixard_api::v1::AwaitRoutesRequest;
 use blixard_convert::encode_map_change;
 use blixard_core::fencing::assignment::Expectations;
 use blixard_core::model::command::DeployedVm;
-use blixard_core::model::{ClusterState, Diagnosis, Feature, Node, Presence, Role};
+use blixard_core::model::{ClusterState, Diagnosis, Node, Presence, Role};
 use blixard_core::network::map::{MapChange, MapVm};
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Code;
 
 use super::events::{Events, emit_messages};
 use crate::{ConsoleAccess, Server};
@@ -85,9 +84,7 @@ fn unchecked_port(state: &ClusterState, id: &VmId) -> Option<u16> {
 }
 
 fn checks_ports(node: &Node) -> bool {
-    node.roles.contains(&Role::Host)
-        && node.presence == Presence::Present
-        && node.session.as_ref().is_some_and(|session| session.facts.machine_version.has(Feature::Diagnoses))
+    node.roles.contains(&Role::Host) && node.presence == Presence::Present && node.session.is_some()
 }
 
 /// Returns the hosts that have not confirmed their routes in time.
@@ -113,7 +110,6 @@ async fn await_routes(server: &Server, hosts: &dyn ConsoleAccess, vms: &[Deploye
             match result {
                 Ok(Ok(response)) if response.get_ref().ready => {}
                 Ok(Ok(_)) if Instant::now() < deadline => pending.push(node),
-                Ok(Err(status)) if status.code() == Code::Unimplemented => {}
                 _ => late.push(node),
             }
         }

@@ -3,7 +3,7 @@
 use blixard_api::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
 use blixard_convert::vm_id;
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::{ClusterState, Feature, Instance};
+use blixard_core::model::{ClusterState, Instance};
 use blixard_core::ports::changes::Changes;
 use blixard_types::VmId;
 use futures_util::{TryStreamExt as _, stream};
@@ -14,7 +14,7 @@ use crate::{Caller, status};
 
 type Entries = ResponseStream<GuestJournalEntry>;
 
-/// The host gets the caller's own method, because older hosts have only the first.
+/// The host gets the caller's own method.
 #[derive(Clone)]
 pub(super) enum JournalCall {
     Unit(GuestJournalRequest),
@@ -65,11 +65,7 @@ impl GuestApi {
         instance: &Instance,
         call: JournalCall,
     ) -> Result<Entries, Status> {
-        let feature = match call {
-            JournalCall::Unit(_) => "the guest agent",
-            JournalCall::Query(_) => Feature::JournalQueries.label(),
-        };
-        let failed = self.explain_failure(id.clone(), instance.host, feature);
+        let failed = self.explain_failure(id.clone(), instance.host);
         let mut client = self.hosts.guests_of(instance.host).await.map_err(&failed)?;
         let vm = instance.name.to_string();
         let response = match call {

@@ -14,7 +14,7 @@ use blixard_core::problems::ClusterView;
 use blixard_types::{NodeId, TenantName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::service::cluster::find;
 use crate::service::parse_optional;
@@ -34,8 +34,6 @@ enum MeasureError {
     Timeout,
     #[error("the host was skipped, because the other hosts took more than {} s", ASKING_TIMEOUT.as_secs())]
     Skipped,
-    #[error("the host runs an older version of Blixard; upgrade it")]
-    Unsupported,
     #[error("{0}")]
     Failed(String),
 }
@@ -60,7 +58,6 @@ impl Host {
         }
         match timeout(HOST_TIMEOUT, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(MeasureError::Unsupported),
             Ok(Err(status)) => Err(MeasureError::Failed(status::first_line(&status))),
             Err(_) => Err(MeasureError::Timeout),
         }
@@ -169,14 +166,8 @@ pub(super) async fn history(
         hosts.monitoring_of(host.id).await?.history(UsageHistoryRequest { vm: vm.to_string() }).await
     };
     host.ask(call).await.map_err(|error| {
-        // `Unimplemented` would tell the client that this server is the older node.
-        let code = if matches!(error, MeasureError::Unsupported) {
-            Code::FailedPrecondition
-        } else {
-            Code::Unavailable
-        };
         let status =
-            Status::new(code, format!("cannot read the resource use of {vm} from {}: {error}", host.name));
+            Status::unavailable(format!("cannot read the resource use of {vm} from {}: {error}", host.name));
         with_hint(
             status,
             &format!("run `blixard node show {}` to see the host's state and version", host.name),

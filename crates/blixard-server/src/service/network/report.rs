@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use blixard_core::model::command::{Command, NetworkCommand};
-use blixard_core::model::{Feature, NodeReport, REPORT_ENTRIES_MAX};
+use blixard_core::model::{NodeReport, REPORT_ENTRIES_MAX};
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_types::NodeId;
 use tonic::Status;
 
-use crate::{Server, status};
+use crate::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -21,10 +21,9 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
             "report: a list has more than {REPORT_ENTRIES_MAX} entries"
         )));
     }
-    let is_known = server.state.read(|state| {
-        status::require(state, Feature::NetworkReport)
-            .map(|()| *state.network.reports.get(&node).unwrap_or(&NodeReport::default()) == report)
-    })?;
+    let is_known = server
+        .state
+        .read(|state| *state.network.reports.get(&node).unwrap_or(&NodeReport::default()) == report);
     if is_known {
         return Ok(());
     }
@@ -35,19 +34,14 @@ pub(super) async fn record(server: &Server, node: NodeId, report: NodeReport) ->
 
 /// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
 pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<IpAddr>, HostNetworkError>) {
-    let is_recorded =
-        |address: &IpAddr| address.is_ipv4() || server.state.read(|state| state.has(Feature::Lans));
     loop {
         let range =
             server.state.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
         if let Some(range) = range
             && let Ok(addresses) = read()
-            && let Err(status) = record(
-                &server,
-                server.node,
-                NodeReport::new(range, addresses.into_iter().filter(is_recorded), &BTreeSet::new()),
-            )
-            .await
+            && let Err(status) =
+                record(&server, server.node, NodeReport::new(range, addresses.into_iter(), &BTreeSet::new()))
+                    .await
         {
             tracing::debug!(reason = status.message(), "cannot report this server's addresses; retrying");
         }

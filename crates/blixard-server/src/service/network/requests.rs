@@ -9,7 +9,7 @@ use blixard_core::model::first_name;
 use blixard_core::model::rejection::IngressRejection;
 use blixard_types::{Domain, NodeId, TenantName};
 use futures_util::future::join_all;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{NetworkApi, ingress};
 use crate::{Caller, status};
@@ -82,9 +82,6 @@ impl NetworkApi {
         let call = async { self.hosts.network_of(node).await?.read_requests(request).await };
         match tokio::time::timeout(HOST_TIMEOUT, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                Err("it is too old for an access log: upgrade it".to_owned())
-            }
             Ok(Err(status)) => Err(status.message().to_owned()),
             Err(_) => Err("it does not respond".to_owned()),
         }

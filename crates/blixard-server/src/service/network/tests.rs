@@ -10,6 +10,8 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tonic::transport::Channel;
 
 use super::feed::{CHANGES_QUEUED, MapFeed};
+use tonic::Code;
+
 use super::*;
 use crate::leader::leases::tests::bench::{Bench, HOST, OPEN, settle};
 use crate::service::ResponseStream;
@@ -165,12 +167,12 @@ async fn enable_lists_unchecked_hosts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn check_reports_outdated_hosts() {
+async fn check_reports_hosts_that_do_not_respond() {
     let bench = Bench::elected(None);
     let response = api(&bench).check(Request::new(CheckNetworkRequest {})).await.unwrap().into_inner();
     let problems: Vec<_> =
         response.hosts.into_iter().flat_map(|host| host.result.unwrap().problems).collect();
-    assert!(problems.len() == 2 && problems[1].ends_with("Upgrade blixardd on n3."), "{problems:?}");
+    assert!(problems.len() == 2 && problems[1].ends_with("Run `blixard doctor` on n3."), "{problems:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,13 +7,13 @@ use blixard_api::v1::{ApplySecretsRequest, SecretRequest, SecretRollout, SetSecr
 use blixard_convert::secret_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
-use blixard_core::model::{ClusterState, Feature, KeyPurpose};
+use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_types::{SecretId, VmId};
 use tonic::{Request, Status};
 
 use super::SecretApi;
 use crate::Caller;
-use crate::status::{self, internal};
+use crate::status::internal;
 
 impl SecretApi {
     pub(super) async fn stage_value(&self, request: Request<SetSecretRequest>) -> Result<(), Status> {
@@ -72,7 +72,6 @@ impl SecretApi {
         command: ValueCommand,
     ) -> Result<Outcome, Status> {
         let server = &self.server;
-        server.state.read(|state| status::require(state, Feature::SecretRollouts))?;
         if let ValueCommand::Rollback { id } = &command {
             server.check_stored_certificate(id, |all| &all.previous).await?;
         } else if let ValueCommand::Apply { ids } = &command {

@@ -7,7 +7,7 @@ use blixard_api::v1::{CollectStoreRequest, CollectStoreResponse, StoreGarbage};
 use blixard_core::model::Node;
 use blixard_types::NodeId;
 use futures_util::future::join_all;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use super::{ClusterStores, Scope};
 use crate::service::cluster::find;
@@ -57,14 +57,7 @@ impl ClusterStores {
         request.set_timeout(GC_TIMEOUT);
         let response = match scope {
             Scope::WholeStore => client.collect_store(request).await,
-            Scope::OnlyBlixard => {
-                client.collect_own_store(request).await.map_err(|status| match status.code() {
-                    Code::Unimplemented => {
-                        Status::unimplemented("its daemon does not support --only-blixard; upgrade it")
-                    }
-                    _ => status,
-                })
-            }
+            Scope::OnlyBlixard => client.collect_own_store(request).await,
         };
         response.map(tonic::Response::into_inner)
     }

@@ -4,7 +4,6 @@
 //! the merge, which ends with the last line of the earlier hosts, and once for all lines after that.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::ready;
 use std::time::Duration;
 
 use blixard_api::v1::{LogLine, LogLineKind, LogsRequest};
@@ -274,9 +273,7 @@ impl VmApi {
     ) -> Result<ResponseStream<LogLine>, Status> {
         let Resume::At(at_ms) = resume else { return self.console_on(host, vm, request).await };
         let since_ms = request.since_ms.max(Some(at_ms).filter(|&at_ms| at_ms > 0));
-        let lines = self.console_on(host, vm, LogsRequest { tail: None, since_ms, ..request }).await?;
-        // Filter the lines here too, because a host with an older Blixard version ignores `since_ms`.
-        Ok(Box::pin(lines.try_skip_while(move |line| ready(Ok(line.at_ms < at_ms)))))
+        self.console_on(host, vm, LogsRequest { tail: None, since_ms, ..request }).await
     }
 }
 

@@ -59,11 +59,11 @@ struct Console(Vec<u64>);
 impl ConsoleService for Console {
     type LinesStream = ResponseStream<LogLine>;
 
-    /// Returns the console lines. Ignores `since_ms`, as hosts with an older Blixard version do.
     async fn lines(&self, request: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
         let request = request.into_inner();
         let first = request.tail.map_or(0, |tail| self.0.len().saturating_sub(tail as usize));
         let mut times = self.0[first..].to_vec();
+        times.retain(|&at_ms| Some(at_ms) >= request.since_ms);
         times.extend(request.follow.then_some(LIVE_MS));
         let lines = stream::iter(times).map(|at_ms| Ok(LogLine { at_ms, ..LogLine::default() }));
         Ok(Response::new(Box::pin(lines)))

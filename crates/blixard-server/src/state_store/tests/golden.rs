@@ -6,13 +6,15 @@
 //! docs/design/consensus.md).
 
 mod encodings;
+mod tasks;
 mod version_10;
 mod version_11;
-mod version_8;
 mod version_9;
 
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, SecretCommand};
+use blixard_model::{Definition, codec};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use blixard_core::model::command::{
@@ -188,6 +190,17 @@ fn instances() -> Vec<Command> {
     ]
 }
 
+/// What a flake's keys are stored as. The digests show that this is what the released parsers gave.
+fn encoded(json: &serde_json::Value) -> (Spec, blixard_types::spec::Rollout, DataSettings) {
+    let definition = Definition::parse(json).unwrap();
+    let mut spec = codec::encode_spec(&definition);
+    // Release 0.3.0 has stored reserved labels as they were written.
+    spec.labels.extend(
+        serde_json::from_value::<Option<BTreeMap<_, _>>>(json["labels"].clone()).unwrap().unwrap_or_default(),
+    );
+    (spec, codec::encode_rollout(&definition), codec::encode_data_settings(&definition))
+}
+
 fn unhealthy(generation: u64) -> VmReport {
     let health = HealthStatus::Unhealthy { reason: "no answer".to_owned() };
     VmReport::Running { generation: GenerationNumber(generation), health }
@@ -348,8 +361,8 @@ fn version_1_log_matches_golden_digests() {
 
 /// The log of version 1, upgraded early and with the new commands. The last digest covers the whole log.
 #[test]
-fn version_2_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V2 };
+fn version_9_forced_stop_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
     let token = Sha256Hash::of(b"token");
     let upgrade =
         vec![announce(1), announce(2), Command::Membership(MembershipCommand::RevokeToken { token })];
@@ -358,17 +371,17 @@ fn version_2_log_matches_golden_digests() {
     let digests = made_of(log);
     let last: Vec<_> = digests.lines().rev().take(3).collect();
     insta::assert_snapshot!(last.join("\n"), @"
-    79 jPTd26kiyV1G Changed
-    78 yK+T/KuHJ2i3 Changed
-    77 tak2TK0WL1c5 Changed
+    79 /kPEJ/7V7mEZ Changed
+    78 gX4reuTvQNvy Changed
+    77 9mqvp0ifF79m Changed
     ");
 }
 
 #[test]
-fn version_3_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V3 };
+fn version_9_outages_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
     let facts =
-        Box::new(NodeFacts { machine_version: StateMachineVersion::V3, restart_lease_ms: 9000, ..facts() });
+        Box::new(NodeFacts { machine_version: StateMachineVersion::V9, restart_lease_ms: 9000, ..facts() });
     let (node, daemon) = (NodeId(1), daemon(1));
     let upgrade = vec![
         announce(1),
@@ -387,20 +400,20 @@ fn version_3_log_matches_golden_digests() {
     ];
     let log = [members(), upgrade, instances(), outages.map(Command::Fence).to_vec(), troubles()].concat();
     let digests = made_of(log);
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-9Uorw23CZNyq4EXgOqvd1X5cYDZaiK9KilcXaWlzjLM=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-pkq7nTR+NKCc1FOX+2+94Cg0jxr3/HPvf5Vxhj7dkow=");
 }
 
 #[test]
-fn version_4_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V4 };
+fn version_9_rollbacks_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
     let log = [members(), vec![announce(1), announce(2)], instances(), troubles()].concat();
     let digests = made_of(log);
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-o20A3pnU83z74MC89x1H/vG51e/X7/+mDMRKI4ifR9s=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-hc1RXkxniFDj+iE5qOBD5s1qk0P76rtLMhH5FkwVZAA=");
 }
 
 #[test]
-fn version_5_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V5 };
+fn version_9_network_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
     let enable = |range: &str| Command::Network(NetworkCommand::Enable { range: range.parse().unwrap() });
     let networked = |vm: &str, publish| {
         deploy(vm, vm, |spec| {
@@ -409,7 +422,7 @@ fn version_5_log_matches_golden_digests() {
         })
     };
     let (node, key) = (NodeId(1), format!("{}=", "A".repeat(43)));
-    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V5, ..facts() });
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V9, ..facts() });
     let network = vec![
         announce(1),
         announce(2),
@@ -426,30 +439,30 @@ fn version_5_log_matches_golden_digests() {
         enable("10.213.0.0/16"),
     ];
     let digests = made_of([members(), network, instances(), troubles()].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-CX/+PPDQ9sdDRGxRku5xlG7tBnG7XCBS5XBHABFAOwQ=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-SVRV2jNK78v/ABQW8Tv3mB5/LfSCBQx5qKGWmEcEzUE=");
 }
 
 #[test]
-fn version_6_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V6 };
+fn version_9_secrets_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
     let adopt = |byte| Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([byte; 32]) });
     let id = || "key".parse().unwrap();
     let set = |text: &str| Command::Secret(SecretCommand::Set { id: id(), ciphertext: text.to_owned() });
     let delete = || Command::Secret(SecretCommand::Delete { id: id() });
     let user =
         || deploy("vault", "vault", |spec| (spec.secrets, spec.host_key) = (vec!["key".to_owned()], true));
-    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V6, ..facts() });
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V9, ..facts() });
     let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
     let key = vec![adopt(1), announce(1), announce(2), session, set("AAAA"), adopt(2), adopt(3)];
     let unused = vec![user(), delete(), set("AAAA"), delete(), set("AAAA")];
     let used = vec![user(), place("vault", 1, 1), set("AAAA"), set("BBBB"), delete()];
     let digests = made_of([members(), key, unused, used, instances(), troubles()].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-LyvmA/P9FnTlFVMgQWg4wKVja+84LWFr+YsufRcsKUI=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-xDNs5YS9/Nkdndq9dj8A/nxzt41ZQxHaUhz2voHnm40=");
 }
 
 #[test]
-fn version_7_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V7 };
+fn version_9_access_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
     let apply =
         |json| Command::Access(AccessCommand::ApplyPolicy { policy: Policy::parse(json).unwrap().into() });
     let policy = r#"{
@@ -482,5 +495,5 @@ fn version_7_log_matches_golden_digests() {
     let root = Principal::User { node: NodeId(1), uid: 0 };
     let rest = by(root, [instances(), vec![apply("{}")], troubles()].concat());
     let digests = made_by([by(root, setup), by(Principal::Named { user }, as_ci), rest].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-NXtgGzXiTHWYJdwIUKL8K9wA8pLFPkZqo6uN35kmHjM=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-f2vhA7p/9aS2u1MNkYuyNpWWSvxS84pHwNZb5u/QzyE=");
 }

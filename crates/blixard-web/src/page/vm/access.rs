@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use axum::extract::Query;
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::IntoResponse;
-use blixard_api::v1::{GuestJournalRequest, JournalQuery, LogsRequest, WaitTaskRequest};
+use blixard_api::v1::{GuestJournalEntry, JournalQuery, LogsRequest, WaitTaskRequest};
 use blixard_view::utc;
 use futures_util::TryStreamExt as _;
 use maud::{Markup, html};
@@ -121,17 +121,14 @@ pub(crate) async fn read_journal(
     lines: u32,
 ) -> Result<Vec<(u64, String)>, Status> {
     let (mut guests, vm, tail) = (visit.api().guests(), vm.to_owned(), Some(lines));
-    // Older nodes have only the method for one unit.
-    if !unit.is_empty() && !unit.contains(['*', '?']) {
-        let request =
-            GuestJournalRequest { vm, tail, unit: unit.to_owned(), ..GuestJournalRequest::default() };
-        let entries = guests.journal(request).await?.into_inner();
-        return entries.map_ok(|entry| (entry.at_ms, entry.text)).try_collect().await;
-    }
+    let is_one_unit = !unit.is_empty() && !unit.contains(['*', '?']);
     let units = (!unit.is_empty()).then(|| unit.to_owned()).into_iter().collect();
     let entries = guests.query_journal(JournalQuery { vm, tail, units, ..JournalQuery::default() }).await?;
     let entries = entries.into_inner();
-    entries.map_ok(|entry| (entry.at_ms, format!("{}: {}", entry.identifier, entry.text))).try_collect().await
+    let text_of = |entry: GuestJournalEntry| {
+        if is_one_unit { entry.text } else { format!("{}: {}", entry.identifier, entry.text) }
+    };
+    entries.map_ok(|entry| (entry.at_ms, text_of(entry))).try_collect().await
 }
 
 fn line(at_ms: u64, text: &str) -> Markup {

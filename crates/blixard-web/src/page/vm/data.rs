@@ -1,6 +1,5 @@
 //! A VM's volumes, snapshots and backups.
 
-use blixard_api::compat::complete_backups;
 use blixard_api::v1::{
     ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
 };
@@ -76,10 +75,7 @@ fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 5] {
 }
 
 async fn list_backups(api: &Api, vm: &str) -> Result<Vec<VolumeBackup>, tonic::Status> {
-    let mut client = api.volume_backups();
-    let mut backups = client.list(backups_of(&vm)).await?.into_inner().backups;
-    complete_backups(&mut backups, vm, client.history(backups_of(&vm))).await?;
-    Ok(backups)
+    Ok(api.volume_backups().list(backups_of(&vm)).await?.into_inner().backups)
 }
 
 /// Each request opens the repository, so the browser does not repeat it.

@@ -1,5 +1,6 @@
 //! Opens the data directories in `testdata`, which released versions wrote, and the same data marked as newer.
 
+mod fifth_release_tests;
 mod fourth_release_tests;
 mod second_release;
 mod third_release;

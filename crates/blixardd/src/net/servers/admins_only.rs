@@ -12,7 +12,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
-use tonic::{Code, Extensions, Status};
+use tonic::{Extensions, Status};
 
 use super::{Forwarded, Servers};
 
@@ -62,8 +62,6 @@ async fn require_admin(servers: &Servers, caller: Extensions) -> Result<(), Stat
             let text = format!("{} is not allowed to do this: it needs an admin", response.get_ref().name);
             Err(with_hint(Status::permission_denied(text), "run the command with sudo"))
         }
-        // A cluster with an older server has no policy.
-        Err(status) if status.code() == Code::Unimplemented => Ok(()),
         Err(status) => Err(status),
     }
 }

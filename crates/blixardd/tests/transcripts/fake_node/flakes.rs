@@ -90,8 +90,4 @@ impl FlakeEvaluator for Evaluator {
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
         self.0.input_paths(source)
     }
-
-    fn fingerprint(&self) -> Sha256Hash {
-        self.0.fingerprint()
-    }
 }

@@ -51,7 +51,7 @@ redeploy() {
 }
 
 use_after_upgrade() {
-    soon has machine_version=12 journalctl --unit blixardd
+    soon has machine_version=13 journalctl --unit blixardd
     redeploy
     switch_to three
     is "$(<original-runs)" invocations

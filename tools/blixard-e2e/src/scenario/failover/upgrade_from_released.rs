@@ -1,4 +1,5 @@
-//! A cluster of each release is upgraded node by node under running guests.
+//! A cluster of each release is upgraded under running guests: the last one node by node, and older ones with all servers
+//! together.
 
 mod data;
 mod features;
@@ -8,32 +9,35 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
+use super::runners::{self, LOCAL_VOLUME, Runner};
 use super::{GUESTS, LIMIT, Trio, await_healthy, await_ready, await_renewed, lease_of, status};
 use crate::fixture::{self, Fixture};
 use crate::forge::Forge;
 use crate::host::{Binaries, Host};
 use crate::release::{self, Release, version_11};
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
-use crate::scenario::guest::Guest;
+use crate::scenario::guest::{Guest, field};
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 use features::Features;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "upgrade_from_released",
-    shows: "four nodes of each release are upgraded one by one: no guest restarts, no data is lost, and the old CLI works",
+    shows: "four nodes of each release are upgraded: no guest restarts, no data is lost, and the last release's nodes and CLI work with the new ones",
     tier: Tier::Long,
     area: Area::Install,
     needs: Needs::Release,
     run,
 };
 
+const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(15);
 const OLD_CLI: &str = "/usr/local/bin/blixard-released";
 /// The guest with volumes.
 const VOLUME_GUEST: &str = "ledger";
-/// A VM with a local volume on the host that is upgraded first. It gets new generations during the upgrade.
+/// A VM with a local volume on the host that is upgraded first.
 const DATABASE: &str = "database";
+/// A VM with a local volume on the node that is only a host, which is upgraded last.
+const STRAGGLER: &str = "straggler";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     for commit in release::selected()? {
@@ -56,6 +60,12 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
         first.run_ok(&[OLD_CLI, "deploy", &fixture::prepare(first, fixture)?])?;
     }
     runners::deploy_on(first, &hosts, first, &[Runner::sleeper(DATABASE).with_spec(LOCAL_VOLUME)])?;
+    deploy_database(first, 0)?;
+    first.run_ok(&["blixard", "node", "uncordon", old_host.name()])?;
+    runners::deploy_on(first, &hosts, &old_host, &[Runner::sleeper(STRAGGLER).with_spec(LOCAL_VOLUME)])?;
+    first.run_ok(&["blixard", "node", "cordon", old_host.name()])?;
+    let straggler = Guest { host: &old_host, name: STRAGGLER };
+    let straggler_pid = straggler.main_pid()?;
     let mut guests = [&GUESTS[..], &[VOLUME_GUEST]].concat();
     for &name in &guests {
         Guest { host: first, name }.await_boot_after(0)?;
@@ -80,23 +90,7 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     let leases = || hosts.iter().map(lease_of).collect::<anyhow::Result<Vec<_>>>();
     let leases_before = leases()?;
 
-    let mut generation = 0;
-    for (upgraded, host) in (1..).zip(&hosts) {
-        let configuration = host.run_ok(&["cat", "/etc/blixard/blixardd.toml"])?;
-        host.place_blixard(&binaries, &configuration)?;
-        host.run_ok(&["systemctl", "restart", "blixardd"])?;
-        await_voters(host, 3)?;
-        await_renewed(&hosts)?;
-        // While versions are mixed, every node accepts deployments from the old CLI and from its current one.
-        for caller in &hosts {
-            for cli in [OLD_CLI, "blixard"] {
-                generation += 1;
-                deploy_new_generation(caller, cli, generation)?;
-            }
-        }
-        if is_first && upgraded < hosts.len() {
-            new_rules_are_off(host, first, upgraded)?;
-        }
+    let check = |host: &Host| {
         features.iter().try_for_each(|features| features.check(host))?;
         forge.map(|_| data::check(first)).transpose()?;
         if has_version_11 {
@@ -104,8 +98,24 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
         }
         await_equal_states(&hosts)?;
         let now = stored_records(host, &guests)?;
-        ensure!(now == records, "records changed when {} was upgraded:\n{records:#?}\n{now:#?}", host.name());
+        ensure!(
+            now == records,
+            "records changed when {} was upgraded:
+{records:#?}
+{now:#?}",
+            host.name()
+        );
+        Ok(())
+    };
+    if release.commit == release::FIFTH {
+        upgrade_in_turn(&hosts, &binaries, check)?;
+        restart_upgraded(&old_host, &binaries)?;
+    } else {
+        upgrade_together(&trio, &old_host, &binaries, !is_first)?;
     }
+    await_renewed(std::slice::from_ref(&old_host))?;
+    check(first)?;
+    ensure!(straggler.main_pid()? == straggler_pid, "the upgrade restarted the VM of the last host");
 
     let spans = trio.watch.spans();
     for name in &guests {
@@ -114,12 +124,11 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     }
     ensure!(leases()? == leases_before, "a lease expired during the upgrade");
     if is_first {
-        new_rules_are_on(&trio, first, hosts.len() - 1)?;
+        new_rules_are_on(&trio, first)?;
     } else if release.commit == release::SECOND {
         old_watchdog_keeps_extension(&hosts, first)?;
     }
     trio.check_never_twice()?;
-    upgrade_host_only_node(&hosts, &old_host, &binaries, is_first)?;
     features.iter().try_for_each(|_| Features::use_after_upgrade(first))?;
     forge.map(|forge| data::use_after_upgrade(first, forge)).transpose()?;
     if has_version_11 {
@@ -136,10 +145,85 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
         "the guest was not shut down cleanly: {}",
         volume_guest.console()?
     );
-    for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete sleeper-1"] {
+    for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete straggler"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }
     Ok(())
+}
+
+/// Replaces a node's programs, and keeps its configuration.
+fn install(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
+    host.place_blixard(binaries, &host.run_ok(&["cat", "/etc/blixard/blixardd.toml"])?)
+}
+
+fn restart_upgraded(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
+    install(host, binaries)?;
+    host.run_ok(&["systemctl", "restart", "blixardd"]).map(drop)
+}
+
+/// While versions are mixed, every server accepts deployments from the old CLI and from its current one.
+fn upgrade_in_turn(
+    servers: &[Host],
+    binaries: &Binaries,
+    check: impl Fn(&Host) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut generation = 0;
+    for server in servers {
+        restart_upgraded(server, binaries)?;
+        await_voters(server, 3)?;
+        await_renewed(servers)?;
+        for caller in servers {
+            for cli in [OLD_CLI, "blixard"] {
+                generation += 1;
+                deploy_new_generation(caller, cli, generation)?;
+            }
+        }
+        check(server)?;
+    }
+    Ok(())
+}
+
+/// Follows the manual's steps for a release before 0.4.0. The first release cannot pause failover.
+fn upgrade_together(
+    trio: &Trio,
+    old_host: &Host,
+    binaries: &Binaries,
+    can_pause: bool,
+) -> anyhow::Result<()> {
+    let [first, others @ ..] = trio.hosts.as_slice() else { anyhow::bail!("no hosts") };
+    if can_pause {
+        first.run_ok(&[OLD_CLI, "cluster", "failover", "pause"])?;
+    }
+    restart_upgraded(first, binaries)?;
+    await_voters(first, 3)?;
+    let refusal = first.run(&["blixard", "vm", "restart", DATABASE])?.refused()?;
+    ensure!(refusal.contains("too old on n2, n3") && refusal.contains("all servers together"), "{refusal}");
+    first.shell("(blixard status || true) | grep 'too old on n2, n3'")?;
+    if can_pause {
+        trio.hosts
+            .iter()
+            .try_for_each(|server| server.run_ok(&["systemctl", "stop", "blixardd"]).map(drop))?;
+        trio.check_running_for(LONGER_THAN_A_LEASE, &[&trio.run_of(VOLUME_GUEST)?])?;
+        for server in &trio.hosts {
+            install(server, binaries)?;
+            server.run_ok(&["systemctl", "start", "--no-block", "blixardd"])?;
+        }
+    } else {
+        for server in others {
+            restart_upgraded(server, binaries)?;
+            await_voters(server, 3)?;
+            await_renewed(&trio.hosts)?;
+        }
+    }
+
+    first.await_success("(blixard status || true) | grep 'too old on n4:'")?;
+    let flake = runners::write(first, &[Runner::sleeper("early")])?;
+    let refusal = first.run(&["blixard", "deploy", flake])?.refused()?;
+    ensure!(refusal.contains("too old on n4:"), "{refusal}");
+    restart_upgraded(old_host, binaries)?;
+    first.await_success(&format!("blixard plan {flake}"))?;
+    first.run_ok(&["blixard", "cluster", "failover", "resume"])?;
+    await_renewed(&trio.hosts)
 }
 
 fn has_data_features(release: &Release) -> bool {
@@ -167,66 +251,17 @@ fn deploy_database(caller: &Host, release: usize) -> anyhow::Result<()> {
     runners::deploy(caller, &[Runner { script: &script, spec: LOCAL_VOLUME, ..Runner::sleeper(DATABASE) }])
 }
 
-/// While a server is old, nothing that it would apply differently is accepted. `caller` and `first` are upgraded.
-fn new_rules_are_off(caller: &Host, first: &Host, release: usize) -> anyhow::Result<()> {
-    let flake = runners::write(caller, &[Runner::sleeper("replaced").with_spec(REPLACE)])?;
-    for argv in [&["blixard", "cluster", "failover", "pause"][..], &["blixard", "deploy", flake]] {
-        let refusal = caller.run(argv)?.refused()?;
-        ensure!(refusal.contains("upgrade"), "{argv:?} gave no upgrade hint: {refusal}");
-    }
-    deploy_database(caller, release)?;
-    ensure!(!runners::is_unfenced(first, DATABASE)?, "a VM runs unfenced while a server is old");
-    Ok(())
-}
-
-/// A VM with a local volume changes over with its next generation, and not before. `release` is the deployed one.
-fn new_rules_are_on(trio: &Trio, first: &Host, release: usize) -> anyhow::Result<()> {
+/// A VM with a local volume changes over with its next generation, and not before.
+fn new_rules_are_on(trio: &Trio, first: &Host) -> anyhow::Result<()> {
     let runs = [&trio.run_of(DATABASE)?, &trio.run_of(VOLUME_GUEST)?];
-    wait::until("the new rules to be active", LIMIT, || {
-        let output = first.run(&["blixard", "cluster", "failover", "pause"])?;
-        Ok(if output.status.success() { Seen::Done(()) } else { Seen::Instead(output.stderr) })
-    })?;
-    first.run_ok(&["blixard", "cluster", "failover", "resume"])?;
     status::await_armed(first)?;
-    deploy_database(first, release)?;
+    deploy_database(first, 0)?;
     first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Volumes)?])?;
     await_renewed(&trio.hosts)?;
     trio.check_running_for(Duration::ZERO, &runs)?;
     ensure!(!runners::is_unfenced(first, DATABASE)?, "an unchanged deployment unfenced a VM");
-    deploy_database(first, release + 1)?;
+    deploy_database(first, 1)?;
     ensure!(runners::is_unfenced(first, DATABASE)?, "the next generation is still fenced");
-    Ok(())
-}
-
-/// Upgrades the last node. If `old_fences`, it keeps fencing a VM with a local volume although every server is upgraded.
-fn upgrade_host_only_node(
-    servers: &[Host],
-    old_host: &Host,
-    binaries: &Binaries,
-    old_fences: bool,
-) -> anyhow::Result<()> {
-    const VM: &str = "straggler";
-    let first = servers.first().context("no servers")?;
-    let deploy = |script| {
-        runners::deploy_on(
-            first,
-            servers,
-            old_host,
-            &[Runner { script, spec: LOCAL_VOLUME, ..Runner::sleeper(VM) }],
-        )
-    };
-    first.run_ok(&["blixard", "node", "uncordon", old_host.name()])?;
-    deploy("exec sleep infinity")?;
-    let fenced = !runners::is_unfenced(old_host, VM)?;
-    ensure!(fenced == old_fences, "the old host fences its VM: {fenced}, expected {old_fences}");
-    let guest = Guest { host: old_host, name: VM };
-    let pid = guest.main_pid()?;
-    old_host.place_blixard(binaries, &config(old_host, Kind::Host))?;
-    old_host.run_ok(&["systemctl", "restart", "blixardd"])?;
-    await_renewed(std::slice::from_ref(old_host))?;
-    ensure!(guest.main_pid()? == pid, "the upgrade of the host restarted its VM");
-    deploy("echo upgraded; exec sleep infinity")?;
-    ensure!(runners::is_unfenced(old_host, VM)?, "the next generation is still fenced on the upgraded host");
     Ok(())
 }
 
@@ -268,6 +303,10 @@ fn old_cli_json(host: &Host, arguments: &[&str]) -> anyhow::Result<Value> {
 /// The specs, placements, generations and volumes of the guests, as the old CLI reports them.
 fn stored_records(host: &Host, guests: &[&str]) -> anyhow::Result<Vec<Value>> {
     let mut records = Vec::new();
+    let volumes = old_cli_json(host, &["volume", "list"])?;
+    for volume in volumes.get("volumes").and_then(Value::as_array).context("no volumes")? {
+        records.extend(["volume", "node", "sizeMib", "image"].map(|key| field(volume, key).clone()));
+    }
     let mut record = |arguments: &[&str], keys: &[&str]| {
         let json = old_cli_json(host, arguments)?;
         for key in keys {
@@ -276,7 +315,6 @@ fn stored_records(host: &Host, guests: &[&str]) -> anyhow::Result<Vec<Value>> {
         }
         anyhow::Ok(())
     };
-    record(&["volume", "list"], &["volumes"])?;
     for name in guests {
         await_healthy(host, name)?;
         record(&["vm", "show", name], &["spec", "node", "epoch", "runningGeneration"])?;

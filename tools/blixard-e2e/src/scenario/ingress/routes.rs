@@ -7,14 +7,14 @@ use anyhow::ensure;
 use crate::browser::Browser;
 use crate::host::Host;
 use crate::ingress::{self, Client};
-use crate::release::{Release, THIRD};
+use crate::release::{FIFTH, Release};
 use crate::scenario::cluster::{Kind, bootstrap_config, config};
 use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::{Workspace, conda, process};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "ingress_routes",
-    shows: "paths, gRPC and a sign-in work behind Caddy and nginx, and nothing gets around the sign-in, not even an old host",
+    shows: "paths, gRPC and a sign-in work behind Caddy and nginx, and nothing gets around the sign-in, also not on a host of the last release",
     tier: Tier::Long,
     area: Area::Network,
     needs: Needs::Blixard,
@@ -26,7 +26,7 @@ const ENABLED: &str = "\n[ingress]\nenable = true\n";
 fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, workspace) = (context.binaries()?, Workspace::here()?);
-    let release = Release::build(&workspace, THIRD)?;
+    let release = Release::build(&workspace, FIFTH)?;
     let [first, second, old] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")
     };
@@ -81,7 +81,7 @@ fn install_programs(workspace: &Workspace, host: &Host) -> anyhow::Result<()> {
         &dir.path().display().to_string(),
     ])?;
     host.copy_in(&dir.path().join("usr/sbin/nginx"), "/usr/local/bin/nginx", 0o755)?;
-    host.copy_in(&workspace.root().join("checks/api/f7c70ac6.binpb"), "/root/api.binpb", 0o644)?;
+    host.copy_in(&workspace.root().join("checks/api/de932dfd.binpb"), "/root/api.binpb", 0o644)?;
     for (name, to) in [
         ("steps.sh", "/root/steps.sh"),
         ("vms.nix", "/root/vms/flake.nix"),

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use blixard_api::v1::{Admission, MoveVolumesRequest, MoveVolumesResponse, Operation, RemainingVm};
-use blixard_model::Feature;
 use blixard_view::{count, move_downtime, move_route, one_line};
 use serde_json::json;
 
 use super::{BLOCKED_POLLS, DrainArgs, await_copies};
 use crate::commands::node::cordon;
-use crate::compatibility::Requires as _;
 use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::output::repeats::{Repeats, VmLine, write_indented};
@@ -18,7 +16,7 @@ use crate::resources::operation::{self, OperationProgress};
 use crate::session::{Session, call, millis, request_id};
 
 async fn submit(session: &Session<'_>, request: MoveVolumesRequest) -> Result<MoveVolumesResponse> {
-    Ok(session.operations().move_volumes(call(request)).await.requires(Feature::Moves)?)
+    Ok(session.operations().move_volumes(call(request)).await?.into_inner())
 }
 
 pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: DrainArgs) -> Result {

@@ -33,7 +33,6 @@ const REATTACH_DELAY: Duration = Duration::from_millis(250);
 const LOGIN_DELAY: Duration = Duration::from_secs(2);
 /// How long a detach waits for earlier input to reach the VM's host.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-const TOO_OLD: &str = "a node's version of Blixard has no interactive console; see `blixard version`";
 
 /// Runs an interactive session. Returns false if the caller must follow the console read-only instead.
 pub(crate) async fn run(
@@ -65,7 +64,7 @@ pub(crate) async fn run(
         }
         failed => {
             let status = failed.ok().and_then(Result::err);
-            let reason = status.as_ref().map_or("the VM's host does not respond", reason_of);
+            let reason = status.as_ref().map_or("the VM's host does not respond", Status::message);
             let _ = writeln!(environment.err, "note: cannot attach: {}", one_line(reason));
             return Ok(false);
         }
@@ -127,12 +126,6 @@ async fn attach(channel: Channel, vm: &VmId) -> Result<Attachment, Status> {
     }
 }
 
-/// An older node does not know the operation, or assumes that every session needs the agent.
-fn reason_of(status: &Status) -> &str {
-    let is_old = status.code() == Code::InvalidArgument || status.message().contains("guest agent");
-    if is_old { TOO_OLD } else { status.message() }
-}
-
 /// Passes on input until the detach key or the end of input.
 async fn read_keys(input: Box<dyn Read + Send>, keys: mpsc::Sender<Bytes>) -> io::Result<()> {
     let mut chunks = streams::read_in_background(input)?;
@@ -167,7 +160,6 @@ async fn stay_attached(
             match timeout(ATTACH_TIMEOUT, reattach(&mut link, vm)).await {
                 Ok(Reattach::Attached(attachment)) => break *attachment,
                 Ok(Reattach::Ended(ending)) => return Ok(ending),
-                Ok(Reattach::TooOld) => return Err(Status::failed_precondition(TOO_OLD).into()),
                 Ok(Reattach::LoginDenied(failure)) => return Err(failure),
                 Ok(Reattach::NotYet) | Err(_) => {}
             }
@@ -214,7 +206,6 @@ async fn relay(
 enum Reattach {
     Attached(Box<Attachment>),
     Ended(Ending),
-    TooOld,
     LoginDenied(Failure),
     NotYet,
 }
@@ -232,7 +223,6 @@ async fn reattach(link: &mut ConsoleLink, vm: &VmId) -> Reattach {
     link.channel = link.target.is_remote().then(|| channel.clone());
     match attach(channel.clone(), vm).await {
         Ok(attachment) => return Reattach::Attached(Box::new(attachment)),
-        Err(status) if reason_of(&status) == TOO_OLD => return Reattach::TooOld,
         Err(status) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
             return Reattach::LoginDenied(status.into());
         }

@@ -3,15 +3,13 @@
 use std::io::Write as _;
 
 use blixard_api::hint::hint_of;
-use blixard_api::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
-use blixard_model::Feature;
+use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_types::VmId;
 use blixard_view::{one_line, sanitize};
 use serde::Serialize;
 use tonic::{Code, Status, Streaming};
 
 use super::{LogsArgs, OfReplica, write_prefix};
-use crate::compatibility::{Requires as _, name_missing_feature};
 use crate::error::Result;
 use crate::output::{Format, json};
 use crate::resources::log::journal_prefix;
@@ -47,18 +45,11 @@ pub(super) fn lacks_priority(args: &LogsArgs, entry: &GuestJournalEntry) -> bool
     args.priority.is_some() && entry.priority.is_none()
 }
 
-/// Uses the method that older nodes have too, if it can express the query.
 pub(super) async fn open(
     session: &Session<'_>,
     query: JournalQuery,
 ) -> Result<Streaming<GuestJournalEntry>, Status> {
-    let unit = match query.units.as_slice() {
-        [unit] if query.max_priority.is_none() && !unit.contains(['*', '?']) => unit.clone(),
-        _ => return session.guests().query_journal(query).await.requires(Feature::JournalQueries),
-    };
-    let JournalQuery { vm, tail, follow, since_ms, generation, .. } = query;
-    let request = GuestJournalRequest { vm, unit, tail, follow, since_ms, generation };
-    session.guests().journal(request).await.requires(Feature::GuestAccess)
+    Ok(session.guests().query_journal(query).await?.into_inner())
 }
 
 pub(super) fn query(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> JournalQuery {
@@ -86,9 +77,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -
         }
     }
     let (mut entries, mut has_warned) = (open(session, query).await?, false);
-    while let Some(entry) =
-        entries.message().await.map_err(|status| name_missing_feature(status, Feature::GuestAccess))?
-    {
+    while let Some(entry) = entries.message().await? {
         if lacks_priority(args, &entry) && !std::mem::replace(&mut has_warned, true) {
             session.reporter.warning(NO_PRIORITY);
         }

@@ -51,7 +51,7 @@ impl Cluster {
         };
         let Command::Deploy(mut command) = deploy(vms.iter().map(define).collect()) else { panic!() };
         let (rollout, state) = (&mut command.rollout, &self.state);
-        *rollout = replicas::rollout(state, &units);
+        *rollout = replicas::rollout(&units);
         let specs: BTreeMap<_, _> = vms.iter().map(|validated| (&validated.vm, &validated.spec)).collect();
         let surplus = state.surplus(specs.keys().copied(), &rollout.settings);
         let listed = specs.keys().copied().cloned().chain(surplus).collect();

@@ -28,7 +28,7 @@ fn phase(cluster: &Cluster) -> Option<RotationPhase> {
 /// Three servers with certificates, and the unused token `t`.
 fn servers() -> Cluster {
     let mut cluster = joinable();
-    cluster.state.machine_version = StateMachineVersion::V3;
+    cluster.state.machine_version = StateMachineVersion::V9;
     for name in ["a", "b", "c"] {
         cluster.ok(token(name, &[Role::Server]));
         cluster.ok(admit(name, name, name, &[Role::Server]));
@@ -128,8 +128,8 @@ fn removing_server_with_new_key_stops_rotation() {
 }
 
 #[test]
-fn removing_server_revokes_unused_tokens_since_version_3() {
-    for (version, kept) in [(StateMachineVersion::V2, true), (StateMachineVersion::V3, false)] {
+fn removing_server_revokes_unused_tokens_since_version_9() {
+    for (version, kept) in [(StateMachineVersion::V1, true), (StateMachineVersion::V9, false)] {
         let mut cluster = servers();
         cluster.state.machine_version = version;
         cluster.ok(go(7));

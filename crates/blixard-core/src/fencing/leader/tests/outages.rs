@@ -156,7 +156,7 @@ fn placed(policy: OnPartition, version: StateMachineVersion) -> (Cluster, OnPart
 
 #[test]
 fn partition_policy_is_fixed_per_epoch_by_host_version() {
-    let (old, new) = (StateMachineVersion::UNNUMBERED, StateMachineVersion::V3);
+    let (old, new) = (StateMachineVersion::UNNUMBERED, StateMachineVersion::V9);
     for (policy, version, sent, stays_placed) in [
         (OnPartition::Auto, new, OnPartition::Keep, true),
         (OnPartition::Auto, old, OnPartition::Stop, false),
@@ -175,7 +175,7 @@ fn partition_policy_is_fixed_per_epoch_by_host_version() {
 fn operator_releases_vm_with_volume_from_lost_host() {
     let forget = || Command::Volume(VolumeCommand::Forget { vm: vm("db"), volume: None });
     for release in [forget(), fence(FenceCommand::DeclareLost { node: NodeId(1) })] {
-        let (mut cluster, _) = placed(OnPartition::Auto, StateMachineVersion::V3);
+        let (mut cluster, _) = placed(OnPartition::Auto, StateMachineVersion::V9);
         assert!(cluster.apply(forget()).is_err(), "the host is present");
         cluster.ok(fence(lost(1)));
         cluster.ok(release);
@@ -184,9 +184,9 @@ fn operator_releases_vm_with_volume_from_lost_host() {
 }
 
 #[test]
-fn host_version_is_not_recorded_before_version_3() {
+fn host_version_is_not_recorded_before_version_9() {
     let mut cluster = two_hosts();
-    cluster.state.machine_version = StateMachineVersion::V2;
+    cluster.state.machine_version = StateMachineVersion::V1;
     cluster.ok(session(1, 2, NodeFacts { restart_lease_ms: 60_000, ..facts(1000) }));
     let facts = &cluster.state.nodes[&NodeId(1)].session.as_ref().unwrap().facts;
     assert_eq!((facts.machine_version, facts.restart_lease_ms), (StateMachineVersion::UNNUMBERED, 0));

@@ -9,7 +9,6 @@ use super::event::Step;
 use super::rng::Rng;
 use crate::fixture::{Cluster, facts, session, spec};
 use crate::model::command::{Command, FenceCommand};
-use crate::model::version::StateMachineVersion;
 use crate::model::{ClusterState, Fence, NodeFacts};
 
 /// A VM with `onPartition = "auto"`. It has no volume here, so that only the lease rules keep it on one host.
@@ -52,20 +51,17 @@ impl Exceptions {
     }
 
     /// The facts that every host reports.
-    pub(super) fn facts(self, flaw: Option<Flaw>) -> NodeFacts {
+    pub(super) fn facts(self) -> NodeFacts {
         let mut facts = facts(10_000);
         if self != Self::None {
             facts.restart_lease_ms = RESTART_LEASE_MS;
-        }
-        if flaw == Some(Flaw::HostInfersKeep) {
-            facts.machine_version = StateMachineVersion::UNNUMBERED;
         }
         facts
     }
 
     pub(super) fn prepare(self, cluster: &mut Cluster, flaw: Option<Flaw>) {
         if self != Self::None {
-            cluster.ok(session(1, 1, self.facts(flaw)));
+            cluster.ok(session(1, 1, self.facts()));
         }
         if self == Self::All {
             let with = |policy| {
@@ -73,12 +69,12 @@ impl Exceptions {
                 spec.placement.on_partition = policy;
                 spec
             };
-            let replaces = flaw == Some(Flaw::ReplacedWithoutOptIn);
-            cluster.deploy(
-                PINNED,
-                "a",
-                with(if replaces { OnPartition::Replace } else { OnPartition::Auto }),
-            );
+            let policy = match flaw {
+                Some(Flaw::ReplacedWithoutOptIn) => OnPartition::Replace,
+                Some(Flaw::HostInfersKeep) => OnPartition::Stop,
+                _ => OnPartition::Auto,
+            };
+            cluster.deploy(PINNED, "a", with(policy));
             cluster.deploy(REPLACED, "a", with(OnPartition::Replace));
         }
     }

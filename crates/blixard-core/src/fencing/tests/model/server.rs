@@ -300,7 +300,7 @@ impl Model {
                 if state.nodes.get(&to).is_some_and(|host| host.replaced.contains(&daemon)) {
                     return self.send(node, node_index(to), Message::Replaced { daemon });
                 }
-                let hello = hello(node_index(to), daemon, self.exceptions.facts(self.flaw));
+                let hello = hello(node_index(to), daemon, self.exceptions.facts());
                 return self.propose_soon(node, hello);
             }
             Err(_) => return,

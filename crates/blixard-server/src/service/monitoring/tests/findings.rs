@@ -8,7 +8,7 @@ use super::*;
 
 /// Each problem as `SECONDS SUMMARY (COMMAND)`, with the time for which it must last.
 fn problems(inputs: &Inputs, measured: &Measurements) -> Vec<String> {
-    let found = derive(&inputs.view(), measured).findings(&inputs.state).into_values().flatten();
+    let found = derive(&inputs.view(), measured).findings().into_values().flatten();
     found.map(|one| format!("{} {} ({})", one.hold_ms / 1000, one.summary, one.command)).collect()
 }
 
@@ -67,7 +67,7 @@ async fn disk_without_a_measurement_has_not_recovered() {
         ["0 node n2 has only 3 MiB free in /data (blixard gc --node n2 --only-blixard)"]
     );
     let subjects: Vec<_> = derive(&inputs.view(), &measured)
-        .findings(&inputs.state)
+        .findings()
         .into_keys()
         .filter(|topic| topic.kind == blixard_core::problems::Kind::Disk)
         .map(|topic| topic.subject)

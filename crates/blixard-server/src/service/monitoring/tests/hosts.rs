@@ -29,7 +29,7 @@ impl ConsoleAccess for Hosts {
     ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
         Box::pin(async move {
             match (node, &self.0) {
-                (NodeId(2), _) => Err(Status::unimplemented("")),
+                (NodeId(2), _) => Err(Status::unavailable("connection refused")),
                 (_, Some(channel)) => Ok(HostMonitoringServiceClient::new(channel.clone())),
                 (_, None) => std::future::pending().await,
             }
@@ -72,7 +72,7 @@ async fn measurements_come_only_from_the_host_of_a_vm() {
     let vms: Vec<_> =
         usage.vms.iter().map(|vm| (vm.vm.as_str(), vm.sample.is_some(), vm.volumes.len())).collect();
     assert_eq!(vms, [("blog/web", false, 0), ("shop/db", true, 1)]);
-    for (vm, expected) in [("shop/db", Ok(1)), ("blog/web", Err(Code::FailedPrecondition))] {
+    for (vm, expected) in [("shop/db", Ok(1)), ("blog/web", Err(Code::Unavailable))] {
         let vm = vm.parse().unwrap();
         let host = usage::host_of(&inputs.view(), &vm).unwrap().unwrap();
         let history = usage::history(&hosts, &host, &vm).await;
@@ -81,7 +81,7 @@ async fn measurements_come_only_from_the_host_of_a_vm() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_or_dead_host_is_a_row_with_an_error() {
+async fn failing_or_dead_host_is_a_row_with_an_error() {
     let mut inputs = Inputs::of(&two_tenants());
     let errors = async |inputs: &Inputs, nodes: &[&str]| {
         let request =
@@ -89,10 +89,7 @@ async fn older_or_dead_host_is_a_row_with_an_error() {
         let usage = usage::measure(&Hosts(None), usage::rows(&inputs.view(), &request).unwrap()).await;
         usage.nodes.into_iter().map(|node| node.error).collect::<Vec<_>>()
     };
-    assert_eq!(
-        errors(&inputs, &[]).await,
-        ["the host runs an older version of Blixard; upgrade it", "the host did not respond within 2 s"]
-    );
+    assert_eq!(errors(&inputs, &[]).await, ["connection refused", "the host did not respond within 2 s"]);
     inputs.observed.silent.insert(NodeId(3));
     assert_eq!(errors(&inputs, &["n1", "n3"]).await, ["the node is not a host", "the host is down"]);
 }

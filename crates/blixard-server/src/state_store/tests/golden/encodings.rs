@@ -5,7 +5,6 @@
 use blixard_core::model::command::{DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
 use blixard_core::model::data::OperationPhase;
 use blixard_types::OperationId;
-use blixard_types::spec::Rollout;
 use serde_json::{Value, json};
 
 use super::*;
@@ -33,8 +32,7 @@ fn digest_at(version: u32, log: Vec<Command>) -> Sha256Hash {
 fn written(name: &str, runner: &str, mut json: Value) -> Deploy {
     json["schema"] = json!(1);
     json["resources"] = json!({ "vcpus": 1, "memoryMib": 100 });
-    let (spec, rollout) = Rollout::parse_with_spec(&json).unwrap();
-    let settings = DataSettings::parse(&json, &spec).unwrap();
+    let (spec, rollout, settings) = encoded(&json);
     let Command::Deploy(mut command) = deploy(name, runner, |stored| *stored = spec) else { panic!() };
     command.rollout.data.settings.insert(name.parse().unwrap(), settings);
     if !rollout.routes.is_empty() {

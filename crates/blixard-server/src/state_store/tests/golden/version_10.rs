@@ -275,7 +275,6 @@ fn version_10_ingress_matches_golden_digests() {
     use blixard_core::model::command::IngressCommand;
     use blixard_core::model::ingress::{Issued, OrderFailure, Origin};
     use blixard_core::time::UnixMillis;
-    use blixard_types::spec::Rollout;
 
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
     let (name, key) = (|| "a.test".parse().unwrap(), Sha256Hash([2; 32]));
@@ -285,7 +284,7 @@ fn version_10_ingress_matches_golden_digests() {
         "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "identity": {}, "network": { "egress": "none" },
         "ports": { "http": { "port": 80, "domains": ["a.test"] } },
     });
-    let (parsed, rollout) = Rollout::parse_with_spec(&json).unwrap();
+    let (parsed, rollout, _) = encoded(&json);
     let Command::Deploy(mut web) = deploy("web", "web-1", |spec| *spec = parsed) else { unreachable!() };
     web.rollout.routes.insert("web".parse().unwrap(), rollout.routes);
     let origin =

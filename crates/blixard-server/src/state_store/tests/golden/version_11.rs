@@ -49,7 +49,7 @@ fn version_11_switch_matches_golden_digests() {
     });
     let app = |runner| {
         deploy("app", runner, |spec| {
-            *spec = blixard_types::spec::Rollout::parse_with_spec(&written).unwrap().0;
+            *spec = encoded(&written).0;
         })
     };
     let running = |number, health| VmReport::Running { generation: GenerationNumber(number), health };

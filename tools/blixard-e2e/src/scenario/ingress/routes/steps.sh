@@ -114,8 +114,7 @@ sign_in() {
 
 other_ways() {
     has 'page shop' via "$old:80" shop.$zone
-    has ' 503 ' via "$old:80" wiki.$zone
-    has 'n3: it is too old' blixard ingress list
+    has ' 302 ' via "$old:80" wiki.$zone
     has 'page far' get -b jar far.$zone
     for vm in wiki far; do has 'timed out' inside site curl -sS -m 2 "$(address $vm):8000"; done
     has 'Could not connect' inside site curl -sS -m 2 "$(address wiki):8001"

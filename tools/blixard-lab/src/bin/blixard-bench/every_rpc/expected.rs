@@ -196,7 +196,6 @@ fn reads() -> Vec<Case> {
         case("NetworkService/Status", Viewer, Cluster, &()),
         case("NetworkService/Check", Viewer, Cluster, &()),
         case("NetworkService/ListDomains", Viewer, Cluster, &()),
-        case("NetworkService/ListRoutes", Viewer, Cluster, &()),
         case(
             "NetworkService/ListRequests",
             Level::Operator,
@@ -364,10 +363,7 @@ fn daemon() -> Vec<Case> {
     let services: [(&str, &[&str]); 19] = [
         ("GitopsPeerService", &["Poll"]),
         ("HostFileService", &["Read"]),
-        (
-            "HostDataService",
-            &["ListBackups", "QueryBackups", "ReadBackup", "Read", "AcceptData", "CheckPaths"],
-        ),
+        ("HostDataService", &["QueryBackups", "ReadBackup", "Read", "AcceptData", "CheckPaths"]),
         ("MoveTargetService", &["Call", "Connect"]),
         ("OperationPeerService", &["Report", "Repository"]),
         ("AuditPeerService", &["Follow"]),

@@ -244,7 +244,6 @@ fn stored_generations_inherit_the_settings_in_force() {
     let open = [sso(), ("web", "third", site("", ""))];
     world.deploy(&[sso(), ("web", "first", site("", ""))]);
     world.deploy(&guarded);
-    assert!(world.plan(&open, true).unwrap().0.rollout.data.notes[0].text.contains("will not come back"));
     world.cluster.ok(register(2, &[Role::Server]));
     world.cluster.ok(Command::AnnounceVersion { node: NodeId(2), newest: StateMachineVersion(12) });
     assert_eq!(world.changes(&guarded), [""; 0]);

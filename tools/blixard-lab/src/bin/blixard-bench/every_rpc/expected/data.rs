@@ -99,31 +99,18 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
 }
 
 fn identity_cases() -> Vec<Case> {
-    use Code::{FailedPrecondition, NotFound};
-    use Level::{Deployer, Operator, Viewer};
-    use Scope::{List, Object};
+    use Code::FailedPrecondition;
+    use Level::{Deployer, Operator};
+    use Scope::Object;
     let vm = || VM.to_owned();
     let source = v1::BackupSource { vm: vm(), ..Default::default() };
-    let create = v1::CreateVolumeBackupRequest { vm: vm(), ..Default::default() };
     let change =
         v1::ChangeBackupRequest { source: Some(source.clone()), id: "0123abcd".to_owned(), dry_run: true };
     let choice = Some(v1::choose_data_request::Choice::Current(true));
     let choose = v1::ChooseDataRequest { vm: vm(), choice, ..Default::default() };
-    let leave = v1::MoveVmRequest { vm: vm(), node: "missing".to_owned(), ..Default::default() };
     vec![
-        case("VolumeService/ListIdentities", Viewer, List, &()),
         case("VolumeService/Choose", Deployer, Object, &choose).failing(FailedPrecondition),
-        case(
-            "DeploymentService/Notes",
-            Viewer,
-            Object,
-            &v1::GetDeploymentRequest { number: 1, ..Default::default() },
-        ),
-        case("OperationService/MoveWithoutShares", Deployer, Object, &leave).failing(NotFound),
-        case("VolumeBackupService/CreatePinned", Operator, Object, &create).failing(FailedPrecondition),
-        case("VolumeBackupService/History", Viewer, Object, &source).failing(FailedPrecondition),
         case("VolumeBackupService/Check", Operator, Object, &source).failing(FailedPrecondition),
-        case("VolumeBackupService/Checks", Viewer, Scope::Cluster, &()),
         case(
             "VolumeService/Copy",
             Deployer,

@@ -1,4 +1,4 @@
-//! The golden log of state machine version 8: the runs of tasks.
+//! The golden log of tasks, at state machine version 9.
 
 use blixard_core::model::command::TaskCommand;
 use blixard_types::spec::Schedule;
@@ -6,9 +6,9 @@ use blixard_types::spec::Schedule;
 use super::*;
 
 #[test]
-fn version_8_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V8 };
-    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V8, ..facts() });
+fn version_9_task_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
+    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V9, ..facts() });
     let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
     let (vm, generation) = (|| "nightly".parse().unwrap(), GenerationNumber(1));
     let nightly = |runner| {
@@ -36,5 +36,5 @@ fn version_8_log_matches_golden_digests() {
         Command::SetDesired { vm: vm(), desired: Desired::Running },
     ];
     let digests = made_of([members(), setup, due, ends, instances(), troubles()].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-RJvrNjyOQ//vtJSKYsuaDRyKBBzqswrXfA5bZqQTFQs=");
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-+JwTNnr9xOekVIOLWhTixthEMzcKl9qbU0CAw7+uZNE=");
 }

@@ -2,13 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::*;
-use crate::{Spec, SpecError};
+use blixard_types::spec::{Promote, Rollout, UpdateStrategy};
+use blixard_types::{Spec, SpecError, VmId};
+
+use super::encoded;
 
 fn parse(keys: &Value) -> Result<(Spec, Rollout), SpecError> {
     let mut json = json!({ "schema": 1, "tenant": "shop", "resources": { "vcpus": 1, "memoryMib": 64 } });
     json.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
-    Rollout::parse_with_spec(&json)
+    encoded(&json)
 }
 
 fn refused(keys: &Value) -> String {
@@ -48,15 +50,6 @@ fn settings_do_not_change_the_spec() {
     let (plain, rollout) = parse(&json!({ "update": { "rollback": false } })).unwrap();
     assert!(rollout.is_default() && !plain.update.rollback);
     assert_eq!(parse(&every_setting()).unwrap().0, plain);
-}
-
-#[test]
-fn settings_round_trip_with_their_spec() {
-    for keys in [every_setting(), json!({}), json!({ "update": { "after": ["db"] } })] {
-        let (spec, rollout) = parse(&keys).unwrap();
-        let json = rollout.to_json_with_spec(&spec).unwrap();
-        assert_eq!(Rollout::parse_with_spec(&json).unwrap(), (spec, rollout));
-    }
 }
 
 #[test]
@@ -147,10 +140,7 @@ fn routes_stay_out_of_the_spec() {
             .unwrap();
     assert!(spec == plain && none.is_default());
     assert_eq!(rollout.routes["http"].host_name().unwrap().as_str(), "b.test");
-    assert_eq!(
-        Rollout::parse_with_spec(&rollout.to_json_with_spec(&spec).unwrap()).unwrap(),
-        (spec, rollout)
-    );
+
     let errors = [
         json!({ "port": 80, "domains": ["a.test", "A.test"] }),
         json!({ "port": 80, "domains": ["https://a.test"] }),
@@ -174,7 +164,7 @@ fn routes_stay_out_of_the_spec() {
     ports.http.allowClients: "::1/128" is not allowed: this needs `domains`
     ports.http.allowClients: "::1/128" is not allowed: every client can reach a published port; remove `publish`
     ports.http.preferLocal: "true" is not allowed: this needs `publish`
-    ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `preferLocal`, `paths`, `redirectFrom`, `responseHeaders`, `speaks`, `auth`
+    ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `allowClientsOn`, `preferLocal`, `paths`, `redirectFrom`, `responseHeaders`, `speaks`, `auth`
     network.egress: "none" is not allowed: this needs `network.mode = "cluster"`
     network.allowTo: "10.0.0.1/32" is not allowed: this needs `network.egress = "internet"` or `"none"`
     network.allowTo: "::1/128" is not allowed: this needs `network.ipv6`
@@ -186,16 +176,12 @@ fn routes_stay_out_of_the_spec() {
 fn surge_is_refused_for_resources_that_two_instances_cannot_share() {
     let parse = |key: &str, value: serde_json::Value| {
         let resources = json!({ "vcpus": 1, "memoryMib": 64 });
-        Rollout::parse_with_spec(
+        encoded(
             &json!({ "schema": 1, "resources": resources, "update": { "strategy": "surge" }, key: value }),
         )
     };
     let volume = |kind: &str| json!([{ "name": "data", "image": "data.img", "sizeMib": 1, "kind": kind }]);
-    let (spec, rollout) = parse("volumes", volume("ephemeral")).unwrap();
-    assert_eq!(
-        Rollout::parse_with_spec(&rollout.to_json_with_spec(&spec).unwrap()).unwrap().1.strategy,
-        UpdateStrategy::Surge
-    );
+    assert_eq!(parse("volumes", volume("ephemeral")).unwrap().1.strategy, UpdateStrategy::Surge);
     for (key, value) in [
         ("volumes", volume("local")),
         ("devices", json!(["0000:01:00.0"])),
