@@ -12,8 +12,7 @@ use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 pub use self::tokens::RecoveredTokens;
 use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
-use crate::model::version::SUPPORTED_VERSIONS;
-use crate::model::{ClusterState, Deletion, SourceId, Vm};
+use crate::model::{ClusterState, Deletion, Feature, SourceId, Vm};
 use crate::time::UnixMillis;
 
 /// The date 2020-01-01, in minutes since 1970. Incarnation numbers that are derived from the time count from this date.
@@ -56,7 +55,7 @@ pub struct Recovery {
     pub ended: Vec<String>,
     /// The age of each VM's last backup, as far as the state knows.
     pub backup_ages_ms: BTreeMap<VmId, u64>,
-    /// Whether the state has a version whose recovery would leave them open.
+    /// Whether the state is too old to accept changes, so that the recovery first raises its version.
     pub is_outdated: bool,
 }
 
@@ -177,9 +176,10 @@ impl Recovery {
     pub fn commands(&self) -> Vec<Command> {
         let lost = self.off.iter().map(|off| Command::Fence(FenceCommand::DeclareLost { node: off.node }));
         let removed = self.off.iter().filter(|off| off.removed).map(|off| remove(off.node));
+        // The daemon goes further when it starts, unless `cluster.hold_version` keeps it there.
         let upgrade = self
             .is_outdated
-            .then_some(Command::AnnounceVersion { node: self.survivor, newest: SUPPORTED_VERSIONS.newest });
+            .then_some(Command::AnnounceVersion { node: self.survivor, newest: Feature::Changes.since() });
         upgrade
             .into_iter()
             .chain([self.command()])
@@ -277,6 +277,18 @@ mod tests {
         assert_eq!(recovery.incarnation, Incarnation(3_156_481), "minutes since 2020");
         assert_eq!(plan(&cluster.state, NodeId(9), NOW), Err(CannotRecover::NoMember(NodeId(9))));
         assert_eq!(plan(&ClusterState::default(), NodeId(1), NOW), Err(CannotRecover::NoCluster));
+    }
+
+    #[test]
+    fn recovery_of_an_old_state_stops_at_the_version_that_can_be_held() {
+        use crate::model::version::StateMachineVersion;
+        let mut cluster = cluster();
+        cluster.state.machine_version = StateMachineVersion::V11;
+        let commands = plan(&cluster.state, NodeId(1), NOW).unwrap().commands();
+        assert_eq!(
+            commands[0],
+            Command::AnnounceVersion { node: NodeId(1), newest: StateMachineVersion::V12 }
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 pub use blixard_model::Feature;
 
-use super::command::{AutomationCommand, Command, FenceCommand, MembershipCommand};
+use super::command::{AutomationCommand, Command, FenceCommand, MembershipCommand, VolumeCommand};
 use super::{ClusterState, VmReport};
 use crate::time::UnixMillis;
 
@@ -49,6 +49,7 @@ impl Command {
             | Self::Report { .. }
             | Self::Place { .. }
             | Self::Fence(_)
+            | Self::Volume(VolumeCommand::Forget { .. })
             | Self::Membership(
                 MembershipCommand::SetAddress { .. }
                 | MembershipCommand::CertifyNode { .. }
@@ -72,10 +73,11 @@ impl AutomationCommand {
 
 #[cfg(test)]
 mod tests {
+    use blixard_types::NodeId;
     use blixard_types::spec::{Network, OnPartition};
 
     use super::*;
-    use crate::fixture::spec;
+    use crate::fixture::{restart, spec, vm};
     use crate::model::version::StateMachineVersion;
 
     #[test]
@@ -87,5 +89,19 @@ mod tests {
         assert_eq!(Feature::host_version(&spec), StateMachineVersion::V9);
         let features: Vec<_> = Feature::of_spec(&spec).collect();
         assert_eq!(features, [Feature::NetworkKeys, Feature::ReplaceOnPartition]);
+    }
+
+    #[test]
+    fn dead_server_with_a_volume_can_be_removed_during_an_upgrade() {
+        let node = NodeId(2);
+        for command in [
+            Command::Fence(FenceCommand::DeclareLost { node }),
+            Command::Volume(VolumeCommand::Forget { vm: vm("db"), volume: None }),
+            Command::Membership(MembershipCommand::RemoveNode { node }),
+            Command::Membership(MembershipCommand::ForgetNode { node }),
+        ] {
+            assert_eq!(command.feature(), None, "{command:?}");
+        }
+        assert_eq!(restart("db").feature(), Some(Feature::Changes));
     }
 }

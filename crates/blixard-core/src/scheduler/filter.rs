@@ -9,9 +9,6 @@ use crate::rules::host;
 
 /// Checks that a host meets a VM's requirements, except capacity.
 pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), RefusalReason> {
-    if node.session.as_ref().is_some_and(|session| !session.facts.machine_version.is_supported()) {
-        return Err(RefusalReason::Outdated);
-    }
     let checked = host::meets(node, &requirement.host);
     let has_no_lan = |HostSession { facts, .. }: &HostSession| facts.settings().lan.is_none();
     let lacks_lan = requirement.lan && node.session.as_ref().is_some_and(has_no_lan);

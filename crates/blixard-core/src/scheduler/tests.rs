@@ -73,14 +73,14 @@ fn each_ineligible_host_has_reason() {
 }
 
 #[test]
-fn unsupported_host_gets_no_vm() {
+fn vm_can_return_to_a_host_that_is_not_upgraded_yet() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.ok(register(1, &[Role::Host]));
     let mut old = facts(1000);
     old.machine_version = crate::model::version::StateMachineVersion::V11;
     cluster.ok(session(1, 1, old));
     cluster.deploy("plain", "a", spec(1));
-    insta::assert_snapshot!(shown(&cluster.state, 0), @"default/plain: no eligible node: n1: the host's version of Blixard is too old for the VM's settings: upgrade the host");
+    assert_eq!(shown(&cluster.state, 0), "default/plain -> 1 at 1\n");
 }
 
 #[test]
