@@ -37,7 +37,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         "blixard plan --explain-eval",
         "evaluated 2 VMs, reused 0\n  microvms.db: this builder has no earlier",
     )?;
-    let deployed = flake.expect("blixard deploy", "evaluated 0 VMs, reused 2").context("after a plan")?;
+    let deployed = flake.expect("blixard deploy", "using the cached evaluation").context("after a plan")?;
     let times = deployed.lines().last().unwrap_or_default();
     ensure!(
         times.starts_with("took ") && times.contains(" s, transfer "),
