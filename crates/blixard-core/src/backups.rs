@@ -20,7 +20,7 @@ pub struct ListedBackup {
     pub added_bytes: u64,
     /// The name that its VM had.
     pub vm: Option<VmId>,
-    /// `None` if its tag was removed, or if an older host has listed it.
+    /// `None` if its tag was removed.
     pub cluster: Option<ClusterId>,
     /// Empty if it was made before state machine version 11.
     pub identities: Identities,

@@ -5,8 +5,7 @@
 //! without padding.
 //!
 //! The addresses are followed by pins, which are hashes of the servers' public keys, each written as the address
-//! `key-<hex>.invalid:1`. Older releases therefore accept the token, and treat a pin as a server that cannot be
-//! resolved (RFC 6761).
+//! `key-<hex>.invalid:1`, which cannot be resolved (RFC 6761).
 
 use std::fmt;
 use std::str::FromStr;

@@ -198,10 +198,7 @@ impl DiskCopies {
             }
             Some(Step::CaptureChanges { attached, upload }) => {
                 self.check_sources(&job).await?;
-                return self
-                    .prepare_backup(&job, Some(attached), upload)
-                    .await
-                    .map(|()| PhaseResult::default());
+                return self.prepare_backup(&job, attached, upload).await.map(|()| PhaseResult::default());
             }
             Some(Step::Rename(rename)) => {
                 return self.rename(&job, rename).await.map(|()| PhaseResult::default());

@@ -257,7 +257,7 @@ impl Index {
         let (closure, mut spec) = (vm.target_generation()?.closure.clone(), state.target_spec(vm)?.clone());
         let (volumes, network) = (volumes(state, id, &spec), Attachment::of(state, id, &spec));
         spec.placement.on_partition = in_partition.for_host(&spec);
-        // Older hosts cannot read these keys, and no host needs them.
+        // No host needs these keys.
         (spec.live_migration, spec.placement.move_policy) = (false, MovePolicy::Auto);
         if let Some(run) = vm.task.current().filter(|run| !run.arguments.is_empty()) {
             spec.arguments = Some(run.arguments.clone());
@@ -323,7 +323,10 @@ fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Spec) {
     let is_contested = ingress.waiting.contains_key(workload)
         || !ingress.contested.is_empty()
             && ingress.claims_of(workload).any(|site| ingress.contested.contains_key(&site.location()));
-    let Some(routes) = ingress.routes.get(workload).filter(|_| is_contested) else { return };
+    if !is_contested {
+        return;
+    }
+    let Some(routes) = ingress.routes.get(workload) else { return };
     let original = spec.clone();
     for check in &mut spec.health.checks {
         check.default_host(|port| ClusterState::host_name_of(routes, &original, port));

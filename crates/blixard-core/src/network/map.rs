@@ -25,12 +25,12 @@ pub struct NetworkMap {
     pub range: Option<AddressRange>,
     /// The nodes with the host role.
     pub nodes: BTreeMap<NodeId, MapNode>,
-    /// The nodes without it, from which guests must be kept too. Older hosts ignore them.
+    /// The nodes without it, from which guests must be kept too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub servers: BTreeMap<NodeId, MapNode>,
     /// The VMs that have an address, by the names of their instances.
     pub vms: BTreeMap<VmId, MapVm>,
-    /// The domains. Older hosts ignore them.
+    /// The domains.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sites: BTreeMap<Domain, MapSite>,
     #[serde(default, skip_serializing_if = "MapProxy::is_default")]
@@ -45,7 +45,7 @@ pub struct MapNode {
     pub endpoint: Option<NodeAddress>,
     /// `None` until the host has announced its tunnel.
     pub tunnel: Option<Tunnel>,
-    /// Empty until the node has reported, which older nodes never do.
+    /// Empty until the node has reported.
     #[serde(default)]
     pub report: NodeReport,
 }
@@ -61,7 +61,7 @@ pub struct MapVm {
     /// The other tenants that may connect to the VM.
     pub allow_from: BTreeSet<TenantName>,
     pub published: Vec<Published>,
-    /// The group of which the VM is a replica. Older hosts ignore it.
+    /// The group of which the VM is a replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<VmId>,
     /// Whether no other VM may connect, because the VM's data may still be reverted, or because a port has `auth`. In that
@@ -75,7 +75,7 @@ pub struct MapVm {
     /// without its own.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub limits: BTreeSet<OutboundLimit>,
-    /// The VM of which this is an instance, if the instance has another name. Older hosts ignore it.
+    /// The VM of which this is an instance, if the instance has another name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_of: Option<VmId>,
     /// Whether this is the VM's second instance, or the address that is reserved for one. No name leads to it.

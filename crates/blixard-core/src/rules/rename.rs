@@ -54,7 +54,7 @@ impl ClusterState {
         Ok(hosts.into_iter().chain(of_snapshots).try_for_each(|node| self.check_host_has_identities(node))?)
     }
 
-    pub fn check_host_has_identities(&self, node: NodeId) -> Result<(), Refused> {
+    pub(crate) fn check_host_has_identities(&self, node: NodeId) -> Result<(), Refused> {
         self.check_host_has(node, Feature::DataIdentity)
     }
 

@@ -93,11 +93,7 @@ impl UsedRepository<'_> {
 
     /// A host that has the repository's password anyway.
     pub fn host(&self) -> Option<NodeId> {
-        let usable = |vm| {
-            host_of(self.state, vm).filter(|&node| {
-                self.state.data_host(vm, node).is_ok() && self.state.check_host_has_identities(node).is_ok()
-            })
-        };
+        let usable = |vm| host_of(self.state, vm).filter(|&node| self.state.data_host(vm, node).is_ok());
         self.vms.iter().filter_map(|(vm, _)| usable(vm)).min()
     }
 

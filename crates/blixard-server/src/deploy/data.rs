@@ -158,8 +158,7 @@ impl Resolved {
     ) -> Result<Vec<ListedBackup>, Status> {
         let (repository, mut nodes) = self.server.state.read(|state| {
             let is_usable = |node: &NodeId| {
-                state.check_host_has_identities(*node).is_ok()
-                    && series.first().is_some_and(|span| state.data_host(&span.vm, *node).is_ok())
+                series.first().is_some_and(|span| state.data_host(&span.vm, *node).is_ok())
             };
             (
                 state.data.policy.repository(tenant, name).cloned(),

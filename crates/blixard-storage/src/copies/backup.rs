@@ -88,11 +88,11 @@ fn lay_out(manifest: &Manifest, dir: &Path) -> io::Result<()> {
 }
 
 impl DiskCopies {
-    /// Writes a backup's files. Without `attached`, they come from whole copies in the work directory.
+    /// Writes a backup's files.
     pub(super) async fn prepare_backup(
         &self,
         job: &Job,
-        attached: Option<&BTreeSet<VolumeName>>,
+        attached: &BTreeSet<VolumeName>,
         upload: &Upload,
     ) -> Result<(), CopyError> {
         let (repository, work, now) = (repository_of(job)?, self.work_dir(job), job.order.key.started);
@@ -117,19 +117,18 @@ impl DiskCopies {
         let mut images = job.clone();
         images.order.volumes.retain(|_, volume| !volume.backing().is_directory());
         let has_shares = images.order != job.order;
-        let none = BTreeSet::new();
-        let copies_first = has_shares || self.pauses_for(job, attached.unwrap_or(&none)).await.is_some();
+        let copies_first = has_shares || self.pauses_for(job, attached).await.is_some();
         if has_shares {
             chains.clear();
         }
         if copies_first {
-            self.capture(job, attached.unwrap_or(&none)).await?;
+            self.capture(job, attached).await?;
         }
         let (shares, rereads) = self.count_shares(job, &shares).await?;
         let mut attempt = Attempt {
             copies: self,
             job: &images,
-            attached: if copies_first { None } else { attached },
+            attached: if copies_first { None } else { Some(attached) },
             consumes_copies: has_shares,
             chains,
             mark,
@@ -168,10 +167,6 @@ impl DiskCopies {
 
     pub(super) async fn upload(&self, job: &Job, upload: &Upload) -> Result<PhaseResult, CopyError> {
         let (work, kept) = (self.work_dir(job), self.dir_of(&job.vm).join(CHAIN));
-        if !work.join(RECORD).exists() {
-            // An older leader orders whole copies.
-            self.prepare_backup(job, None, upload).await?;
-        }
         let mut record: Record = read_json(&work.join(RECORD))
             .ok_or_else(|| failed("read", &work.join(RECORD))(io::ErrorKind::InvalidData.into()))?;
         if record.result.is_none() {

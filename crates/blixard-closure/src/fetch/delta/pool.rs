@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::DeltaError;
 use crate::fetch::{PeerAccess, connect};
@@ -155,7 +155,8 @@ struct Peer {
 
 impl Peer {
     async fn run(mut self) {
-        while let Err(fault) = self.stream().await {
+        loop {
+            let Err(fault) = self.stream().await;
             for call in self.pending.drain(..) {
                 let _ = self.shared.calls.send(call);
             }
@@ -172,12 +173,10 @@ impl Peer {
             };
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
         }
-        // The older peer may be the only one that responds, so the others are not awaited.
-        self.shared.usable_peers.send_replace(0);
     }
 
-    /// Works on the queue until the stream fails. Returns `Ok` if the peer's version does not serve blocks.
-    async fn stream(&mut self) -> Result<(), PeerFault> {
+    /// Works on the queue until the stream fails.
+    async fn stream(&mut self) -> Result<!, PeerFault> {
         let Shared { link, received_bytes, .. } = &*self.shared;
         let broken = |status: Status| PeerFault::Broken(status.message().to_owned());
         let silent = |_| PeerFault::Broken("the peer does not respond".to_owned());
@@ -192,13 +191,8 @@ impl Peer {
             timeout(open_timeout, connect(link.access.as_ref(), self.node)).await.map_err(silent)??;
         let mut client = BlockServiceClient::new(channel).max_decoding_message_size(CHUNK + 1024);
         // No call is taken before the peer has granted an upload slot.
-        let mut responses = match timeout(open_timeout, client.read(UnboundedReceiverStream::new(outgoing)))
-            .await
-            .map_err(silent)?
-        {
-            Err(status) if status.code() == Code::Unimplemented => return Ok(()),
-            opened => opened.map_err(broken)?.into_inner(),
-        };
+        let opened = timeout(open_timeout, client.read(UnboundedReceiverStream::new(outgoing))).await;
+        let mut responses = opened.map_err(silent)?.map_err(broken)?.into_inner();
         let (mut speed, mut waiting_since) = (LinkSpeed::default(), Instant::now());
         loop {
             tokio::select! {

@@ -32,7 +32,6 @@ enum Behaviour {
     Inflates,
     /// Never grants an upload slot.
     Busy,
-    Older,
 }
 use Behaviour::*;
 
@@ -49,7 +48,6 @@ impl BlockService for Peer {
         let (path, behaviour) = (self.0.clone(), self.1);
         let count = match behaviour {
             Busy => return std::future::pending().await,
-            Older => return Err(Status::unimplemented("")),
             Disconnects => 1,
             _ => usize::MAX,
         };
@@ -170,9 +168,7 @@ async fn other_peer_replaces_a_faulty_or_busy_one() {
 
 #[tokio::test]
 async fn transfer_ends_without_a_usable_peer() {
-    for peers in [[Truncates, Inflates], [Busy, Older]] {
-        assert_matches!(transfer(None, &blocks(0..10), &peers).await, Err(DeltaError::NoPeers));
-    }
+    assert_matches!(transfer(None, &blocks(0..10), &[Truncates, Inflates]).await, Err(DeltaError::NoPeers));
 }
 
 #[tokio::test]
@@ -183,8 +179,7 @@ async fn long_run_may_end_in_the_padding_of_the_base() {
 
 #[tokio::test]
 async fn source_sends_only_what_the_relay_does_not() {
-    for (relay, from_source) in [(Honest, 0), (Disconnects, 64), (Truncates, 128), (Older, 128), (Busy, 128)]
-    {
+    for (relay, from_source) in [(Honest, 0), (Disconnects, 64), (Truncates, 128), (Busy, 128)] {
         assert_eq!(
             transfer_with_relay(None, &blocks(0..128), &[Honest], Some(relay)).await.unwrap() / 4096,
             from_source

@@ -230,15 +230,14 @@ fn expired_tokens_make_room_at_limit() {
 
 #[test]
 fn changes_of_secrets_are_events() {
-    for (version, expected) in [(StateMachineVersion::V9, 2), (StateMachineVersion::V13, 2)] {
-        let mut cluster = Cluster::with_hosts(&[]);
-        cluster.state.machine_version = version;
-        let id = || "shop/key".parse().unwrap();
-        cluster.ok(Command::Secret(SecretCommand::AdoptKey { fingerprint: hash(1) }));
-        cluster.ok(Command::Secret(SecretCommand::Set { id: id(), ciphertext: "AAAA".to_owned() }));
-        cluster.ok(Command::Secret(SecretCommand::Delete { id: id() }));
-        let is_secret =
-            |kind| matches!(kind, &(EventKind::SecretSet { .. } | EventKind::SecretDeleted { .. }));
-        assert_eq!(cluster.state.events.iter().filter(|event| is_secret(&event.kind)).count(), expected);
-    }
+    let mut cluster = Cluster::with_hosts(&[]);
+    let id = || "shop/key".parse().unwrap();
+    cluster.ok(Command::Secret(SecretCommand::AdoptKey { fingerprint: hash(1) }));
+    cluster.ok(Command::Secret(SecretCommand::Set { id: id(), ciphertext: "AAAA".to_owned() }));
+    cluster.ok(Command::Secret(SecretCommand::Delete { id: id() }));
+    let kinds: Vec<_> = cluster.state.events.iter().map(|event| &event.kind).collect();
+    assert!(
+        matches!(kinds[..], [.., EventKind::SecretSet { .. }, EventKind::SecretDeleted { .. }]),
+        "{kinds:?}"
+    );
 }

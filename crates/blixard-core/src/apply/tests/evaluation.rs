@@ -113,7 +113,8 @@ fn rollout_settings_are_cached_from_version_9() {
         cluster.ok(Command::CacheEvaluation(evaluation));
         serde_json::to_string(recalled(&cluster, "flake").unwrap()).unwrap()
     };
-    let (old, new) = (stored(StateMachineVersion::V1), stored(StateMachineVersion::V9));
+    let old = stored(StateMachineVersion::V1);
+    let new = stored(StateMachineVersion::V9);
     assert!(!old.contains("onFailure") && !old.contains("rollout"), "{old}");
     assert!(new.contains(r#""onFailure":"revert-all""#) && new.contains(r#""replicas":3"#), "{new}");
 }

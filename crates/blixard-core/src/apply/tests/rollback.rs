@@ -144,7 +144,8 @@ fn version_1_rolls_back_after_five_failed_starts() {
 
 #[test]
 fn host_failures_roll_back_by_the_health_deadline() {
-    let (old, new) = (StateMachineVersion::V1, StateMachineVersion::V9);
+    let old = StateMachineVersion::V1;
+    let new = StateMachineVersion::V9;
     for (version, deadline_ms, attempts) in [(old, 5000, FAILURES_MAX), (new, 120_000, 2), (new, 5000, 1)] {
         let mut second = spec(100);
         second.health.deadline_ms = deadline_ms;

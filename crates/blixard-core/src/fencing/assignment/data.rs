@@ -165,10 +165,7 @@ pub struct Upload {
     pub keep: Keep,
     /// Whether the repository may be created although this host has used it before.
     pub initializes: bool,
-    /// Older hosts ignore this and the next.
-    #[serde(default)]
     pub history: History,
-    #[serde(default)]
     pub limit_kib: Option<NonZeroU32>,
 }
 
@@ -245,11 +242,7 @@ fn arriving(state: &ClusterState, operation: &Operation, host: NodeId) -> Identi
         OperationPhase::Preparing => operation.as_move().is_some_and(|moved| moved.to == host),
         _ => false,
     };
-    if arrives && state.check_host_has_identities(host).is_ok() {
-        state.identities_of(&operation.vm, &operation.volumes)
-    } else {
-        Identities::new()
-    }
+    if arrives { state.identities_of(&operation.vm, &operation.volumes) } else { Identities::new() }
 }
 
 /// The order of a move's source or target. It is the same in all phases that one task executes.
@@ -312,10 +305,8 @@ fn step(state: &ClusterState, operation: &Operation) -> Option<Step> {
         (OperationPhase::Copying, _, CopySource::Running { .. } | CopySource::Stopped) => {
             let attached = operation.volumes.keys().filter(|name| state.uses(id, name)).cloned().collect();
             match upload(state, operation) {
-                Some(upload) if state.check_host_has_identities(operation.node?).is_ok() => {
-                    Step::CaptureChanges { attached, upload }
-                }
-                _ => Step::Capture { attached },
+                Some(upload) => Step::CaptureChanges { attached, upload },
+                None => Step::Capture { attached },
             }
         }
         (OperationPhase::Copying, _, CopySource::Snapshot { name }) => Step::CopySnapshot(key(name)?),

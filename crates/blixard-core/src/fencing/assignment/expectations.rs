@@ -36,7 +36,10 @@ impl Expectations {
     /// one or there is nothing to observe.
     #[must_use]
     pub fn of(state: &ClusterState, id: &VmId) -> Option<Self> {
-        let vm = state.vms.get(id).filter(|_| state.machine_version.is_supported())?;
+        if !state.machine_version.is_supported() {
+            return None;
+        }
+        let vm = state.vms.get(id)?;
         let spec = state.target_spec(vm).filter(|spec| spec.kind == VmKind::Service)?;
         let ports = public_ports(state, id, spec);
         let has_http_check = spec.health.checks.iter().any(|check| matches!(check, Check::Http { .. }));

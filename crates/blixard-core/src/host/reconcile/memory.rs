@@ -49,7 +49,7 @@ pub struct VmMemory {
     pub prefetch: Option<Prefetch>,
     /// The newest status report about the VM that the servers have accepted.
     pub acknowledged: Option<(Epoch, VmReport)>,
-    /// The last report of an earlier daemon, according to the leader. Older leaders do not send it.
+    /// The last report of an earlier daemon, according to the leader.
     pub recorded: Option<(Epoch, VmReport)>,
     /// Whether the hypervisor has been running since before this daemon started.
     pub is_adopted: bool,

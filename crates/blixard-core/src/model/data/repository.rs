@@ -145,7 +145,7 @@ impl BackupPolicy {
 }
 
 impl Repository {
-    /// The form that hosts get, because older ones reject the other keys.
+    /// The keys that hosts need.
     #[must_use]
     pub fn location(&self) -> Self {
         Self { upload_kib_per_second: None, check: RepositoryCheck::default(), ..self.clone() }

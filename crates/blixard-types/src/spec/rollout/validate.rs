@@ -32,7 +32,9 @@ impl Rollout {
             let rule = "a task has no health; VMs that come after it wait until it has succeeded";
             return rule_broken("update.minHealthyMs".to_owned(), &self.min_healthy(), rule);
         }
-        if let Some(obstacle) = spec.surge_obstacle().filter(|_| self.strategy == UpdateStrategy::Surge) {
+        if self.strategy == UpdateStrategy::Surge
+            && let Some(obstacle) = spec.surge_obstacle()
+        {
             return rule_broken("update.strategy".to_owned(), &"surge", obstacle);
         }
         routing::validate(&self.routes, spec)?;

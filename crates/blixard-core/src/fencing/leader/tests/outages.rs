@@ -156,7 +156,8 @@ fn placed(policy: OnPartition, version: StateMachineVersion) -> (Cluster, OnPart
 
 #[test]
 fn partition_policy_is_fixed_per_epoch_by_host_version() {
-    let (old, new) = (StateMachineVersion::UNNUMBERED, StateMachineVersion::V9);
+    let old = StateMachineVersion::UNNUMBERED;
+    let new = StateMachineVersion::V9;
     for (policy, version, sent, stays_placed) in [
         (OnPartition::Auto, new, OnPartition::Keep, true),
         (OnPartition::Auto, old, OnPartition::Stop, false),

@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::*;
 use crate::monitor::liveness::{Liveness, PROBES_MAX, Round};
 
-/// n2 runs an older version. n3 is behind this channel, and never responds without one.
+/// n2 refuses connections. n3 is behind this channel, and never responds without one.
 pub(super) struct Hosts(pub(super) Option<Channel>);
 
 impl ConsoleAccess for Hosts {
