@@ -96,13 +96,20 @@ impl SourceCache {
         self.tree.get_or_init(|| read().ok()).as_ref()
     }
 
-    pub(crate) fn exact(&self, subject: &str) -> Option<Printed> {
-        self.results(subject).exact(self.key).cloned()
+    /// The result that an earlier evaluation of this source has used. Reads none of the source's files.
+    pub(crate) fn known(&self, subject: &str) -> Option<Printed> {
+        let results = self.results(subject);
+        results.exact(self.key).or_else(|| results.reused(self.key)).cloned()
     }
 
     pub(crate) fn find(&self, subject: &str) -> Result<Printed, Miss> {
         let results = self.results(subject);
-        results.exact(self.key).map_or_else(|| results.reusable(&self.source, || self.tree()), Ok).cloned()
+        if let Some(printed) = results.exact(self.key) {
+            return Ok(printed.clone());
+        }
+        let printed = results.reusable(&self.source, || self.tree())?;
+        self.update(subject, |results| results.add_reused(self.key, printed.clone()));
+        Ok(printed.clone())
     }
 
     pub(crate) fn store(&self, subject: &str, printed: Printed) {
@@ -127,12 +134,16 @@ impl SourceCache {
         if vms.is_empty() {
             return;
         }
-        self.cache.queue.add(Job {
-            flake_id: self.flake_id.clone(),
-            source: self.source.clone(),
-            vms,
-            is_preview,
-        });
+        self.cache.queue.add(self.job(vms, is_preview));
+    }
+
+    /// Queues the checks of recalled VMs again, if a restart of the daemon or a newer evaluation has dropped them.
+    pub(crate) fn resume_checks(&self, vms: Vec<Wanted>, is_preview: bool) {
+        self.cache.queue.resume(self.job(vms, is_preview));
+    }
+
+    fn job(&self, vms: Vec<Wanted>, is_preview: bool) -> Job {
+        Job { flake_id: self.flake_id.clone(), source: self.source.clone(), vms, is_preview }
     }
 
     /// Runs `work` on a thread that may block. Returns `None` only while the daemon shuts down.

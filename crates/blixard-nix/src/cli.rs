@@ -334,13 +334,16 @@ impl FlakeEvaluator for NixCli {
 
     fn recall(
         &self,
-        flake_id: String,
+        EvaluationOptions { flake_id, uses_cache, is_preview }: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
     ) -> BoxFuture<'_, Option<Recalled>> {
         Box::pin(async move {
+            if !uses_cache {
+                return None;
+            }
             let cache = self.cache.as_ref()?.of_source(&flake_id, &source);
-            cache.blocking(|cache| evaluate::recall(cache, selection)).await?
+            cache.blocking(move |cache| evaluate::recall(cache, selection, is_preview)).await?
         })
     }
 }

@@ -278,10 +278,13 @@ impl FlakeEvaluator for FakeNix {
 
     fn recall(
         &self,
-        _flake_id: String,
+        options: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
     ) -> BoxFuture<'_, Option<Recalled>> {
+        if !options.uses_cache {
+            return ready(None);
+        }
         let state = self.state();
         let known =
             state.results.iter().find(|(path, selected, _)| *path == source.path && *selected == selection);

@@ -131,13 +131,32 @@ impl Reads {
 pub struct Results {
     exact: Vec<(EvaluationKey, Printed)>,
     traced: Vec<(Reads, Result<Printed, Obstacle>)>,
+    /// The sources that have reused a result, until an evaluation has confirmed it.
+    #[serde(default)]
+    reused: Vec<(EvaluationKey, Printed)>,
+}
+
+fn result_for(results: &[(EvaluationKey, Printed)], key: EvaluationKey) -> Option<&Printed> {
+    results.iter().find(|(other, _)| *other == key).map(|(_, printed)| printed)
+}
+
+fn add_newest(results: &mut Vec<(EvaluationKey, Printed)>, key: EvaluationKey, printed: Printed) {
+    results.retain(|(other, _)| *other != key);
+    results.insert(0, (key, printed));
+    results.truncate(SOURCES_KEPT);
 }
 
 impl Results {
     /// The result of an evaluation of exactly this source.
     #[must_use]
     pub fn exact(&self, key: EvaluationKey) -> Option<&Printed> {
-        self.exact.iter().find(|(other, _)| *other == key).map(|(_, printed)| printed)
+        result_for(&self.exact, key)
+    }
+
+    /// The result that this source has reused, if no evaluation has confirmed it yet.
+    #[must_use]
+    pub fn reused(&self, key: EvaluationKey) -> Option<&Printed> {
+        result_for(&self.reused, key)
     }
 
     /// The result for another source in which nothing differs that the VM reads. `tree` is called only if it matters.
@@ -168,9 +187,12 @@ impl Results {
     }
 
     pub fn add_exact(&mut self, key: EvaluationKey, printed: Printed) {
-        self.exact.retain(|(other, _)| *other != key);
-        self.exact.insert(0, (key, printed));
-        self.exact.truncate(SOURCES_KEPT);
+        self.reused.retain(|(other, _)| *other != key);
+        add_newest(&mut self.exact, key, printed);
+    }
+
+    pub fn add_reused(&mut self, key: EvaluationKey, printed: Printed) {
+        add_newest(&mut self.reused, key, printed);
     }
 
     /// Adds the second evaluation of the source `key`. Its result becomes reusable if it is that of the first one.
@@ -185,6 +207,7 @@ impl Results {
     /// Ends the reuse of every result, because one has proved wrong. The reads stay, so that the same files do not pass
     /// the check by chance again.
     pub fn distrust(&mut self) {
+        self.reused.clear();
         for (_, result) in &mut self.traced {
             *result = Err(Obstacle::SourcePath);
         }

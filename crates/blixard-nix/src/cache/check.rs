@@ -99,8 +99,10 @@ impl Run<'_> {
         let (Self { checker, cache, call, .. }, subject) = (self, vm.nix());
         tokio::task::yield_now().await;
         let results = cache.results(&subject);
-        let reused = results.reusable(&call.source, || Some(self.tree));
-        let (Ok(reused), None) = (reused, results.exact(cache.key)) else { return false };
+        // Later sources may have displaced the record of the reuse.
+        let reused =
+            results.reused(cache.key).or_else(|| results.reusable(&call.source, || Some(self.tree)).ok());
+        let (Some(reused), None) = (reused, results.exact(cache.key)) else { return false };
         let messages = Messages::default();
         let progress = messages.recording(&call.source.path, &silent());
         let is_wrong =

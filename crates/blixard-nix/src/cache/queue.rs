@@ -21,6 +21,8 @@ pub(super) struct Job {
 struct State {
     /// Newest first.
     jobs: VecDeque<Job>,
+    /// Newest first.
+    finished: VecDeque<Job>,
     evaluations: usize,
 }
 
@@ -57,6 +59,17 @@ impl Queue {
         });
     }
 
+    /// Adds a job, unless the same checks have finished.
+    pub(super) fn resume(&self, job: Job) {
+        let is_same = |other: &Job| {
+            other.flake_id == job.flake_id && other.source == job.source && other.vms == job.vms
+        };
+        let is_finished = self.0.borrow().finished.iter().any(is_same);
+        if !is_finished {
+            self.add(job);
+        }
+    }
+
     /// Runs `work` on the newest job, which stays queued. An evaluation cancels the work, and it starts again afterwards.
     pub(super) async fn work_on<T, F: Future<Output = T>>(&self, work: impl Fn(Job) -> F) -> (Job, T) {
         let mut state = self.0.subscribe();
@@ -74,7 +87,11 @@ impl Queue {
 
     /// Returns the number of jobs that are left.
     pub(super) fn remove(&self, job: &Job) -> usize {
-        self.0.send_modify(|state| state.jobs.retain(|other| other != job));
+        self.0.send_modify(|state| {
+            state.jobs.retain(|other| other != job);
+            state.finished.push_front(job.clone());
+            state.finished.truncate(JOBS_MAX);
+        });
         self.0.borrow().jobs.len()
     }
 }
@@ -113,6 +130,15 @@ mod tests {
         let expected =
             [job("y", "bc", true), job("y", "a", false), job("y", "b", false), job("x", "a", true)];
         assert_eq!(queue.0.borrow().jobs, expected);
+    }
+
+    #[test]
+    fn only_unfinished_checks_are_resumed() {
+        let queue = Queue::default();
+        queue.remove(&job("x", "a", true));
+        queue.resume(job("x", "a", false));
+        queue.resume(job("x", "ab", false));
+        assert_eq!(queue.0.borrow().jobs, [job("x", "ab", false)]);
     }
 
     #[tokio::test]

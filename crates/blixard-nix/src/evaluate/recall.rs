@@ -1,4 +1,6 @@
-//! Assembles a whole evaluation from the builder's results for exactly its source.
+//! Assembles a whole evaluation from the builder's results for a source that it has seen before.
+
+use std::collections::BTreeSet;
 
 use blixard_core::ports::nix::{Recalled, Selection};
 
@@ -8,10 +10,10 @@ use super::{asked_for, parallel, with_vms};
 use crate::cache::SourceCache;
 
 /// Returns `None` if any result is missing. Blocks.
-pub(crate) fn recall(cache: &SourceCache, selection: Selection) -> Option<Recalled> {
+pub(crate) fn recall(cache: &SourceCache, selection: Selection, is_preview: bool) -> Option<Recalled> {
     let mut messages = Vec::new();
     let mut read = |subject: &str| {
-        let printed = cache.exact(subject)?;
+        let printed = cache.known(subject)?;
         for text in cache.messages(&printed) {
             // Each VM of a batch has the messages of all.
             if !messages.contains(&text) {
@@ -33,11 +35,14 @@ pub(crate) fn recall(cache: &SourceCache, selection: Selection) -> Option<Recall
         }
     };
     let mut vms = Vec::new();
+    let mut recalled = BTreeSet::new();
     while let Some(vm) = wanted.pop() {
         match printed::described(&read(&vm.nix())?).ok()? {
             Described::Vm(evaluated) => vms.push(*evaluated),
             Described::Host(guests) => wanted.extend(guests),
         }
+        recalled.insert(vm);
     }
+    cache.resume_checks(recalled.into_iter().collect(), is_preview);
     Some(Recalled { evaluated: with_vms(flake, vms), messages })
 }

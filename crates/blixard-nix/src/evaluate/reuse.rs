@@ -62,7 +62,7 @@ impl Evaluation<'_> {
     /// The result of `subject` for exactly this source.
     pub(super) async fn recall(&self, subject: &str, progress: &ProgressSink) -> Option<String> {
         let (cache, subject) = (self.cache?, subject.to_owned());
-        let printed = cache.blocking(move |cache| cache.exact(&subject)).await??;
+        let printed = cache.blocking(move |cache| cache.known(&subject)).await??;
         cache.replay(&printed, progress);
         Some(printed.json)
     }

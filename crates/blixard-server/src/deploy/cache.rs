@@ -29,11 +29,8 @@ impl Resolved {
     /// Returns the cached evaluation, if it is valid and the store has each runner or its derivation.
     pub(super) async fn cached(&self) -> Result<Option<Validated>, NixCommandError> {
         let Self { server, builder, order, .. } = self;
-        if !order.uses_cache {
-            return Ok(None);
-        }
         let recalled = builder.evaluator.recall(
-            order.location.to_string(),
+            self.evaluation_options(),
             order.source.clone(),
             order.selection.clone(),
         );

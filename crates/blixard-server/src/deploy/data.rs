@@ -157,9 +157,8 @@ impl Resolved {
         series: &[NameSpan],
     ) -> Result<Vec<ListedBackup>, Status> {
         let (repository, mut nodes) = self.server.state.read(|state| {
-            let is_usable = |node: &NodeId| {
-                series.first().is_some_and(|span| state.data_host(&span.vm, *node).is_ok())
-            };
+            let is_usable =
+                |node: &NodeId| series.first().is_some_and(|span| state.data_host(&span.vm, *node).is_ok());
             (
                 state.data.policy.repository(tenant, name).cloned(),
                 state.hosts().filter(is_usable).collect::<Vec<_>>(),

@@ -152,6 +152,14 @@ impl Resolved {
         }
     }
 
+    pub(super) fn evaluation_options(&self) -> EvaluationOptions {
+        EvaluationOptions {
+            flake_id: self.order.location.to_string(),
+            uses_cache: self.order.uses_cache,
+            is_preview: self.order.is_preview,
+        }
+    }
+
     async fn run_evaluator(
         &self,
         batches: Option<Batches>,
@@ -170,11 +178,7 @@ impl Resolved {
             (PartialResult::Evaluated(_), None) => {}
         };
         let evaluating = self.builder.evaluator.evaluate_in_batches(
-            EvaluationOptions {
-                flake_id: self.order.location.to_string(),
-                uses_cache: self.order.uses_cache,
-                is_preview: self.order.is_preview,
-            },
+            self.evaluation_options(),
             self.order.source.clone(),
             self.order.selection.clone(),
             self.nix_progress(),

@@ -51,7 +51,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     flake.expect(edit, "evaluated 1 VM, reused 1\n  microvms.web: web.nix changed")?;
     flake.expect("blixard vm show web", "version=two")?;
     flake.await_checks()?;
-    flake.expect("echo more >> README; commit; blixard deploy --dry-run", "evaluated 0 VMs, reused 2")?;
+    let twice =
+        "echo more >> README; commit; blixard deploy --dry-run; systemctl restart blixardd; blixard plan";
+    let planned = flake.expect(twice, "evaluated 0 VMs, reused 2")?;
+    ensure!(planned.contains("using the cached evaluation"), "the source was needed again:\n{planned}");
+    flake.await_checks().context("the checks that the restart has dropped")?;
     flake.expect("blixard deploy .#db", "evaluated 0 VMs, reused 1")?;
     flake.expect("blixard deploy .#db --no-eval-cache", "evaluated 1 VM, reused 0")?;
     flake.expect(

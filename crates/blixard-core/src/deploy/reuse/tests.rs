@@ -116,3 +116,14 @@ fn oldest_source_is_forgotten() {
     }
     assert_eq!(["a", "b", "c"].map(|commit| results.exact(key(commit)).is_some()), [true, false, true]);
 }
+
+#[test]
+fn reuse_is_remembered_until_it_is_confirmed_or_refuted() {
+    let mut results = checked(&[], Ok(printed("1")));
+    results.add_reused(key("b"), printed("1"));
+    results.add_reused(key("c"), printed("1"));
+    results.add_exact(key("b"), printed("1"));
+    assert_eq!([key("b"), key("c")].map(|key| results.reused(key)), [None, Some(&printed("1"))]);
+    results.distrust();
+    assert_eq!(results.reused(key("c")), None);
+}

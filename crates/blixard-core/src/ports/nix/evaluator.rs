@@ -253,7 +253,7 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
     /// the store may lack its paths.
     fn recall(
         &self,
-        _flake_id: String,
+        _options: EvaluationOptions,
         _source: LockedSource,
         _selection: Selection,
     ) -> BoxFuture<'_, Option<Recalled>> {
