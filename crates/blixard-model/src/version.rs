@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What to do about a node whose version is not [supported](StateMachineVersion::is_supported).
-pub const UPGRADE_STEPS: &str = "run `blixard cluster failover pause` if the cluster has that command, upgrade blixardd on all \
-     servers together and then on the hosts, and remove a `cluster.hold_version` below 12; see \"Upgrade\" in the manual";
+/// What to do about a server whose version is not [supported](StateMachineVersion::is_supported).
+pub const UPGRADE_STEPS: &str = "run `blixard cluster failover pause` if the cluster has that command, and upgrade blixardd on all \
+     servers together, without `cluster.hold_version`; see \"Upgrade\" in the manual";
 
 /// A version of the state machine's behaviour: how it applies commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

@@ -108,9 +108,8 @@ async fn announce_version(server: &Server, hold: Option<StateMachineVersion>) ->
     if !server.state.read(|state| state.has_announced(node, newest)) {
         server.proposer().submit(Command::AnnounceVersion { node, newest }).await?;
     }
-    let (active, supported) =
-        server.state.read(|state| (state.machine_version, state.require(Feature::Changes)));
-    if let Err(error) = supported {
+    let active = server.state.read(|state| state.machine_version);
+    if let Err(error) = server.state.read(|state| state.require(Feature::Changes)) {
         tracing::error!(hint = error.hint(), "the cluster accepts no changes until its upgrade is finished");
     } else if active < newest {
         tracing::info!(%active, %newest, "state machine upgrade is waiting for the other servers");

@@ -50,10 +50,15 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
 }
 
 fn unsupported(view: &ClusterView<'_>, found: &mut Problems) {
-    if let Err(error) = view.state.require_everywhere(Feature::Changes) {
-        let summary = format!("the upgrade is not finished. {}", error.hint());
-        found.add(Problem::new(Kind::Node, Subject::Cluster, summary, "node list").held(MAINTENANCE_MS));
-    }
+    let Err(error) = view.state.require_everywhere(Feature::Changes) else { return };
+    let effect = if view.state.machine_version.is_supported() {
+        "deployments are refused"
+    } else {
+        "changes are refused, and an upgraded leader runs no schedule, backup, GitOps or notification"
+    };
+    let hint = error.with_dead_servers(|node| view.is_down(node)).hint();
+    let summary = format!("the upgrade is not finished, so {effect}; {hint}");
+    found.add(Problem::new(Kind::Node, Subject::Cluster, summary, "node list").held(MAINTENANCE_MS));
 }
 
 fn failover(view: &ClusterView<'_>) -> Option<Problem> {

@@ -126,7 +126,20 @@ fn clocks_that_differ_are_a_problem() {
 fn host_that_is_too_old_is_a_problem_until_its_upgrade() {
     let mut cluster = cluster();
     cluster.ok(session(1, 2, NodeFacts { machine_version: StateMachineVersion::V11, ..facts(1024) }));
-    cluster.clears(Kind::Node, "Blixard is too old on n1", session(1, 3, facts(1024)));
+    cluster.clears(
+        Kind::Node,
+        "deployments are refused; Blixard is too old on n1",
+        session(1, 3, facts(1024)),
+    );
+}
+
+#[test]
+fn server_that_is_too_old_stops_backups_until_its_upgrade() {
+    let mut cluster = cluster();
+    cluster.state.machine_version = StateMachineVersion::V11;
+    cluster.state.nodes.get_mut(&NodeId(1)).unwrap().roles.insert(crate::model::Role::Server);
+    let upgrade = Command::AnnounceVersion { node: NodeId(1), newest: StateMachineVersion::V12 };
+    cluster.clears(Kind::Node, "runs no schedule, backup", upgrade);
 }
 
 #[test]

@@ -1,13 +1,15 @@
-//! Refuses a feature that some server does not support yet.
+//! Refuses a feature that some node does not support yet.
+
+use std::collections::BTreeMap;
 
 use blixard_model::UPGRADE_STEPS;
-use blixard_types::NodeName;
+use blixard_types::{NodeId, NodeName};
 
 use crate::model::command::Command;
 use crate::model::version::StateMachineVersion;
-use crate::model::{ClusterState, Feature, Presence, Role};
+use crate::model::{ClusterState, Feature, Node, Presence, Role};
 
-/// A request needs a feature that some server lacks.
+/// A request needs a feature that some node lacks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{subject} needs state machine version {needed}, but {older} version {active}")]
 pub struct NeedsUpgrade {
@@ -15,20 +17,73 @@ pub struct NeedsUpgrade {
     needed: StateMachineVersion,
     older: &'static str,
     active: StateMachineVersion,
-    /// The nodes to upgrade.
-    nodes: Vec<NodeName>,
+    nodes: BTreeMap<NodeId, (NodeName, Obstacle)>,
+}
+
+/// Why a node lacks a feature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    DeadServer,
+    /// Its daemon has the feature, but announces an older version.
+    HeldServer,
+    /// A server without the host role reports only the version that it announces, so it may also be held.
+    OldServer,
+    OldHost,
+}
+
+impl Obstacle {
+    fn of_server(server: &Node, feature: Feature) -> Self {
+        if server.presence != Presence::Present {
+            Self::DeadServer
+        } else if server.session.as_ref().is_some_and(|session| session.facts.machine_version.has(feature)) {
+            Self::HeldServer
+        } else {
+            Self::OldServer
+        }
+    }
 }
 
 impl NeedsUpgrade {
+    /// Takes into account which servers do not respond. The state knows only the lost ones.
+    #[must_use]
+    pub fn with_dead_servers(mut self, is_down: impl Fn(NodeId) -> bool) -> Self {
+        for (id, (_, obstacle)) in &mut self.nodes {
+            if *obstacle != Obstacle::OldHost && is_down(*id) {
+                *obstacle = Obstacle::DeadServer;
+            }
+        }
+        self
+    }
+
     /// How to finish the upgrade.
     #[must_use]
     pub fn hint(&self) -> String {
-        let nodes: Vec<_> = self.nodes.iter().map(NodeName::as_str).collect();
-        let nodes = nodes.join(", ");
-        if self.active.is_supported() {
-            format!("upgrade blixardd on {nodes}, or remove `cluster.hold_version` there")
-        } else {
-            format!("Blixard is too old on {nodes}: {UPGRADE_STEPS}")
+        let mut groups: BTreeMap<Obstacle, Vec<&str>> = BTreeMap::new();
+        for (name, obstacle) in self.nodes.values() {
+            groups.entry(*obstacle).or_default().push(name.as_str());
+        }
+        let steps: Vec<_> = groups.iter().map(|(obstacle, names)| self.step(*obstacle, names)).collect();
+        steps.join("; ")
+    }
+
+    fn step(&self, obstacle: Obstacle, names: &[&str]) -> String {
+        let nodes = names.join(", ");
+        match obstacle {
+            Obstacle::DeadServer => {
+                let commands: Vec<_> =
+                    names.iter().map(|name| format!("`blixard node remove {name}`")).collect();
+                format!("start {nodes} with the new release, or run {}", commands.join(" and "))
+            }
+            Obstacle::HeldServer => {
+                format!("remove `cluster.hold_version` on {nodes}, and restart blixardd there")
+            }
+            Obstacle::OldServer if self.active.is_supported() => {
+                format!("upgrade blixardd on {nodes}, or remove `cluster.hold_version` there")
+            }
+            Obstacle::OldServer => format!("Blixard is too old on {nodes}: {UPGRADE_STEPS}"),
+            Obstacle::OldHost => {
+                format!("Blixard is too old on {nodes}: upgrade it there; the VMs keep running")
+            }
         }
     }
 }
@@ -45,56 +100,106 @@ impl ClusterState {
         if self.has(feature) {
             return Ok(());
         }
-        let servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
-        let older = servers.filter(|node| !node.machine_version.has(feature));
+        let mut nodes = BTreeMap::new();
+        for (id, node) in &self.nodes {
+            if node.roles.contains(&Role::Server) && !node.machine_version.has(feature) {
+                nodes.insert(*id, (node.name.clone(), Obstacle::of_server(node, feature)));
+            }
+        }
         Err(NeedsUpgrade {
             subject: feature.label(),
             needed: feature.since(),
             older: "the cluster uses",
             active: self.machine_version,
-            nodes: older.map(|node| node.name.clone()).collect(),
+            nodes,
         })
     }
 
     /// Also fails if a connected host lacks the feature. A VM that runs or has volumes there could not leave for a newer one.
     pub fn require_everywhere(&self, feature: Feature) -> Result<(), NeedsUpgrade> {
         self.require(feature)?;
-        let present = self
-            .nodes
-            .values()
-            .filter(|node| node.roles.contains(&Role::Host) && node.presence == Presence::Present);
-        let versions =
-            present.filter_map(|node| Some((&node.name, node.session.as_ref()?.facts.machine_version)));
-        let older: Vec<_> = versions.filter(|(_, version)| !version.has(feature)).collect();
-        let Some(oldest) = older.iter().map(|(_, version)| *version).min() else { return Ok(()) };
+        let mut nodes = BTreeMap::new();
+        let mut oldest = feature.since();
+        for (id, node) in &self.nodes {
+            let Some(session) = &node.session else { continue };
+            let is_connected = node.roles.contains(&Role::Host) && node.presence == Presence::Present;
+            if is_connected && !session.facts.machine_version.has(feature) {
+                nodes.insert(*id, (node.name.clone(), Obstacle::OldHost));
+                oldest = oldest.min(session.facts.machine_version);
+            }
+        }
+        if nodes.is_empty() {
+            return Ok(());
+        }
         Err(NeedsUpgrade {
             subject: feature.label(),
             needed: feature.since(),
             older: "a host supports only",
             active: oldest,
-            nodes: older.into_iter().map(|(name, _)| name.clone()).collect(),
+            nodes,
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::NodeId;
-
     use super::*;
-    use crate::model::{Fence, Node};
+    use crate::fixture::{Cluster, facts, restart, session};
+    use crate::model::NodeFacts;
+    use crate::model::command::{FenceCommand, MembershipCommand};
+
+    const OLD: StateMachineVersion = StateMachineVersion::V11;
+
+    /// n1 is upgraded. n2 announces version 11, and its daemon supports `daemon_version`.
+    fn cluster(daemon_version: StateMachineVersion) -> Cluster {
+        let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
+        cluster.ok(session(2, 2, NodeFacts { machine_version: daemon_version, ..facts(1024) }));
+        cluster.state.machine_version = OLD;
+        for (id, version) in [(1, StateMachineVersion::V13), (2, OLD)] {
+            let node = cluster.state.nodes.get_mut(&NodeId(id)).unwrap();
+            node.roles.insert(Role::Server);
+            node.machine_version = version;
+        }
+        cluster
+    }
+
+    fn refusal(cluster: &Cluster) -> NeedsUpgrade {
+        cluster.state.admit(&restart("db")).unwrap_err()
+    }
 
     #[test]
-    fn refusal_names_servers_that_need_upgrade() {
-        let mut state = ClusterState::default();
-        for (id, role, version) in [(1, Role::Server, 13), (2, Role::Server, 11), (3, Role::Host, 0)] {
-            let mut node = Node::new(format!("n{id}").parse().unwrap(), [role].into(), Fence::Open);
-            node.machine_version = StateMachineVersion(version);
-            state.nodes.insert(NodeId(id), node);
-        }
-        state.machine_version = StateMachineVersion::V11;
-        assert_eq!(state.require(Feature::Changes).unwrap_err().nodes, ["n2".parse().unwrap()]);
-        state.machine_version = StateMachineVersion::V12;
-        state.require(Feature::Changes).unwrap();
+    fn old_server_gets_the_steps_of_an_upgrade() {
+        assert_eq!(refusal(&cluster(OLD)).hint(), format!("Blixard is too old on n2: {UPGRADE_STEPS}"));
+    }
+
+    #[test]
+    fn held_server_gets_only_the_setting() {
+        assert_eq!(
+            refusal(&cluster(StateMachineVersion::V13)).hint(),
+            "remove `cluster.hold_version` on n2, and restart blixardd there"
+        );
+    }
+
+    #[test]
+    fn silent_server_gets_the_command_that_removes_it() {
+        assert_eq!(
+            refusal(&cluster(OLD)).with_dead_servers(|id| id == NodeId(2)).hint(),
+            "start n2 with the new release, or run `blixard node remove n2`"
+        );
+    }
+
+    #[test]
+    fn removal_of_a_dead_server_finishes_the_upgrade() {
+        let mut cluster = cluster(OLD);
+        let node = NodeId(2);
+        let mut propose = |command| {
+            cluster.state.admit(&command).unwrap();
+            cluster.ok(command);
+            cluster.state.admit(&restart("db")).map_err(|refusal| refusal.hint())
+        };
+        let hint = propose(Command::Fence(FenceCommand::DeclareLost { node })).unwrap_err();
+        assert!(hint.ends_with("`blixard node remove n2`"), "{hint}");
+        drop(propose(Command::Membership(MembershipCommand::RemoveNode { node })));
+        propose(Command::Membership(MembershipCommand::ForgetNode { node })).unwrap();
     }
 }
