@@ -268,6 +268,9 @@ impl From<Status> for Failure {
         let is_rate_limit = status.metadata().contains_key(RETRY_AFTER);
         let kind = if is_rate_limit { ErrorKind::Unreachable } else { kind_of(status.code()) };
         let text = match status.message() {
+            "" if status.code() == Code::Unimplemented => {
+                "this version of blixardd does not have this method".to_owned()
+            }
             "" => status.code().description().to_owned(),
             text => text.to_owned(),
         };

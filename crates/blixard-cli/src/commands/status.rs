@@ -8,7 +8,7 @@ use blixard_model::alike::Alike;
 use blixard_view::{group_problems, node_status, one_line, problem_subject};
 use serde::Serialize;
 
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::output::json::some;
 use crate::output::{Format, Out};
 use crate::resources::failover::Failover;
@@ -37,7 +37,10 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
             status.problems_total = Some(health.problems_total);
         }
         Err(error) => {
-            session.reporter.warning(format_args!("cannot list the problems: {}", one_line(error.message())));
+            let failure = Failure::from(error);
+            session
+                .reporter
+                .warning(format_args!("cannot list the problems: {}", one_line(&failure.message())));
         }
     }
     session.print(&status, |out| {
@@ -81,7 +84,6 @@ struct Status {
     failover: Option<Failover>,
     /// The most severe first; null if they could not be read.
     problems: Option<Vec<Problem>>,
-    /// Exceeds the length of `problems` if the daemon is too old to list all.
     problems_total: Option<u64>,
 }
 
@@ -155,10 +157,7 @@ fn write_problems(out: &mut Out<'_>, status: &Status, groups: Vec<Alike<v1::Prob
     if is_grouped {
         writeln!(out, "  `blixard status -o wide` lists each problem")?;
     }
-    match total.saturating_sub(problems.len() as u64) {
-        0 => Ok(()),
-        more => writeln!(out, "  and {more} more; see `blixard vm list`"),
-    }
+    Ok(())
 }
 
 /// Formats a total with its parts: `3 (1 failed, 2 healthy)`.

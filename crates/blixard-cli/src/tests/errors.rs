@@ -82,3 +82,9 @@ async fn field_that_an_unsupported_cluster_would_ignore_is_refused() {
     }
     assert_eq!(daemon.calls(), "");
 }
+
+#[tokio::test]
+async fn status_names_the_reason_if_the_daemon_cannot_list_problems() {
+    let ran = Daemon::start(Script::default()).blixard("status").await;
+    assert!(ran.err.contains("cannot list the problems: this version of blixardd does not have"), "{ran}");
+}
