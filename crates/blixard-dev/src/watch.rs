@@ -50,6 +50,8 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
     }
     // The node has one flake, whose ID changes with `git init` or a `blixard.name`.
     arguments.push("--take-over".to_owned());
+    // It follows the working tree, whichever commit is checked out.
+    arguments.push("--allow-older".to_owned());
     let client = Client { socket: node.client.socket.clone() };
     let mut sources = Sources::read(flake).await;
     loop {
@@ -109,7 +111,7 @@ mod tests {
         let save = r#": > "$MACHINE/flake/web.nix""#;
         let script = format!(r#"if [ -e "$MACHINE/flake/web.nix" ]; then {STOP_CONTAINER}; else {save}; fi"#);
         machine.program("vm-logs", &script);
-        assert_eq!(deployments(&machine, &[]).await, [". --prune --take-over"; 2]);
+        assert_eq!(deployments(&machine, &[]).await, [". --prune --take-over --allow-older"; 2]);
     }
 
     #[tokio::test]
@@ -118,7 +120,7 @@ mod tests {
         let vm = |id| json!({ "vm": id, "ports": [], "spec": {} });
         machine.list(&json!([vm("default/db"), vm("default/web")]));
         machine.program("vm-logs", STOP_CONTAINER);
-        assert_eq!(deployments(&machine, &["web".to_owned()]).await, [".#web --take-over"]);
+        assert_eq!(deployments(&machine, &["web".to_owned()]).await, [".#web --take-over --allow-older"]);
         assert_eq!(machine.calls("vm-delete"), ["--no-wait default/db"]);
     }
 }

@@ -185,6 +185,8 @@ async fn deploy(
             source,
             selection: Selection::All,
             take_over: if tracker.attempt.as_ref()?.takes_over { TakeOver::Allow } else { TakeOver::Refuse },
+            // The branch decides, and the poll has refused a rewritten history.
+            allows_older: true,
             prune: tracker.policy.prune,
             show_trace: false,
             uses_cache: true,

@@ -52,6 +52,9 @@ pub(crate) struct DeployArgs {
     /// Take over VMs that were deployed from another flake.
     #[arg(long)]
     pub(crate) take_over: bool,
+    /// Deploy a commit that is older than the deployed one.
+    #[arg(long)]
+    pub(crate) allow_older: bool,
     /// Stop and delete VMs that were removed from this flake. Their volumes are kept.
     #[arg(long)]
     pub(crate) prune: bool,
@@ -149,6 +152,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
         attributes,
         configurations,
         take_over: args.take_over,
+        allow_older: args.allow_older,
         dry_run: args.dry_run,
         prune: args.prune,
         show_trace: args.show_trace,

@@ -2,7 +2,7 @@
 //!
 //! The cluster does not have the repository's history, so commits are ordered by their time.
 
-use crate::model::{FlakeCommit, NamedFlake};
+use crate::model::{FlakeCommit, FlakeName, NamedFlake};
 use crate::ports::nix::LockedSource;
 
 /// The commit of a source, if it is in a repository.
@@ -12,9 +12,20 @@ pub fn commit_of(source: &LockedSource) -> Option<FlakeCommit> {
     Some(FlakeCommit { rev: rev.clone(), time: source.last_modified?, count: source.rev_count })
 }
 
-/// Returns a warning if `flake` is at an older commit than one of the `deployed` flakes with the same name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("commit {commit} of flake \"{flake}\" is older than the deployed commit {deployed}")]
+pub struct OlderCommit {
+    flake: FlakeName,
+    commit: String,
+    deployed: String,
+}
+
+/// Finds the newest of the `deployed` flakes with the same name, if `flake` is at an older commit.
 #[must_use]
-pub fn warning<'a>(flake: &NamedFlake, deployed: impl IntoIterator<Item = &'a NamedFlake>) -> Option<String> {
+pub fn find<'a>(
+    flake: &NamedFlake,
+    deployed: impl IntoIterator<Item = &'a NamedFlake>,
+) -> Option<OlderCommit> {
     let commit = flake.commit.as_ref()?;
     let commits = deployed
         .into_iter()
@@ -22,12 +33,11 @@ pub fn warning<'a>(flake: &NamedFlake, deployed: impl IntoIterator<Item = &'a Na
         .filter_map(|named| named.commit.as_ref());
     let newest =
         commits.filter(|other| is_older(commit, other)).max_by_key(|other| (other.time, other.count))?;
-    Some(format!(
-        "warning: commit {} of flake \"{}\" is older than the deployed commit {}",
-        abbreviated(commit),
-        flake.name,
-        abbreviated(newest)
-    ))
+    Some(OlderCommit {
+        flake: flake.name.clone(),
+        commit: abbreviated(commit),
+        deployed: abbreviated(newest),
+    })
 }
 
 /// A rebase gives several commits the same time, so the number of ancestors breaks a tie.
@@ -51,29 +61,29 @@ mod tests {
     }
 
     #[test]
-    fn warning_names_own_and_newest_commit() {
+    fn error_names_both_commits() {
         let mut dirty = at("c", 30, None);
         dirty.commit.as_mut().unwrap().rev.push_str("-dirty");
         assert_eq!(
-            warning(&at("a", 10, Some(1)), &[dirty, at("b", 20, Some(2))]).unwrap(),
-            r#"warning: commit aaaaaaaaaaaa of flake "infra" is older than the deployed commit cccccccccccc-dirty"#
+            find(&at("a", 10, Some(1)), &[dirty, at("b", 20, Some(2))]).unwrap().to_string(),
+            r#"commit aaaaaaaaaaaa of flake "infra" is older than the deployed commit cccccccccccc-dirty"#
         );
     }
 
     #[test]
     fn commit_count_orders_only_equal_times() {
         let deployed = [at("b", 20, Some(5))];
-        assert!(warning(&at("a", 20, Some(4)), &deployed).is_some());
+        assert!(find(&at("a", 20, Some(4)), &deployed).is_some());
         for not_older in [at("b", 20, Some(5)), at("c", 20, None), at("d", 21, Some(1))] {
-            assert_eq!(warning(&not_older, &deployed), None);
+            assert_eq!(find(&not_older, &deployed), None);
         }
     }
 
     #[test]
-    fn other_names_and_unknown_commits_do_not_warn() {
+    fn other_names_and_unknown_commits_are_not_older() {
         let shop = NamedFlake { name: "shop".parse().unwrap(), ..at("b", 20, None) };
         let unknown = NamedFlake { commit: None, ..at("b", 20, None) };
-        assert_eq!(warning(&unknown, &[at("b", 20, None)]), None);
-        assert_eq!(warning(&at("a", 10, None), &[shop, unknown]), None);
+        assert_eq!(find(&unknown, &[at("b", 20, None)]), None);
+        assert_eq!(find(&at("a", 10, None), &[shop, unknown]), None);
     }
 }

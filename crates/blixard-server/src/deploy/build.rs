@@ -43,7 +43,7 @@ impl Resolved {
             self.check_machine(&evaluated)?;
             let Evaluated { flake, vms, missing } = evaluated;
             if is_first_attempt {
-                self.warn_of_older_commit(&flake).await;
+                self.check_commit(&flake).await?;
                 self.announce_settings(&flake).await;
             }
             let stage = Stage::begin(&self.order, "build");

@@ -180,18 +180,21 @@ impl Resolved {
         }
     }
 
-    /// Warns before a deployment replaces or prunes VMs that come from a newer commit.
-    pub(super) async fn warn_of_older_commit(&self, flake: &Flake) {
-        let Some(named) = &flake.named else { return };
-        let warning = self.server.state.read(|state| {
+    /// Refuses to replace or prune VMs that come from a newer commit, unless the order allows it.
+    pub(super) async fn check_commit(&self, flake: &Flake) -> Result<(), DeployError> {
+        let Some(named) = &flake.named else { return Ok(()) };
+        let older = self.server.state.read(|state| {
             let scope = state.flake_scope(&flake.vms);
             let is_affected = |id| flake.vms.contains(id) || self.order.prune && scope.contains(id);
             let affected = state.vms.iter().filter(|&(id, _)| is_affected(id));
-            older_commit::warning(named, affected.filter_map(|(_, vm)| vm.named.as_ref()))
+            older_commit::find(named, affected.filter_map(|(_, vm)| vm.named.as_ref()))
         });
-        if let Some(warning) = warning {
-            self.observer.progress(DeployProgress::Message(warning)).await;
+        let Some(older) = older else { return Ok(()) };
+        if !self.order.allows_older {
+            return Err(older.into());
         }
+        self.observer.progress(DeployProgress::Message(format!("warning: {older}"))).await;
+        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Why a deployment was not committed.
 
 use blixard_core::deploy::declaring_host::OtherHostsGuest;
+use blixard_core::deploy::older_commit::OlderCommit;
 use blixard_core::deploy::validate::ValidationError;
 use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
@@ -53,6 +54,8 @@ pub(crate) enum DeployError {
     StoreShare { vm: VmId, tag: String, directory: String },
     #[error(transparent)]
     OtherHostsGuest(#[from] OtherHostsGuest),
+    #[error(transparent)]
+    OlderCommit(#[from] OlderCommit),
     #[error(transparent)]
     Build(#[from] BuildError),
     #[error("VM {vm}: {out}/{RUN_PROGRAM}: {problem}")]

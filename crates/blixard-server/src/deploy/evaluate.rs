@@ -36,7 +36,7 @@ impl Resolved {
     pub(crate) async fn evaluate(&self) -> Result<Evaluated, DeployError> {
         let evaluated = self.evaluate_in_batches(None, true).await?;
         self.server.consensus.linearize().await?;
-        self.warn_of_older_commit(&evaluated.flake).await;
+        self.check_commit(&evaluated.flake).await?;
         self.check_machine(&evaluated)?;
         Ok(evaluated)
     }

@@ -63,6 +63,7 @@ pub(super) fn order(source: LockedSource) -> DeployOrder {
         source,
         selection: Selection::All,
         take_over: TakeOver::Refuse,
+        allows_older: false,
         prune: false,
         show_trace: false,
         uses_cache: true,

@@ -62,6 +62,10 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
             Code::FailedPrecondition,
             "rename one of them in `microvm.vms`; if it is the same guest, pass `--take-over`, and it keeps its volumes",
         ),
+        DeployError::OlderCommit(_) => hinted(
+            Code::FailedPrecondition,
+            "nothing was deployed; run `git pull`, or pass `--allow-older` to go back to this commit",
+        ),
         DeployError::Runner { .. } => hinted(
             Code::InvalidArgument,
             "a runner must be a derivation that provides bin/microvm-run, like the runners of microvm.nix",

@@ -223,6 +223,7 @@ fn order(
         source: locked_source(&source)?,
         selection,
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
+        allows_older: request.allow_older,
         prune: request.prune,
         show_trace: request.show_trace,
         uses_cache: !request.no_eval_cache,

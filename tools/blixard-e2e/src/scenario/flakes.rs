@@ -15,8 +15,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "named_flake",
-        shows: "clones of a flake with `blixard.name` deploy and prune the same VMs, and an older commit warns",
-        tier: Tier::Long,
+        shows: "clones of a flake with `blixard.name` deploy and prune the same VMs, and an older commit is refused",
+        tier: Tier::Ci,
         area: Area::Deploy,
         needs: Needs::Blixard,
         run: named_flake,

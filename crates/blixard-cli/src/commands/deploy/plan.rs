@@ -35,6 +35,9 @@ pub(crate) struct PlanArgs {
     /// Plan to take over VMs that were deployed from another flake.
     #[arg(long)]
     take_over: bool,
+    /// Plan to deploy a commit that is older than the deployed one.
+    #[arg(long)]
+    allow_older: bool,
     /// Plan to delete VMs that were removed from this flake.
     #[arg(long)]
     prune: bool,
@@ -59,6 +62,7 @@ impl From<PlanArgs> for DeployArgs {
         let PlanArgs {
             flakes,
             take_over,
+            allow_older,
             prune,
             restart,
             print_build_logs,
@@ -69,6 +73,7 @@ impl From<PlanArgs> for DeployArgs {
         Self {
             flakes,
             take_over,
+            allow_older,
             prune,
             restart,
             print_build_logs,

@@ -56,10 +56,12 @@ exits 0 deploy; lacks 'older than'
 commit "$named" 'web = vm; db = vm; cache = vm;'
 new=$(git rev-parse --short=12 HEAD)
 exits 0 deploy; lacks 'older than'
-warning="warning: commit $old of flake \"infra\" is older than the deployed commit $new"
-exits 0 deploy "$work/first" --dry-run --prune; prints "$warning" 'default/cache'; lacks 'evaluating'
+older="commit $old of flake \"infra\" is older than the deployed commit $new"
+exits 6 deploy "$work/first" --prune; prints "error: $older" --allow-older
+exits 6 plan "$work/first"
+exits 0 deploy "$work/first" --dry-run --prune --allow-older; prints "warning: $older" 'default/cache'; lacks 'evaluating'
 exits 0 vm show cache
-exits 0 deploy "$work/first" --prune; prints "$warning" 'default/cache'
+exits 0 deploy "$work/first" --prune --allow-older; prints "warning: $older" 'default/cache'
 for _ in $(seq 100); do blixard vm show cache >/dev/null 2>&1 || break; sleep 0.2; done
 exits 0 vm list; prints db; lacks cache
 
