@@ -12,21 +12,14 @@ let
     program = lib.getExe (nixpkgs.legacyPackages.${system}.writeShellApplication script);
     meta = { inherit description; };
   };
-  # Sets `dir` to this flake's directory, or to nothing if the app was started elsewhere.
+  # A flake in a subdirectory may read the files above it.
+  tree = "${flake.sourceInfo or flake}";
+  subdirectory = builtins.substring (builtins.stringLength tree + 1) (-1) "${flake}";
+  inStore = "path:${tree}" + (if subdirectory == "" then "" else "?dir=${lib.escapeURL subdirectory}");
+  # Sets `dir` to a reference to this flake's directory, or to nothing if the app was started elsewhere.
   findFlake = ''
-    # Search the parent directories for flake.nix, as Nix does.
-    dir=$PWD
-    while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir=''${dir%/*}; done
-    dir=''${dir:-/}
-    # Nix does not say where the flake came from. Two copies of a template can have the same flake.nix.
-    shopt -s globstar
-    for file in ${flake}/**/*.nix; do
-      here=$dir/''${file#${flake}/}
-      if [[ -f $file && ( ! -f $here || $(<"$here") != "$(<"$file")" ) ]]; then
-        dir=
-        break
-      fi
-    done
+    dir=$(blixard find-flake "${flake}")
+    if [[ $dir != . ]]; then export BLIXARD_FLAKE=''${dir:-'${inStore}'}; fi
   '';
   dev = import ./local/dev.nix { inherit nixpkgs blixard system; };
 
@@ -53,6 +46,7 @@ let
     runtimeInputs = dev.programs;
     text = ''
       ${findFlake}
+      while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir+=/..; done
       BLIXARD_DEV_FLAKE=$(realpath "''${dir:-${flake}}")
       export BLIXARD_DEV_FLAKE BLIXARD_DEV_NODE=${dev.node}
       exec blixard-dev "$@"
@@ -65,7 +59,6 @@ in
     runtimeInputs = [ blixard.packages.${system}.default ];
     text = ''
       ${findFlake}
-      if [[ -z $dir ]]; then export BLIXARD_FLAKE=path:${flake}; fi
       others=()
       for argument; do
         if [[ $argument != --apply-policy ]]; then others+=("$argument"); fi

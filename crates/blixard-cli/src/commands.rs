@@ -275,6 +275,13 @@ pub(crate) enum Command {
     /// Connect standard input and output to the daemon's socket (for SSH contexts).
     #[command(hide = true, after_help = "Example:\n  blixard proxy")]
     Proxy,
+    /// Print the directory near the current one from which Nix has copied a flake, if there is one (for the flake's apps).
+    #[command(hide = true, after_help = "Example:\n  blixard find-flake /nix/store/HASH-source")]
+    FindFlake {
+        /// The flake's directory in the Nix store.
+        #[arg(value_name = "DIR", value_parser = no_stream())]
+        copy: PathBuf,
+    },
     /// Write the man pages to a directory (for packagers).
     #[command(hide = true, after_help = "Example:\n  blixard man /usr/local/share/man/man1")]
     Man {
@@ -294,9 +301,11 @@ pub(crate) async fn run(
     let Cli { global, mut command, has_bare_name } = cli;
     let target = match command {
         // These commands must work whatever the contexts file contains.
-        Command::Context(_) | Command::Proxy | Command::Completions { .. } | Command::Man { .. } => {
-            Target::Socket(global.socket.clone())
-        }
+        Command::Context(_)
+        | Command::Proxy
+        | Command::Completions { .. }
+        | Command::FindFlake { .. }
+        | Command::Man { .. } => Target::Socket(global.socket.clone()),
         _ => select(&global, &environment.remote_access, environment.err_terminal.is_some())?,
     };
     // The proxy of `vm ssh` logs in to the node itself, so a connection here would prompt for a password twice.
@@ -349,6 +358,7 @@ async fn run_formatted(
     let out = &mut Out { to: &mut *to, terminal: environment.out_terminal, wide, now_ms: environment.now_ms };
     let result = match command {
         Command::Completions { shell } => packaging::completions(shell, out),
+        Command::FindFlake { copy } => packaging::find_flake(&environment.nix, &copy, out),
         Command::Man { dir } => packaging::manual(&dir),
         Command::Context(command) => {
             context::run(global, &command, &environment.remote_access, &mut input, out)
@@ -435,6 +445,7 @@ async fn dispatch(session: &mut Session<'_>, command: Command) -> Result {
         | Command::Version
         | Command::Completions { .. }
         | Command::Proxy
+        | Command::FindFlake { .. }
         | Command::Man { .. } => Ok(()),
     }
 }

@@ -3,6 +3,7 @@
 //! The flake's outputs are evaluated by the builder, not here.
 
 mod deadline;
+mod find;
 mod input;
 mod lock;
 mod missing_file;
@@ -11,6 +12,7 @@ mod reference;
 mod source;
 mod tree;
 
+pub(crate) use find::find;
 pub(crate) use input::Input;
 pub(crate) use missing_file::missing_file_hint;
 pub(crate) use nix::{LockOptions, LockedFlake, Nix};

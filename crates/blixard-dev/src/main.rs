@@ -101,10 +101,14 @@ async fn main() -> ExitCode {
 async fn run(arguments: Arguments) -> Result<u8> {
     let flake = from_app("BLIXARD_DEV_FLAKE")?;
     let home = Home::of(&flake)?;
+    let is_in_store = flake.starts_with(blixard_types::STORE_DIR);
     match arguments.command {
-        Some(Command::Run { vm, command }) => sandbox::run(template()?, &flake, &home, &vm, &command).await,
+        Some(Command::Run { vm, command }) => {
+            let source = if is_in_store { from_app("BLIXARD_FLAKE")? } else { ".".into() };
+            sandbox::run(template()?, &flake, &home, &format!("{}#{vm}", source.display()), &command).await
+        }
         // Such a copy cannot be edited, and each version of it would get a node of its own.
-        _ if flake.starts_with(blixard_types::STORE_DIR) => Err(Error::NotInFlakeDirectory),
+        _ if is_in_store => Err(Error::NotInFlakeDirectory),
         Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
         None if arguments.reset => home.reset().await.map(|()| 0),
         None => watch::run(template()?, &flake, &home, &arguments.only).await.map(|()| 0),

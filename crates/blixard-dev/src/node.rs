@@ -303,12 +303,5 @@ impl Node {
     }
 }
 
-/// The reference to a VM of the flake, or to all of them. It is relative, because Nix reads `#` and `?` in a path as syntax.
-pub(crate) fn reference(flake: &Path, vm: Option<&str>) -> String {
-    let is_in_store = flake.starts_with(blixard_types::STORE_DIR);
-    let directory = if is_in_store { format!("path:{}", flake.display()) } else { ".".to_owned() };
-    directory + &vm.map_or_default(|vm| format!("#{vm}"))
-}
-
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use crate::error::{Error, Result};
 use crate::home::Home;
-use crate::node::{Deployment, Node, Site, Template, reference};
+use crate::node::{Deployment, Node, Site, Template};
 use crate::program::{self, Interrupts};
 
 const INTERRUPTED: u8 = 130;
@@ -14,11 +14,12 @@ const INTERRUPTED: u8 = 130;
 const IN_WORK: &str =
     r#"cd /work || exit 125; [ $# != 0 ] || set -- "$(getent passwd root | cut -d: -f7)" -l; exec "$@""#;
 
+/// `reference` names the VM from the flake's directory.
 pub(crate) async fn run(
     template: Template,
     flake: &Path,
     home: &Home,
-    vm: &str,
+    reference: &str,
     command: &[String],
 ) -> Result<u8> {
     let mut interrupts = Interrupts::catch()?;
@@ -34,16 +35,17 @@ pub(crate) async fn run(
     };
     let mut node = Node::prepare(template, site).await?;
     let result = tokio::select! {
-        result = execute(&mut node, flake, vm, command) => result,
+        result = execute(&mut node, reference, command) => result,
         () = interrupts.next() => Ok(INTERRUPTED),
     };
     node.kill().await;
     result
 }
 
-async fn execute(node: &mut Node, flake: &Path, name: &str, command: &[String]) -> Result<u8> {
+async fn execute(node: &mut Node, reference: &str, command: &[String]) -> Result<u8> {
+    let name = reference.rsplit('#').next().unwrap_or(reference);
     node.boot().await?;
-    if node.deploy(&[reference(flake, Some(name))], std::future::pending()).await? != Deployment::Succeeded {
+    if node.deploy(&[reference.to_owned()], std::future::pending()).await? != Deployment::Succeeded {
         return Err(Error::Guest(name.to_owned()));
     }
     let vm = node.client.vms().await?.vms.pop().ok_or_else(|| Error::Guest(name.to_owned()))?;
@@ -64,7 +66,7 @@ mod tests {
     async fn run_make(machine: &Machine) -> Result<u8> {
         machine.list(&json!([{ "vm": "default/box", "ports": [], "spec": {} }]));
         let mut node = machine.node(Some(machine.path("flake"))).await;
-        execute(&mut node, &machine.path("flake"), "box", &["make".to_owned(), "-k".to_owned()]).await
+        execute(&mut node, ".#box", &["make".to_owned(), "-k".to_owned()]).await
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::{Result, print_status};
 use crate::home::Home;
-use crate::node::{Deployment, Node, Site, Template, reference};
+use crate::node::{Deployment, Node, Site, Template};
 use crate::program::Interrupts;
 use crate::sources::Sources;
 
@@ -42,9 +42,10 @@ pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[S
 }
 
 async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
-    let mut arguments: Vec<_> = only.iter().map(|vm| reference(flake, Some(vm))).collect();
+    // The references are relative, because Nix reads `#` and `?` in a path as syntax.
+    let mut arguments: Vec<_> = only.iter().map(|vm| format!(".#{vm}")).collect();
     if only.is_empty() {
-        arguments = vec![reference(flake, None), "--prune".to_owned()];
+        arguments = vec![".".to_owned(), "--prune".to_owned()];
     } else {
         node.client.keep_only(only).await?;
     }

@@ -8,6 +8,7 @@ mod address;
 mod chain;
 mod closure;
 mod domain;
+pub mod flake_files;
 mod hash;
 mod ids;
 pub mod lease_watchdog;

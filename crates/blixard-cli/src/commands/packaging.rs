@@ -1,4 +1,4 @@
-//! Generates shell completions and man pages from the clap definition. Neither needs a daemon.
+//! The commands that packages and apps call: shell completions, man pages and `find-flake`. None needs a daemon.
 
 use std::fs;
 use std::io::{self, Write};
@@ -9,6 +9,7 @@ use clap_complete::aot::{Bash, Fish, Generator, Zsh};
 
 use super::Cli;
 use crate::error::{Failure, Result};
+use crate::flake::{self, Nix};
 
 const PROGRAM: &str = "blixard";
 
@@ -24,6 +25,11 @@ pub(crate) enum Shell {
 struct ManualError {
     dir: PathBuf,
     source: io::Error,
+}
+
+pub(super) fn find_flake(nix: &Nix, copy: &Path, out: &mut dyn Write) -> Result {
+    let found = std::env::current_dir().ok().and_then(|current| flake::find(nix, copy, &current));
+    Ok(out.write_all(found.unwrap_or_default().as_os_str().as_encoded_bytes())?)
 }
 
 pub(super) fn completions(shell: Shell, out: &mut dyn Write) -> Result {

@@ -42,6 +42,8 @@ pub(crate) struct Nix {
     has_lazy_trees: bool,
     /// When a command that is still running is killed.
     deadline: Option<Instant>,
+    /// Where the programs run; `None` is the current directory.
+    working_directory: Option<PathBuf>,
 }
 
 /// Options of `blixard deploy` that Nix gets when it locks the flake.
@@ -203,16 +205,21 @@ fn reports_daemon_denied(stderr: &str) -> bool {
 
 impl Nix {
     pub(crate) const fn in_path() -> Self {
-        Self { dir: None, store: None, has_lazy_trees: false, deadline: None }
+        Self { dir: None, store: None, has_lazy_trees: false, deadline: None, working_directory: None }
     }
 
     #[cfg(test)]
     pub(crate) const fn in_dir(dir: PathBuf) -> Self {
-        Self { dir: Some(dir), store: None, has_lazy_trees: false, deadline: None }
+        Self { dir: Some(dir), store: None, has_lazy_trees: false, deadline: None, working_directory: None }
     }
 
     pub(crate) fn with_deadline(&self, deadline: Option<Instant>) -> Self {
         Self { deadline, ..self.clone() }
+    }
+
+    /// Nix reads `#` and `?` in a path as syntax, so a flake's directory is safer as the working directory.
+    pub(super) fn in_directory(&self, directory: &std::path::Path) -> Self {
+        Self { working_directory: Some(directory.to_owned()), ..self.clone() }
     }
 
     /// Locks a flake without writing a lock file. Falls back to a private store if the user cannot use the system
@@ -366,6 +373,9 @@ impl Nix {
             command.args(FEATURES);
         }
         command.args(args).stdin(Stdio::null()).env_remove(TOKEN_VARIABLE);
+        if let Some(directory) = &self.working_directory {
+            command.current_dir(directory);
+        }
         if let Some(store) = &self.store {
             command.arg("--store").arg(store);
         }

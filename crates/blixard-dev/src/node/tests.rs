@@ -37,13 +37,6 @@ fn path_with_quotes_stays_text_in_the_configuration() {
 }
 
 #[test]
-fn reference_is_relative_unless_the_flake_is_in_the_store() {
-    assert_eq!(reference(Path::new("/home/a/c#?"), None), ".");
-    assert_eq!(reference(Path::new("/home/a/c#?"), Some("web")), ".#web");
-    assert_eq!(reference(Path::new("/nix/store/a-source"), Some("web")), "path:/nix/store/a-source#web");
-}
-
-#[test]
 fn truncated_template_is_reported_with_its_path() {
     let machine = Machine::new();
     let path = machine.path("template.json");

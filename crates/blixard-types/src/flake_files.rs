@@ -1,0 +1,17 @@
+//! Which files in a flake's directory are its sources, if Git does not decide that.
+
+use std::ffi::OsStr;
+
+/// The directories of version control systems and of direnv.
+const TOOL_DIRECTORIES: [&str; 6] = [".git", ".jj", ".hg", ".sl", ".pijul", ".direnv"];
+/// Logs, and the temporary files of editors.
+const TEMPORARY_SUFFIXES: [&str; 6] = [".log", ".swp", ".swx", ".swo", "~", "#"];
+
+/// Whether a file or directory of this name changes without an edit of the flake.
+#[must_use]
+pub fn is_transient(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    TOOL_DIRECTORIES.contains(&&*name)
+        || name.starts_with(".#")
+        || TEMPORARY_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
