@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use blixard_types::flake_files::is_transient;
+use ignore::WalkBuilder;
 use tokio::time::{Instant, sleep};
-use walkdir::WalkDir;
 
 use crate::program;
 
@@ -63,17 +64,11 @@ async fn files(flake: &Path) -> Vec<PathBuf> {
     if let Ok(names) = program::output(&mut git).await {
         return names.split(|byte| *byte == 0).map(|name| flake.join(OsStr::from_bytes(name))).collect();
     }
+    let mut walk = WalkBuilder::new(flake);
+    walk.standard_filters(false).git_ignore(true).require_git(false);
     // `nix run .#dev | tee dev.log` must not deploy at each of its own lines either.
-    let is_visible = |entry: &walkdir::DirEntry| {
-        let name = entry.file_name().as_bytes();
-        entry.depth() == 0 || !name.starts_with(b".") && !name.ends_with(b".log")
-    };
-    WalkDir::new(flake)
-        .into_iter()
-        .filter_entry(is_visible)
-        .flatten()
-        .map(walkdir::DirEntry::into_path)
-        .collect()
+    walk.filter_entry(|entry| !is_transient(entry.file_name()));
+    walk.build().flatten().map(ignore::DirEntry::into_path).collect()
 }
 
 #[cfg(test)]
@@ -91,5 +86,20 @@ mod tests {
         assert_eq!(Sources::read(flake).await, before);
         fs::write(flake.join("web.nix"), "{ a = 1; }").unwrap();
         assert_eq!(Sources::read(flake).await.difference(&before), Some(&flake.join("web.nix")));
+    }
+
+    #[tokio::test]
+    async fn gitignore_applies_without_git_and_other_dot_files_are_watched() {
+        let flake = tempfile::tempdir().unwrap();
+        let flake = flake.path();
+        fs::write(flake.join(".gitignore"), "/target\r\n").unwrap();
+        let before = Sources::read(flake).await;
+        for directory in ["target", ".jj"] {
+            fs::create_dir(flake.join(directory)).unwrap();
+            fs::write(flake.join(directory).join("progress"), "").unwrap();
+        }
+        assert_eq!(Sources::read(flake).await, before);
+        fs::write(flake.join(".env.public"), "").unwrap();
+        assert_eq!(Sources::read(flake).await.difference(&before), Some(&flake.join(".env.public")));
     }
 }

@@ -11,6 +11,9 @@ use crate::node::{Deployment, Node, Site, Template};
 use crate::program::Interrupts;
 use crate::sources::Sources;
 
+/// After this many in a row, a deployment finishes in spite of changes. Some files change all the time.
+const ABANDONED_MAX: u32 = 2;
+
 pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[String]) -> Result {
     let _lock = home.lock()?;
     let mut interrupts = Interrupts::catch()?;
@@ -55,10 +58,20 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
     arguments.push("--allow-older".to_owned());
     let client = Client { socket: node.client.socket.clone() };
     let mut sources = Sources::read(flake).await;
+    let mut abandoned = 0;
     loop {
         let begun = Instant::now();
-        let deployment = node.deploy(&arguments, sources.changed(flake)).await?;
-        if deployment != Deployment::Abandoned {
+        let abandon = async {
+            if abandoned == ABANDONED_MAX {
+                std::future::pending::<()>().await;
+            }
+            sources.changed(flake).await;
+        };
+        let deployment = node.deploy(&arguments, abandon).await?;
+        if deployment == Deployment::Abandoned {
+            abandoned += 1;
+        } else {
+            abandoned = 0;
             report(node, &deployment).await?;
             let logs = async {
                 client.follow_logs(begun.elapsed()).await?;
@@ -113,6 +126,18 @@ mod tests {
         let script = format!(r#"if [ -e "$MACHINE/flake/web.nix" ]; then {STOP_CONTAINER}; else {save}; fi"#);
         machine.program("vm-logs", &script);
         assert_eq!(deployments(&machine, &[]).await, [". --prune --take-over --allow-older"; 2]);
+    }
+
+    #[tokio::test]
+    async fn deployment_finishes_while_a_file_keeps_changing() {
+        let machine = Machine::new();
+        let write = r#"echo >> "$MACHINE/flake/database""#;
+        let is_third = r#"[ "$(wc -l < "$MACHINE/flake/database")" -gt 2 ]"#;
+        machine.program(
+            "deploy",
+            &format!("{write}; {is_third} || exec tail -f /dev/null; sleep 1; {STOP_CONTAINER}"),
+        );
+        assert!(deployments(&machine, &[]).await.len() >= 3);
     }
 
     #[tokio::test]
