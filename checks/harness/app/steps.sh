@@ -164,7 +164,9 @@ isolation() {
     soon is default/mailer alice 'nix run .#dev -- vm list --quiet'
     stop
     has "is not running" alice 'nix run .#dev -- vm list'
-    alice 'nix run .#dev -- --reset'
+    has /home/alice/ alice 'nix run .#dev -- --list'
+    has "nothing was changed" alice 'nix run .#dev -- --reset'
+    alice 'nix run .#dev -- --reset --confirm'
     is "" find /home/alice/.local/state/blixard-dev -mindepth 1 -type d
 
     is "orders precious precious song" sh -c 'echo $(ls /srv/data /srv/backups | grep -v /) $(cat /srv/data/orders /srv/images/shop.img /srv/media/song)'

@@ -38,5 +38,5 @@ with subtest("Ctrl-C leaves no process, and the next run has the data"):
 
 with subtest("SIGKILL leaves no process, and a reset no state"):
     end_with("KILL")
-    machine.succeed(as_alice("/etc/dev --reset"))
+    machine.succeed(as_alice("/etc/dev --reset --confirm"))
     assert machine.succeed("find /home/alice/.local/state/blixard-dev -mindepth 1 -type d") == ""

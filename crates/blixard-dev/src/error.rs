@@ -25,6 +25,10 @@ pub(crate) enum Error {
     Running,
     #[error("the private node of this flake is not running")]
     NotRunning,
+    #[error("there is no such private node")]
+    NoSuchNode,
+    #[error("this would delete {}, with the volumes and secrets of the VMs of {flake}; nothing was changed", state.display())]
+    Unconfirmed { state: PathBuf, flake: String },
     #[error(
         "the flake's policy names production's backups, certificates and repositories, so the private node has none"
     )]
@@ -70,6 +74,8 @@ impl Error {
             Self::NoTun(_) => "run `sudo modprobe tun`, and `sudo chmod 666 /dev/net/tun`",
             Self::Running => "stop the other `nix run .#dev` with Ctrl-C",
             Self::NotRunning => "start `nix run .#dev` in another terminal",
+            Self::NoSuchNode => "`nix run .#dev -- --list` shows the nodes, and `--reset NODE` deletes one",
+            Self::Unconfirmed { .. } => "run again with `--confirm`",
             Self::Policy => "run `blixard cluster apply` for a real cluster",
             Self::Node { .. } => {
                 "the node needs Linux 5.12 or newer; if the log shows that its state is damaged, `nix run .#dev -- --reset` deletes that, with all volumes"

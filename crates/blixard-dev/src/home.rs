@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use blixard_types::Sha256Hash;
 use tempfile::TempDir;
 
-use crate::error::{Error, Result, print_status};
-use crate::{machine, program};
+use crate::error::{Error, Result};
 
 const NAME: &str = "blixard-dev";
+/// In a node's state, it has the path of the flake's directory.
+pub(crate) const FLAKE_FILE: &str = "flake";
 const SCRATCH_PREFIX: &str = "run-";
 
 /// A directory that is in use until this value is dropped.
@@ -45,16 +46,13 @@ impl Home {
         })
     }
 
-    /// The node is this process's until the file is closed.
-    pub(crate) fn lock(&self) -> Result<File> {
+    /// Creates the node's state if it is missing. The node is this process's until the file is closed.
+    pub(crate) fn claim(&self, flake: &Path) -> Result<File> {
         create_private(&self.state)?;
-        let path = self.state.with_added_extension("lock");
-        let file = File::create(&path).map_err(Error::file("create", &path))?;
-        match file.try_lock() {
-            Ok(()) => Ok(file),
-            Err(TryLockError::WouldBlock) => Err(Error::Running),
-            Err(TryLockError::Error(cause)) => Err(Error::file("lock", &path)(cause)),
-        }
+        let lock = lock(&self.state)?;
+        let record = self.state.join(FLAKE_FILE);
+        fs::write(&record, flake.as_os_str().as_bytes()).map_err(Error::file("write", &record))?;
+        Ok(lock)
     }
 
     /// Creates the directory for one `run`, and deletes those of killed ones, whose GC roots would keep their guests.
@@ -75,16 +73,15 @@ impl Home {
         lock.lock().map_err(failed())?;
         Ok(Scratch { directory, _lock: lock })
     }
+}
 
-    /// Some of the files belong to subordinate IDs, so only the root of a namespace can delete them.
-    pub(crate) async fn reset(&self) -> Result {
-        let _lock = self.lock()?;
-        machine::check_namespaces().await?;
-        let mut remove = machine::as_root();
-        remove.args(["rm", "--recursive", "--force", "--one-file-system", "--"]).arg(&self.state);
-        program::output(&mut remove).await.map_err(program::failed("rm"))?;
-        print_status(&format!("deleted {}", self.state.display()));
-        Ok(())
+pub(crate) fn lock(state: &Path) -> Result<File> {
+    let path = state.with_added_extension("lock");
+    let file = File::create(&path).map_err(Error::file("create", &path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(Error::Running),
+        Err(TryLockError::Error(cause)) => Err(Error::file("lock", &path)(cause)),
     }
 }
 
@@ -111,7 +108,6 @@ pub(crate) fn write(path: &Path, text: &str) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Machine;
 
     #[test]
     fn only_the_directories_of_killed_runs_are_deleted() {
@@ -134,29 +130,5 @@ mod tests {
             .map(|path| id(Path::new(path)));
         assert_ne!(first, second);
         assert!(first.starts_with("myappwithaverylo-") && first.len() == 25, "{first}");
-    }
-
-    fn home_on(machine: &Machine) -> Home {
-        let [state, runtime, credentials] =
-            ["state", "runtime", "credentials"].map(|name| machine.path(name));
-        Home { state, runtime, credentials }
-    }
-
-    #[tokio::test]
-    async fn reset_deletes_only_the_state() {
-        let machine = Machine::new();
-        home_on(&machine).reset().await.unwrap();
-        let remove = "--map-root-user --map-auto rm --recursive --force --one-file-system --";
-        assert_eq!(machine.calls("unshare").pop().unwrap(), format!("{remove} {}", machine.text("state")));
-    }
-
-    #[tokio::test]
-    async fn running_node_cannot_be_reset() {
-        let machine = Machine::new();
-        let home = home_on(&machine);
-        let _running = home.lock().unwrap();
-        let report = home.reset().await.unwrap_err().report();
-        assert!(report.contains("is running\nhint: stop the other `nix run .#dev`"), "{report}");
-        assert_eq!(machine.calls("unshare"), [""; 0]);
     }
 }

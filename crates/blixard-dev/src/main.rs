@@ -1,7 +1,7 @@
 //! `nix run .#dev`: runs a flake's VMs on a private node, without root and without installing anything.
 //!
 //! ```text
-//! main → watch, sandbox → node → container, ports, store, client → needs, home, machine, sources → program, error
+//! main → watch, sandbox, nodes → node → container, ports, store, client → needs, home, machine, sources → program, error
 //! ```
 //! The node is a NixOS container with the ordinary module, in a user namespace. This program starts it, connects it to
 //! the machine's Nix and loopback address, and uses it through the `blixard` command. See docs/design/dev.md.
@@ -15,6 +15,7 @@ mod home;
 mod machine;
 mod needs;
 mod node;
+mod nodes;
 mod ports;
 mod program;
 mod sandbox;
@@ -36,7 +37,7 @@ use crate::node::Template;
 /// Run this flake's VMs on this machine, and deploy again when a file is saved.
 ///
 /// The VMs run on a private node that ends with this command. Their volumes and secrets are kept for the next run.
-#[derive(Debug, Parser)]
+#[derive(Debug, Default, Parser)]
 #[command(
     name = "nix run .#dev --",
     bin_name = "nix run .#dev --",
@@ -48,9 +49,16 @@ struct Arguments {
     /// Run only this VM. May be repeated.
     #[arg(long, value_name = "VM")]
     only: Vec<String>,
-    /// Delete the private node with its volumes and secrets, and exit.
-    #[arg(long, conflicts_with = "only")]
-    reset: bool,
+    /// List your private nodes with their flakes, and exit.
+    #[arg(long, conflicts_with_all = ["only", "reset"])]
+    list: bool,
+    /// Delete this flake's private node, or the named one, with its volumes and secrets, and exit.
+    #[arg(long, value_name = "NODE", conflicts_with = "only")]
+    #[expect(clippy::option_option, reason = "clap's form of a flag with an optional value")]
+    reset: Option<Option<String>>,
+    /// Confirm `--reset`. Otherwise it only names the node.
+    #[arg(short = 'y', long, visible_alias = "yes", requires = "reset")]
+    confirm: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -80,7 +88,7 @@ impl Arguments {
         let first = words.get(1).and_then(|word| word.to_str()?.split('=').next());
         if first.is_some_and(|flag| OUTPUT_FLAGS.contains(&flag)) {
             let command = Command::Blixard(words.into_iter().skip(1).collect());
-            return Self { only: Vec::new(), reset: false, command: Some(command) };
+            return Self { command: Some(command), ..Self::default() };
         }
         Self::parse_from(words)
     }
@@ -107,10 +115,14 @@ async fn run(arguments: Arguments) -> Result<u8> {
             let source = if is_in_store { from_app("BLIXARD_FLAKE")? } else { ".".into() };
             sandbox::run(template()?, &flake, &home, &format!("{}#{vm}", source.display()), &command).await
         }
+        None if arguments.list => nodes::list(&home).map(|()| 0),
+        None if let Some(Some(name)) = &arguments.reset => {
+            nodes::reset(&home, Some(name), arguments.confirm).await.map(|()| 0)
+        }
         // Such a copy cannot be edited, and each version of it would get a node of its own.
         _ if is_in_store => Err(Error::NotInFlakeDirectory),
         Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
-        None if arguments.reset => home.reset().await.map(|()| 0),
+        None if arguments.reset.is_some() => nodes::reset(&home, None, arguments.confirm).await.map(|()| 0),
         None => watch::run(template()?, &flake, &home, &arguments.only).await.map(|()| 0),
     }
 }

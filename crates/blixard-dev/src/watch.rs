@@ -15,7 +15,7 @@ use crate::sources::Sources;
 const ABANDONED_MAX: u32 = 2;
 
 pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[String]) -> Result {
-    let _lock = home.lock()?;
+    let _lock = home.claim(flake)?;
     let mut interrupts = Interrupts::catch()?;
     let Home { state, runtime, credentials } = home;
     let site = Site {
