@@ -44,6 +44,7 @@ pub mod problems;
 pub mod rules;
 pub mod schedule;
 pub mod scheduler;
+pub mod secret_formats;
 pub mod status;
 pub mod store;
 

@@ -48,7 +48,8 @@ impl Lego {
 
     async fn run(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
         let variables =
-            text::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret)).map_err(before_contact)?;
+            blixard_core::secret_formats::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret))
+                .map_err(|error| before_contact(format!("cannot use `environmentSecret`: {error}")))?;
         let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
         let mut secrets = vec![
             ("ACCOUNT_KEY", order.account_key.clone().into_bytes()),

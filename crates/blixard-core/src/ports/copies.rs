@@ -148,8 +148,8 @@ pub enum CopyError {
         "the password in the secret {secret} does not open the repository {url}; set the right one with `blixard secret set`"
     )]
     WrongPassword { url: String, secret: String },
-    #[error("the secret {secret} must have the form ACCESS_KEY_ID:SECRET_ACCESS_KEY")]
-    InvalidLogin { secret: String },
+    #[error("cannot log in with the secret {secret}: {problem}")]
+    InvalidLogin { secret: String, problem: crate::secret_formats::FormatError },
     #[error(
         "{url} has no repository; check that its storage is mounted, or create a new one with `blixard backup create --init`"
     )]

@@ -60,7 +60,7 @@ impl ClusterState {
     }
 
     /// Whether the policy names the secret. Its value is then known outside the cluster, and cannot be generated.
-    pub(crate) fn is_secret_of_policy(&self, id: &SecretId) -> bool {
+    pub fn is_secret_of_policy(&self, id: &SecretId) -> bool {
         self.check_not_for_backups(id).is_err()
             || self.check_not_for_automation(id).is_err()
             || self.check_not_for_certificates(id).is_err()

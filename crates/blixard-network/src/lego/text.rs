@@ -1,4 +1,4 @@
-//! Reads the variables of a DNS provider, and explains lego's failures without them.
+//! Explains lego's failures, without the variables of the DNS provider.
 
 use blixard_core::model::ingress::OrderFailure;
 use blixard_core::ports::ingress::CertificateOrder;
@@ -13,28 +13,6 @@ const REASON_MAX_CHARS: usize = 600;
 pub(super) const RATE_LIMITED: &str = "acme:error:rateLimited";
 /// The pause after a rate limit that states no time.
 const RATE_LIMIT_MS: u64 = 3_600_000;
-
-/// Parses lines of `NAME=VALUE`, as in a systemd environment file. An error quotes nothing, because the text is secret.
-pub(super) fn variables(secret: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let text = str::from_utf8(secret).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("`environmentSecret` is not text in UTF-8")?.trim_start_matches('\u{feff}');
-    let lines = text
-        .split(['\n'])
-        .map(str::trim)
-        .zip(1..)
-        .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    let variable = |line: &str| {
-        let (name, value) = line.trim_prefix("export ").split_once('=')?;
-        let (name, value) = (name.trim(), value.trim());
-        let is_name = name.starts_with(|first: char| first.is_ascii_uppercase())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_circumfix(quote, quote));
-        (is_name && !value.contains('\r')).then(|| (name.to_owned(), unquoted.unwrap_or(value).to_owned()))
-    };
-    let invalid =
-        |number: usize| format!("line {number} of `environmentSecret` is not of the form NAME=VALUE");
-    lines.map(|(line, number)| variable(line).ok_or_else(|| invalid(number))).collect()
-}
 
 /// The message of a line, which lego 5 writes as JSON.
 fn plain(line: &str) -> String {
@@ -130,23 +108,6 @@ mod tests {
             request: String::new(),
             dns,
         }
-    }
-
-    #[test]
-    fn variables_are_read_as_people_write_them() {
-        let read =
-            variables("\u{feff}# token\r\nexport A_1=\"x y\"\r\n\nB = 'a=b'\nC=$(id)".as_bytes()).unwrap();
-        assert_eq!(
-            read,
-            [("A_1", "x y"), ("B", "a=b"), ("C", "$(id)")].map(|(name, value)| (name.into(), value.into()))
-        );
-        for text in ["A=1\nsecret-token", "A=1\n-x=1", "A=1\nB=1\rC=2"] {
-            assert_eq!(
-                variables(text.as_bytes()).unwrap_err(),
-                "line 2 of `environmentSecret` is not of the form NAME=VALUE"
-            );
-        }
-        assert!(variables(b"A\x00=\x001\x00").is_err());
     }
 
     #[test]

@@ -6,6 +6,7 @@ use blixard_core::model::data::Repository;
 use blixard_core::model::rejection::DataRejection;
 use blixard_core::model::{Secret, Secrets};
 use blixard_core::ports::copies::RepositoryAccess;
+use blixard_core::secret_formats::Format;
 use blixard_pki::{WebCertificate, WebCertificateError};
 use blixard_types::{Domain, SecretId, TenantName};
 use tonic::Status;
@@ -35,8 +36,22 @@ impl Server {
         Ok((self.decrypt(&secret).await.map_err(|status| status.message().to_owned())?, version))
     }
 
-    /// Refuses a value that the policy names as a certificate, and that clients would reject.
-    pub(crate) async fn check_certificate_secret(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
+    /// Refuses a value that is of no use where the policy names the secret.
+    pub(crate) async fn check_value(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
+        for format in self.state.read(|state| Format::of(state, id)) {
+            if let Err(error) = format.check(value) {
+                let refused =
+                    Status::invalid_argument(format!("secret {id} is {}, but {error}", format.label()));
+                return Err(blixard_api::hint::with_hint(
+                    refused,
+                    "nothing was changed; correct the value, and set it again",
+                ));
+            }
+        }
+        self.check_certificate_secret(id, value).await
+    }
+
+    async fn check_certificate_secret(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
         let names: Vec<Domain> = self.state.read(|state| {
             let declared = state.ingress.policy.certificates.iter();
             declared
@@ -65,17 +80,19 @@ impl Server {
     }
 
     /// The same check for a staged or previous value, which may have expired since it was set.
-    pub(crate) async fn check_stored_certificate(
+    pub(crate) async fn check_stored_value(
         &self,
         id: &SecretId,
         values: fn(&Secrets) -> &BTreeMap<SecretId, Secret>,
     ) -> Result<(), Status> {
         let stored = self.state.read(|state| {
-            state.ingress.policy.secrets().find(|(_, used)| *used == id)?;
+            if !state.is_secret_of_policy(id) {
+                return None;
+            }
             Encrypted::of_value(&state.secrets, id, values(&state.secrets).get(id)?)
         });
         let Some(stored) = stored else { return Ok(()) };
-        self.check_certificate_secret(id, &self.decrypt(&stored).await?).await
+        self.check_value(id, &self.decrypt(&stored).await?).await
     }
 
     /// Decrypts the secrets of a repository.

@@ -48,7 +48,7 @@ impl SecretApi {
             let text = format!("the value of secret {id} has {size} bytes, expected 1 to {SECRET_MAX_BYTES}");
             return Err(Status::invalid_argument(text));
         }
-        self.server.check_certificate_secret(&id, &request.value).await?;
+        self.server.check_value(&id, &request.value).await?;
         Ok(id)
     }
 
@@ -60,7 +60,6 @@ impl SecretApi {
         value: &[u8],
     ) -> Result<Outcome, Status> {
         let server = &self.server;
-        // A cluster with a key has state machine version 6, and one with a rotated key has version 10.
         let key = server.key_for(KeyPurpose::Secrets).await?;
         // `apply` recognises an unchanged value only under the same key. A damaged value is simply replaced.
         match server.reencrypt(id).await {

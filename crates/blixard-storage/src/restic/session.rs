@@ -10,6 +10,7 @@ use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::Privilege;
 use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, SandboxedProgram};
+use blixard_core::secret_formats::{self, FormatError};
 use blixard_launcher::SecretFile;
 use blixard_types::Sha256Hash;
 use tokio::sync::Notify;
@@ -107,23 +108,19 @@ impl Drop for ResticSession<'_> {
     }
 }
 
-/// The login without what an editor may have added: a byte order mark, carriage returns, and space around it.
-fn login(access: &RepositoryAccess) -> String {
-    String::from_utf8_lossy(&access.login).replace(['\u{feff}', '\r'], "").trim().to_owned()
+fn invalid_login(access: &RepositoryAccess, problem: FormatError) -> CopyError {
+    CopyError::InvalidLogin { secret: access.repository.login_secret.clone().unwrap_or_default(), problem }
 }
 
 /// The file with the keys for S3. Without valid keys, restic would ask the cloud's metadata service for some.
 fn s3_credentials(access: &RepositoryAccess) -> Result<String, CopyError> {
-    let is_plain = |text: &str| {
-        !text.is_empty()
-            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=._-@:!%*,^~".contains(&byte))
+    let (id, key) =
+        secret_formats::s3_login(&access.login).map_err(|problem| invalid_login(access, problem))?;
+    // restic's INI parser takes the text between backticks literally.
+    let literal = |text: &str| {
+        if text.contains(['#', ';', '"', '\'', '\\']) { format!("`{text}`") } else { text.to_owned() }
     };
-    let login = login(access);
-    let keys = login.split_once(':');
-    let invalid =
-        || CopyError::InvalidLogin { secret: access.repository.login_secret.clone().unwrap_or_default() };
-    let (id, key) = keys.filter(|(id, key)| is_plain(id) && is_plain(key)).ok_or_else(invalid)?;
-    Ok(format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {key}\n"))
+    Ok(format!("[default]\naws_access_key_id = {}\naws_secret_access_key = {}\n", literal(id), literal(key)))
 }
 
 impl<'a> ResticSession<'a> {
@@ -135,11 +132,10 @@ impl<'a> ResticSession<'a> {
             Backend::S3 => values.push(("AWS_SHARED_CREDENTIALS_FILE", s3_credentials(access)?.into())),
             Backend::Sftp => {
                 restic.programs.find(SSH)?;
+                let key = secret_formats::ssh_key(&access.login)
+                    .map_err(|problem| invalid_login(access, problem))?;
                 let known = format!("repository {}\n", repository.host_key.as_deref().unwrap_or_default());
-                values.extend([
-                    ("SSH_KEY", format!("{}\n", login(access)).into()),
-                    ("SSH_HOSTS", known.into()),
-                ]);
+                values.extend([("SSH_KEY", key.into()), ("SSH_HOSTS", known.into())]);
             }
         }
         let dir = restic

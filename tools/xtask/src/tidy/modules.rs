@@ -18,7 +18,18 @@ const CORE: &[&[&str]] = &[
     &["rules"],
     &["frozen"],
     // One layer, so that `apply` runs no current planner, and no planner changes the state.
-    &["apply", "schedule", "scheduler", "fencing", "network", "store", "access", "notify", "backups"],
+    &[
+        "apply",
+        "schedule",
+        "scheduler",
+        "fencing",
+        "network",
+        "store",
+        "access",
+        "notify",
+        "backups",
+        "secret_formats",
+    ],
     &["ports"],
     &["host", "cluster"],
     &["deploy"],
@@ -30,7 +41,7 @@ const CORE: &[&[&str]] = &[
 const CLI: &[&[&str]] = &[
     &["terminal"],
     &["error"],
-    &["compatibility", "output"],
+    &["output"],
     &["args"],
     &["context"],
     &["connect"],

@@ -73,10 +73,10 @@ impl SecretApi {
     ) -> Result<Outcome, Status> {
         let server = &self.server;
         if let ValueCommand::Rollback { id } = &command {
-            server.check_stored_certificate(id, |all| &all.previous).await?;
+            server.check_stored_value(id, |all| &all.previous).await?;
         } else if let ValueCommand::Apply { ids } = &command {
             for id in ids {
-                server.check_stored_certificate(id, |all| &all.staged).await?;
+                server.check_stored_value(id, |all| &all.staged).await?;
             }
         }
         let command = Command::Secret(SecretCommand::Change(command));
