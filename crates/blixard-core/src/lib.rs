@@ -36,6 +36,7 @@ mod fixture;
 pub mod frozen;
 pub mod hash;
 pub mod host;
+pub mod last_copy;
 pub mod model;
 pub mod network;
 pub mod notify;

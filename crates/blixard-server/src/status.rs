@@ -197,6 +197,17 @@ pub(crate) fn linearize(error: &LinearizeError) -> Status {
     }
 }
 
+/// Refuses a deletion that loses something, unless the caller has confirmed it.
+pub(crate) fn check_loss(loss: Option<String>, is_confirmed: bool) -> Result<(), Status> {
+    match loss {
+        Some(loss) if !is_confirmed => Err(with_hint(
+            Status::failed_precondition(loss),
+            "nothing was changed; to delete it, run again with `--confirm`",
+        )),
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn upgrade(error: &NeedsUpgrade) -> Status {
     with_hint(Status::failed_precondition(error.to_string()), &error.hint())
 }

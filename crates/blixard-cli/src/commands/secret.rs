@@ -83,6 +83,9 @@ pub(crate) enum SecretCommand {
         /// Secret name: `tenant/name`, or `name` in your only tenant or in `default`.
         #[arg(value_name = "SECRET")]
         secret: SecretId,
+        /// Confirm the deletion of a generated value, which kept data may need.
+        #[arg(short = 'y', long, visible_alias = "yes")]
+        confirm: bool,
     },
 }
 
@@ -125,7 +128,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
             let tenant = tenant.map_or_default(|tenant| tenant.to_string());
             list(session, ListSecretsRequest { tenant, stale: stale.stale }).await
         }
-        SecretCommand::Delete { secret } => delete(session, &secret).await,
+        SecretCommand::Delete { secret, confirm } => delete(session, &secret, confirm).await,
     }
 }
 
@@ -214,8 +217,8 @@ fn table(out: &mut Out<'_>, secrets: &[SecretInfo]) -> io::Result<()> {
     table.write(out)
 }
 
-async fn delete(session: &mut Session<'_>, id: &SecretId) -> Result {
-    let request = DeleteSecretRequest { request_id: request_id()?, secret: id.to_string() };
+async fn delete(session: &mut Session<'_>, id: &SecretId, confirm: bool) -> Result {
+    let request = DeleteSecretRequest { request_id: request_id()?, secret: id.to_string(), confirm };
     session.secrets().delete(call(request)).await?.into_inner();
     session.print_line(&json!({ "secret": id, "deleted": true }), format_args!("{id}: deleted"))
 }

@@ -86,6 +86,9 @@ pub(crate) enum SnapshotCommand {
     Delete {
         #[command(flatten)]
         snapshot: SnapshotArg,
+        /// Confirm the deletion of the last copy of a deleted volume.
+        #[arg(short = 'y', long, visible_alias = "yes")]
+        confirm: bool,
         /// Return immediately.
         #[arg(long)]
         no_wait: bool,
@@ -145,7 +148,9 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
         SnapshotCommand::Cp { snapshot, path, target, replace } => {
             files::copy(session, snapshot.files(path), &target, replace).await
         }
-        SnapshotCommand::Delete { snapshot, no_wait } => delete(session, &snapshot, no_wait).await,
+        SnapshotCommand::Delete { snapshot, confirm, no_wait } => {
+            delete(session, &snapshot, confirm, no_wait).await
+        }
         SnapshotCommand::Restore { snapshot: SnapshotArg { vm, name }, restore } => {
             session.announce_target();
             let (source, dry_run) = (Some(Source::Snapshot(name.to_string())), restore.is_preview());
@@ -157,13 +162,19 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
     }
 }
 
-async fn delete(session: &mut Session<'_>, SnapshotArg { vm, name }: &SnapshotArg, no_wait: bool) -> Result {
+async fn delete(
+    session: &mut Session<'_>,
+    SnapshotArg { vm, name }: &SnapshotArg,
+    confirm: bool,
+    no_wait: bool,
+) -> Result {
     let wait = if no_wait { Duration::ZERO } else { DELETE_WAIT };
     let request = DeleteSnapshotRequest {
         request_id: request_id()?,
         vm: vm.to_string(),
         name: name.to_string(),
         wait_ms: millis(wait),
+        confirm,
     };
     let response = session.snapshots().delete(waiting_call(request, wait)).await?.into_inner();
     if !response.gone && !no_wait {

@@ -12,6 +12,7 @@ use blixard_api::v1::{
     SecretInfo, SecretRequest, SecretRollout, SetSecretRequest, SetSecretResponse, StageSecretResponse,
 };
 use blixard_convert::{secret_id, vm_id};
+use blixard_core::last_copy;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, KeyPurpose, Principal};
@@ -19,7 +20,7 @@ use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 
 use super::cluster::require_root_or_admin;
-use crate::status::internal;
+use crate::status::{check_loss, internal};
 use crate::{Caller, Server};
 
 #[derive(Clone)]
@@ -134,6 +135,7 @@ impl SecretService for SecretApi {
         caller.acts_on(&id);
         caller.require(id.tenant(), TenantRole::Deployer)?;
         server.linearize().await?;
+        check_loss(server.state.read(|state| last_copy::of_secret(state, &id)), request.confirm)?;
         server.ask_for(request_id, caller.principal(), Command::Secret(SecretCommand::Delete { id })).await?;
         Ok(Response::new(DeleteSecretResponse {}))
     }

@@ -62,6 +62,7 @@ transcripts![
     ingress,
     join,
     large_group,
+    last_copies,
     live_copies,
     moves,
     network,

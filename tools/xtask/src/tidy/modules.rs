@@ -30,7 +30,7 @@ const CORE: &[&[&str]] = &[
         "backups",
         "secret_formats",
     ],
-    &["ports"],
+    &["ports", "last_copy"],
     &["host", "cluster"],
     &["deploy"],
     &["status"],

@@ -65,6 +65,9 @@ impl SnapshotService for DataApi {
         let (server, vm, name) = (&self.server, vm_id(&request.vm)?, snapshot_name(&request.name)?);
         caller.describe("snapshot delete", name.as_str());
         caller.require_on(&vm, TenantRole::Deployer)?;
+        server.linearize().await?;
+        let loss = server.state.read(|state| blixard_core::last_copy::of_snapshot(state, &vm, &name));
+        crate::status::check_loss(loss, request.confirm)?;
         let command = Command::Data(DataCommand::DeleteSnapshot { vm: vm.clone(), name: name.clone() });
         server.ask_for(server.request_id(&request.request_id)?, caller.principal(), command).await?;
         caller.committed();
