@@ -56,7 +56,6 @@ in
     blixard.vm = {
       memory = lib.mkDefault 1024;
       # Leave time for the final checkpoint.
-      stopTimeoutMs = lib.mkDefault 120000;
       volumes = [
         {
           name = "postgresql";

@@ -320,6 +320,7 @@ in
     ./replicas.nix
     ./secret-files.nix
     ./state
+    ./stop-timeout.nix
     ./store
     ./switch
     ./task.nix

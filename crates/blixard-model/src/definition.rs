@@ -70,9 +70,10 @@ pub struct Definition {
     #[schemars(extend("default" = false))]
     pub live_migration: bool,
     /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
-    #[serde(default = "default_stop_timeout", deserialize_with = "input::milliseconds")]
-    #[schemars(range(max = 3_600_000), transform = input::or_duration)]
-    pub stop_timeout_ms: u64,
+    #[serde(default, deserialize_with = "some_milliseconds", skip_serializing_if = "is_default")]
+    #[schemars(with = "u64", range(max = 3_600_000), transform = input::or_duration)]
+    #[schemars(extend("default" = STOP_TIMEOUT_MS))]
+    pub stop_timeout_ms: Option<u64>,
     /// When the VM counts as healthy.
     #[serde(default)]
     pub health: Health,
@@ -178,8 +179,13 @@ pub struct Definition {
     pub ignored: Vec<IgnoredKey>,
 }
 
-const fn default_stop_timeout() -> u64 {
-    30_000
+/// The default of `stopTimeoutMs`: the 90 seconds that systemd gives a service, and 30 for the rest of the shutdown.
+pub const STOP_TIMEOUT_MS: u64 = 120_000;
+/// The default that releases up to 0.4.0 have stored.
+pub const FORMER_STOP_TIMEOUT_MS: u64 = 30_000;
+
+fn some_milliseconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    input::milliseconds(from).map(Some)
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

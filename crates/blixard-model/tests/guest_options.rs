@@ -322,7 +322,7 @@ mod guest_options {
         let Definition { resources, stop_timeout_ms, volumes, .. } =
             Definition::parse(&read("units.spec.json")).unwrap();
         assert_eq!((resources.memory_mib, resources.overhead_mib), (1536, 1024));
-        assert_eq!((stop_timeout_ms, volumes[0].size_mib), (90_000, 10_240));
+        assert_eq!((stop_timeout_ms, volumes[0].size_mib), (Some(90_000), 10_240));
     }
 
     #[test]

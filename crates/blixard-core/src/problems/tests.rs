@@ -143,6 +143,19 @@ fn server_that_is_too_old_stops_backups_until_its_upgrade() {
 }
 
 #[test]
+fn killed_guest_is_a_problem_until_a_clean_stop() {
+    let mut cluster = cluster();
+    cluster.ok(desired("web", crate::model::Desired::Stopped));
+    cluster.ok(report(1, "web", 1, failed(0, &crate::model::exit::kill_report("timeout"))));
+    cluster.ok(desired("web", crate::model::Desired::Running));
+    cluster.ok(place("web", 1, 2));
+    cluster.ok(report(1, "web", 2, running(1, HealthStatus::Healthy)));
+    cluster.ok(desired("web", crate::model::Desired::Stopped));
+    let stopped = report(1, "web", 2, crate::model::VmReport::Stopped);
+    cluster.clears(Kind::Data, "it was killed without a clean shutdown: timeout", stopped);
+}
+
+#[test]
 fn vm_is_a_problem_while_unhealthy_or_stranded() {
     let mut cluster = cluster();
     cluster.ok(report(1, "web", 1, running(1, HealthStatus::Unhealthy { reason: "slow".to_owned() })));

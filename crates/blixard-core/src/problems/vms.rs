@@ -1,12 +1,29 @@
 //! Problems of VMs and tasks.
 
+use std::collections::BTreeMap;
+
+use blixard_types::VmId;
+
 use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost, is_shown};
 use crate::deploy::obstacles::skipped_rollback;
-use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, FirstBoot, Run, RunResult, Unplaced};
+use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, EventKind, FirstBoot, Run, RunResult, Unplaced};
 use crate::status::vm::VmStatus;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
+    let kills = recent_kills(view);
     for row in view.vms() {
+        if let Some(reason) = kills.get(row.id) {
+            let summary = format!(
+                "may have lost data, because it was {reason}; if it needs more time, raise `stopTimeoutMs`"
+            );
+            let problem = Problem::new(
+                Kind::Data,
+                Subject::Vm(row.id.clone()),
+                summary,
+                &format!("vm logs {}", row.id),
+            );
+            found.add(problem);
+        }
         let has_failed_run = view.state.is_task(row.vm) && task(view, &row, found);
         if !(has_failed_run && row.status == VmStatus::Failed) {
             condition(view, &row, found);
@@ -24,6 +41,23 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
             ));
         }
     }
+}
+
+/// The reason of each VM's latest stop, if that was a kill.
+fn recent_kills<'a>(view: &ClusterView<'a>) -> BTreeMap<&'a VmId, &'a str> {
+    let mut latest = BTreeMap::new();
+    for event in view.state.history().rev().take_while(|event| is_shown(event.at, view.now)) {
+        match &event.kind {
+            EventKind::Failed { vm, .. } if let Some(reason) = event.kind.kill_reason() => {
+                latest.entry(vm).or_insert(Some(reason));
+            }
+            EventKind::Stopped { vm, .. } => {
+                latest.entry(vm).or_insert(None);
+            }
+            _ => {}
+        }
+    }
+    latest.into_iter().filter_map(|(vm, reason)| Some((vm, reason?))).collect()
 }
 
 fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow<'_>, found: &mut Problems) {

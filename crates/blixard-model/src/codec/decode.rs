@@ -40,7 +40,7 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         notify: spec.notify,
         can_shutdown: spec.can_shutdown,
         live_migration: spec.live_migration,
-        stop_timeout_ms: spec.stop_timeout_ms,
+        stop_timeout_ms: Some(spec.stop_timeout_ms),
         health: Health::new(&spec.health, &CheckOptions::new()),
         restart: spec.restart,
         account: spec.account.clone(),

@@ -25,7 +25,8 @@ pub fn encode_spec(definition: &Definition) -> Spec {
         notify: definition.notify,
         can_shutdown: definition.can_shutdown,
         live_migration: definition.live_migration,
-        stop_timeout_ms: definition.stop_timeout_ms,
+        // A deployment raises this default, unless the VM's runner is unchanged.
+        stop_timeout_ms: definition.stop_timeout_ms.unwrap_or(crate::definition::FORMER_STOP_TIMEOUT_MS),
         health: definition.health.released(),
         restart: definition.restart,
         account: definition.account.clone(),

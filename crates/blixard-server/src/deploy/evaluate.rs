@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use blixard_core::deploy::defaults;
 use blixard_core::deploy::features;
 use blixard_core::deploy::generated_secrets;
 use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
-use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
 use blixard_core::model::command::DeployRollout;
@@ -81,7 +81,7 @@ impl Resolved {
         super::checks::check_roles(&self.order.grants, &vms)?;
         blixard_core::rules::refuse_first(self.plan_outgoing(&mut flake, &vms))?;
         self.check_limits(&flake, &vms).await?;
-        self.server.state.read(|state| keep_former_default(state, &mut vms));
+        self.server.state.read(|state| defaults::apply(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         let mut notes = self.describe_data(&mut flake, &vms).await?;
         let planned =
