@@ -185,7 +185,7 @@ in
             state_dir = key types.str "Absolute path of the directory for volumes and other persistent files of VMs.";
             runtime_dir = key types.str "Directory for the sockets of VMs, under /run.";
             cpu_overcommit = key types.ints.positive "Maximum number of vCPUs per CPU.";
-            memory_reserve_mib = key (size types.ints.unsigned) "Memory that is not offered to VMs, in MiB. If null, all is offered, and `deploy` warns when the host has little left.";
+            memory_reserve_mib = key (size types.ints.unsigned) "Memory that is not offered to VMs, in MiB. If null, it is 512 MiB or 3 %, whichever is more, and at most a quarter.";
             memory_overcommit_percent = key (types.ints.between 100 1000) "The memory that VMs may declare, as a percentage of what the reserve leaves. Above 100, a VM is killed if they all use it.";
             disk_mib = key (size types.ints.unsigned) "Disk space for volumes, in MiB. If null, the size of the file system of `state_dir`, less a reserve of 5 % or at least 2 GiB.";
             tenants = key (types.listOf types.str) "Tenants whose VMs this host accepts. All tenants if null or empty.";

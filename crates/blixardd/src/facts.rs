@@ -79,9 +79,15 @@ fn installed_memory_mib() -> u64 {
     total_memory_mib(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
 }
 
+/// For the kernel, the daemon and Nix. A small host must still have room for a guest.
+fn default_reserve_mib(installed_mib: u64) -> u64 {
+    (installed_mib / 32).max(512).min(installed_mib / 4)
+}
+
 fn offered_memory_mib(Config { host, .. }: &Config) -> u64 {
     let installed_mib = installed_memory_mib();
-    let usable = installed_mib.saturating_sub(host.memory_reserve_mib.unwrap_or(0));
+    let reserve_mib = host.memory_reserve_mib.unwrap_or_else(|| default_reserve_mib(installed_mib));
+    let usable = installed_mib.saturating_sub(reserve_mib);
     if usable == 0 {
         tracing::warn!(installed_mib, "no VM fits on this host; lower `host.memory_reserve_mib`");
     }
@@ -89,13 +95,11 @@ fn offered_memory_mib(Config { host, .. }: &Config) -> u64 {
 }
 
 fn policy(config: &Config) -> HostPolicy {
-    let has_memory_settings =
-        config.host.memory_reserve_mib.is_some() || config.host.memory_overcommit_percent != 100;
     let settings = HostSettings {
         lan: config.network.lan.clone(),
         lans: config.network.lans.clone(),
         bridge: config.host.bridge.clone(),
-        installed_memory_mib: has_memory_settings.then(installed_memory_mib),
+        installed_memory_mib: Some(installed_memory_mib()),
         accounts: config.host.accounts.clone(),
     };
     HostPolicy {
@@ -203,6 +207,16 @@ fn total_memory_mib(meminfo: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn host_keeps_memory_for_itself_by_default() {
+        assert_eq!([1024, 8192, 65_536].map(default_reserve_mib), [256, 512, 2048]);
+        let installed_mib = installed_memory_mib();
+        assert_eq!(
+            offered_memory_mib(&Config::default()),
+            installed_mib - default_reserve_mib(installed_mib)
+        );
+    }
 
     #[test]
     fn memory_is_parsed_in_mib_or_zero() {

@@ -234,12 +234,6 @@ impl NodeFacts {
         self.settings().installed_memory_mib.unwrap_or(self.memory_mib)
     }
 
-    /// The memory that VMs leave to a host without settings for it, if that is too little for its kernel and services.
-    pub fn scarce_memory_mib(&self, used_mib: u64) -> Option<u64> {
-        let (left, needed) = (self.memory_mib.saturating_sub(used_mib), (self.memory_mib / 32).max(512));
-        (left < needed && self.settings().installed_memory_mib.is_none()).then_some(left)
-    }
-
     pub fn capacity(&self) -> Capacity {
         Capacity {
             memory_mib: self.memory_mib,

@@ -1,6 +1,5 @@
 //! Ends a deployment's call only when a request would reach its VMs, and warns of each reason why it would not.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blixard_api::v1::AwaitRoutesRequest;
@@ -36,27 +35,14 @@ pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[De
                 state.name_of(*node)
             )
         });
-        let used: BTreeSet<NodeId> =
-            vms.iter().filter_map(|deployed| state.vms.get(&deployed.vm)?.run.host()).collect();
-        let of_memory = used.into_iter().filter_map(|node| memory_warning(state, node));
         let of_guests = vms.iter().flat_map(|deployed| guest_warnings(state, &deployed.vm));
-        of_hosts.chain(of_memory).chain(of_guests).collect()
+        of_hosts.chain(of_guests).collect()
     });
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.split_off(WARNINGS_MAX).len();
         warnings.push(format!("warning: and {more} more; run `blixard status`"));
     }
     emit_messages(events, warnings).await;
-}
-
-fn memory_warning(state: &ClusterState, node: NodeId) -> Option<String> {
-    let host = state.nodes.get(&node)?;
-    let left = host.session.as_ref()?.facts.scarce_memory_mib(state.usage(node).memory_mib)?;
-    Some(format!(
-        "warning: the VMs on {} leave it only {left} MiB of memory, so one may be killed; shrink or move a VM, and set \
-         `host.memory_reserve_mib`",
-        host.name
-    ))
 }
 
 /// A VM that is not healthy has its own error.

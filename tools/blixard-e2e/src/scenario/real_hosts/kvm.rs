@@ -30,7 +30,8 @@ pub(super) const MOVE: Scenario = Scenario {
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [server, emulator]) = (context.binaries()?, &hosts_with_flake(context)?);
     start_server(server, &binaries, Kind::Builds)?;
-    let machine = add_host(server, emulator, &binaries, r#"devices = ["0000:00:10.0"]"#)?;
+    let machine =
+        add_host(server, emulator, &binaries, "devices = [\"0000:00:10.0\"]\nmemory_reserve_mib = 0")?;
     machine.power_on("")?;
     machine.start(&format!("modprobe vfio-pci; printf host | dd of={SPARE_DISK} conv=fsync"))?;
     await_ready(server, emulator)?;
@@ -42,8 +43,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 fn serves(client: &Host, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
     let guest = KvmGuest { client, name: "qemu" };
-    let printed = guest.deploy()?;
-    ensure!(printed.contains("host.memory_reserve_mib"), "no warning about the host's memory: {printed}");
+    guest.deploy()?;
     guest.expect("nproc", "2")?;
     let process = "/proc/$(pgrep -f '^microvm@qemu')";
     machine.shell(&format!("ls -l {process}/fd | grep kvm-vcpu:1; grep ^vhost- {process}/task/*/comm"))?;
