@@ -30,7 +30,7 @@ pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String>
     let moves = vm.restart == Restart::Leaves;
     let obstacles = [
         (then.kind != VmKind::Service, "it is a task"),
-        (!same_volumes, "the volumes differ"),
+        (!state.has_volumes_for_rollback(id, then, spec), "the volumes differ"),
         (differs && !state.can_reclaim(id, spec, then), "another VM takes one of its exclusive resources"),
         (moves && same_volumes, "the VM moves, and the new host may be unable to run it"),
         (
@@ -67,8 +67,16 @@ mod tests {
     use crate::model::HealthStatus;
 
     fn with_web(health: HealthStatus) -> Cluster {
+        with_spec(spec(200), health)
+    }
+
+    fn with_volume() -> Spec {
+        Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) }
+    }
+
+    fn with_spec(spec: Spec, health: HealthStatus) -> Cluster {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-        cluster.deploy("web", "a", spec(200));
+        cluster.deploy("web", "a", spec);
         cluster.ok(place("web", 1, 1));
         cluster.ok(report(1, "web", 1, starting(1)));
         cluster.ok(report(1, "web", 1, running(1, health)));
@@ -106,20 +114,17 @@ mod tests {
     }
 
     #[test]
-    fn changed_volumes_block_rollback() {
-        let changed = Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) };
-        assert_eq!(
-            after(HealthStatus::Healthy, changed),
-            "no automatic rollback to generation 1: the volumes differ"
-        );
+    fn removed_volume_blocks_rollback() {
+        let mut cluster = with_spec(with_volume(), HealthStatus::Healthy);
+        cluster.deploy("web", "b", spec(200));
+        assert_eq!(obstacles(&cluster), "no automatic rollback to generation 1: the volumes differ");
     }
 
     #[test]
     fn only_a_possible_rollback_counts_as_skipped() {
-        let changed = Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) };
         for (health, reasons) in [(HealthStatus::Healthy, 1), (HealthStatus::Pending, 0)] {
-            let mut cluster = with_web(health);
-            cluster.deploy("web", "b", changed.clone());
+            let mut cluster = with_spec(with_volume(), health);
+            cluster.deploy("web", "b", spec(200));
             assert_eq!(skipped_rollback(&cluster.state, &vm("web"), cluster.vm("web")).len(), reasons);
         }
     }

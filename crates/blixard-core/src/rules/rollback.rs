@@ -65,10 +65,10 @@ impl ClusterState {
         }
         let (to, before) = self.fallback(id, vm)?;
         let then = self.specs.get(&before.spec)?;
-        // Tasks have no health checks, and volumes do not shrink.
+        // Tasks have no health checks.
         let alike = spec.kind == VmKind::Service
             && then.kind == VmKind::Service
-            && self.has_same_volumes(id, spec, then);
+            && self.has_volumes_for_rollback(id, then, spec);
         let defined = BTreeMap::from([(id, then)]);
         let fits =
             alike && self.can_reclaim(id, spec, then) && self.stays(&defined, id, &before.system, then);

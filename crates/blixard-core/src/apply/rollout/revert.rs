@@ -159,9 +159,9 @@ impl ClusterState {
         let Some(before) = step.before else { return is_wanted || self.predecessors(id).next().is_some() };
         let Some(before) = vm.generations.get(&before) else { return false };
         // The new generation may have changed the data on a volume that the old one does not expect.
-        let same_volumes =
-            self.specs.get(&before.spec).is_some_and(|then| self.has_same_volumes(id, then, spec));
+        let has_volumes =
+            self.specs.get(&before.spec).is_some_and(|then| self.has_volumes_for_rollback(id, then, spec));
         let is_proven = scope == Scope::Deployment || before.health_history == HealthHistory::EverHealthy;
-        is_wanted && same_volumes && is_proven
+        is_wanted && has_volumes && is_proven
     }
 }

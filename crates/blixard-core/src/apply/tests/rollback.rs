@@ -215,6 +215,22 @@ fn rollback_waits_for_claim_of_other_vm() {
     assert_eq!(target(&cluster), 1);
 }
 
+fn with_volume(size_mib: u64) -> Spec {
+    Spec { volumes: vec![volume("v", size_mib, VolumeKind::Ephemeral)], ..spec(100) }
+}
+
+#[test]
+fn grown_or_added_volume_is_rolled_back_from_version_13() {
+    for first in [spec(100), with_volume(4)] {
+        for (version, generation) in [(StateMachineVersion::V12, 2), (StateMachineVersion::V13, 1)] {
+            let mut cluster = upgraded(first.clone(), with_volume(5));
+            cluster.state.machine_version = version;
+            cluster.ok(report(1, "web", 1, unhealthy(2)));
+            assert_eq!(target(&cluster), generation, "version {version}");
+        }
+    }
+}
+
 #[test]
 fn rollback_is_skipped_when_disabled_or_impossible() {
     let new = |change: fn(&mut Spec)| {
@@ -226,7 +242,7 @@ fn rollback_is_skipped_when_disabled_or_impossible() {
     check(spec(100), spec(100), || vec![restart("web")], true);
     check(spec(100), new(|spec| spec.update.rollback = false), Vec::new, false);
     check(spec(100), new(|spec| spec.kind = VmKind::Task), Vec::new, false);
-    check(spec(100), new(|spec| spec.volumes = vec![volume("v", 5, VolumeKind::Ephemeral)]), Vec::new, false);
+    check(with_volume(5), spec(100), Vec::new, false);
     check(spec(100), spec(100), || vec![desired("web", Desired::Stopped)], false);
     // Other VMs have since taken the old generation's capacity or claims.
     let other = |node| vec![deploy(vec![definition("other", "o", spec(800))]), place("other", node, 1)];

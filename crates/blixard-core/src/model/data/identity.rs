@@ -168,6 +168,21 @@ impl ClusterState {
         first.volumes.len() == second.volumes.len() && first.volumes.iter().zip(&second.volumes).all(is_same)
     }
 
+    /// Whether an `earlier` generation can run on the volumes that a `later` one has left. A volume that has grown stays
+    /// larger, and one that was added becomes unused.
+    pub(crate) fn has_volumes_for_rollback(&self, id: &VmId, earlier: &Spec, later: &Spec) -> bool {
+        if self.has_same_volumes(id, earlier, later) {
+            return true;
+        }
+        let is_kept = |old: &blixard_types::spec::Volume| {
+            later
+                .volumes
+                .iter()
+                .any(|new| *old == blixard_types::spec::Volume { size_mib: old.size_mib, ..new.clone() })
+        };
+        self.has(Feature::RollbackOnLargerVolumes) && earlier.volumes.iter().all(is_kept)
+    }
+
     /// The names under which a VM's data was backed up. The backups from before a rename belong to the renamed VM.
     pub fn backup_series(&self, id: &VmId) -> Vec<NameSpan> {
         let spans = self.data.lineages.values().flat_map(|lineage| &lineage.vms);
