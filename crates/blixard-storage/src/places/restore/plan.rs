@@ -52,6 +52,16 @@ fn devices<'a>(source: &Listing, present: &'a Listing) -> Result<BTreeSet<&'a [u
     Ok(staying)
 }
 
+/// The inodes that have more names than the share has of them.
+fn linked_outside(present: &Listing) -> BTreeSet<u64> {
+    let mut missing_names = BTreeMap::new();
+    for item in present.values().filter(|item| item.kind != Kind::Directory && item.links > 1) {
+        let missing = missing_names.entry(item.inode).or_insert(item.links);
+        *missing = missing.saturating_sub(1);
+    }
+    missing_names.into_iter().filter(|(_, missing)| *missing > 0).map(|(inode, _)| inode).collect()
+}
+
 /// `compare` returns how many bytes of a regular file differ between the source and the share.
 pub(super) fn plan<'a>(
     source: &'a Listing,
@@ -63,8 +73,12 @@ pub(super) fn plan<'a>(
     // The share's inode for each of the source's. rsync would not separate two names that must become two files.
     let mut inodes: BTreeMap<u64, Option<u64>> = BTreeMap::new();
     let mut taken = BTreeSet::new();
+    let linked_outside = linked_outside(present);
     for (path, wanted) in source.iter().filter(|(_, item)| item.kind != Kind::Device) {
-        let found = present.get(path).filter(|found| found.kind == wanted.kind);
+        // A new owner, mode, time or attribute would also change the name outside the share, so such a file is replaced.
+        let found = present
+            .get(path)
+            .filter(|found| found.kind == wanted.kind && !linked_outside.contains(&found.inode));
         if wanted.kind != Kind::File {
             match found {
                 Some(_) => drop(staying.insert(path.as_slice())),
@@ -84,7 +98,7 @@ pub(super) fn plan<'a>(
             Some(found) if found.size == wanted.size || wanted.size > LARGE_BYTES => {
                 match compare(path, wanted, found)? {
                     0 if found.size == wanted.size => Action::Keep,
-                    // Another name of the file may be outside the share.
+                    // Another name of the file may need other contents.
                     differing if wanted.size > LARGE_BYTES && differing < wanted.size && found.links == 1 => {
                         Action::Rewrite(differing)
                     }

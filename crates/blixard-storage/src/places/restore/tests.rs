@@ -77,6 +77,18 @@ fn link_in_the_share_is_not_followed() {
 }
 
 #[test]
+fn file_with_a_name_outside_the_share_is_replaced() {
+    let trees = Trees::new();
+    let library = tempfile::tempdir().unwrap();
+    write(&trees.source, "film", "equal", 1);
+    write(&trees.share, "film", "equal", 2);
+    fs::hard_link(trees.share.path().join("film"), library.path().join("film")).unwrap();
+    trees.restore().prepare(None).unwrap();
+    assert_eq!(trees.names(), "");
+    assert_eq!(fs::metadata(library.path().join("film")).unwrap().mtime(), 2);
+}
+
+#[test]
 fn overlong_path_fails_the_check_with_its_name() {
     let trees = Trees::new();
     let name = "n".repeat(250);
