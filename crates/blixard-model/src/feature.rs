@@ -120,6 +120,7 @@ features! {
     }
     13 => {
         NoReplicatedCache: "dropping the replicated evaluation cache",
+        EmptySync: "`gitops sync --start-empty`",
         RollbackOnLargerVolumes: "a rollback after a volume has grown or was added",
     }
 }

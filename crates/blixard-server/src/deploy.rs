@@ -66,6 +66,8 @@ pub(crate) struct DeployOrder {
     pub(crate) take_over: TakeOver,
     /// Whether the flake's commit may be older than the deployed one.
     pub(crate) allows_older: bool,
+    /// Whether volumes may start empty although their data may exist.
+    pub(crate) starts_empty: bool,
     /// Whether to delete the VMs that the flake no longer defines.
     pub(crate) prune: bool,
     pub(crate) show_trace: bool,

@@ -187,6 +187,7 @@ async fn deploy(
             take_over: if tracker.attempt.as_ref()?.takes_over { TakeOver::Allow } else { TakeOver::Refuse },
             // The branch decides, and the poll has refused a rewritten history.
             allows_older: true,
+            starts_empty: tracker.attempt.as_ref()?.starts_empty,
             prune: tracker.policy.prune,
             show_trace: false,
             uses_cache: true,

@@ -55,6 +55,9 @@ pub(crate) struct DeployArgs {
     /// Deploy a commit that is older than the deployed one.
     #[arg(long)]
     pub(crate) allow_older: bool,
+    /// Let new volumes start empty although their data may exist, under another name or in a repository that cannot be read.
+    #[arg(long)]
+    pub(crate) start_empty: bool,
     /// Stop and delete VMs that were removed from this flake. Their volumes are kept.
     #[arg(long)]
     pub(crate) prune: bool,
@@ -152,6 +155,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
         attributes,
         configurations,
         take_over: args.take_over,
+        start_empty: args.start_empty,
         allow_older: args.allow_older,
         dry_run: args.dry_run,
         prune: args.prune,

@@ -145,6 +145,13 @@ async fn commands_have_examples_in_help() {
           --take-over
               Take over VMs that were deployed from another flake
 
+          --allow-older
+              Deploy a commit that is older than the deployed one
+
+          --start-empty
+              Let new volumes start empty although their data may exist, under another name or in a
+              repository that cannot be read
+
           --prune
               Stop and delete VMs that were removed from this flake. Their volumes are kept
 

@@ -87,11 +87,14 @@ impl ClusterState {
         let tracker = self.gitops.get_mut(name).ok_or_else(unknown)?;
         match (control, tracker.pause) {
             (GitopsControl::Sync { .. }, Some(_)) => return Err(Refused::Paused { name: name.clone() }),
-            (GitopsControl::Sync { force, take_over }, None) => {
+            (GitopsControl::Sync { force, take_over, start_empty }, None) => {
                 let requests = &mut tracker.requests;
                 requests.last += 1;
                 requests.last_forced = if force { requests.last } else { requests.last_forced };
                 requests.last_take_over = if take_over { requests.last } else { requests.last_take_over };
+                if start_empty {
+                    requests.last_start_empty = Some(requests.last);
+                }
                 tracker.revision = context.revision;
             }
             (GitopsControl::Pause, None) => self.pause_gitops(name, None, context),
@@ -176,6 +179,8 @@ impl ClusterState {
                     started: context.at,
                     tries: repeated.map_or(1, |last| last.tries + 1),
                     takes_over: is_take_over || repeated.is_some_and(|last| last.takes_over),
+                    starts_empty: requests.last_start_empty > Some(requests.served)
+                        || repeated.is_some_and(|last| last.starts_empty),
                     stage: AttemptStage::Building,
                 });
                 (tracker.round, tracker.obstacle) = (context.revision, None);

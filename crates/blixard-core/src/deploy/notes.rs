@@ -23,6 +23,8 @@ pub struct Notes {
     pub empty: Vec<VolumeId>,
     /// The VMs that begin to use a path in place, which may be empty.
     pub adopting: BTreeSet<VmId>,
+    /// The warnings about empty volumes whose data may exist. A deployment with any needs the user's consent.
+    pub doubts: Vec<String>,
     unused: Vec<VolumeId>,
 }
 
@@ -71,6 +73,12 @@ impl Notes {
 
     pub fn warn(&mut self, vm: &VmId, text: &str) {
         self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: true });
+    }
+
+    /// Warns that a volume starts empty although its data may exist.
+    pub fn doubt(&mut self, vm: &VmId, text: &str) {
+        self.doubts.push(format!("{vm}: {}", one_line(text)));
+        self.warn(vm, text);
     }
 
     fn names(
@@ -289,7 +297,7 @@ impl Notes {
                 new.name,
                 remedy(&old, new)
             );
-            self.warn(&new.vm, &text);
+            self.doubt(&new.vm, &text);
             self.displaced.insert(old, new.clone());
         }
         for new in &empty {

@@ -2,7 +2,9 @@
 
 pub use blixard_model::Feature;
 
-use super::command::{AutomationCommand, Command, FenceCommand, MembershipCommand, VolumeCommand};
+use super::command::{
+    AutomationCommand, Command, FenceCommand, GitopsControl, MembershipCommand, VolumeCommand,
+};
 use super::{ClusterState, VmReport};
 use crate::time::UnixMillis;
 
@@ -38,6 +40,10 @@ impl Command {
             Self::Fence(FenceCommand::ExtendLease { .. } | FenceCommand::EndExtension { .. }) => {
                 Some(Feature::LeaseExtension)
             }
+            Self::Automation(AutomationCommand::Control {
+                control: GitopsControl::Sync { start_empty: true, .. },
+                ..
+            }) => Some(Feature::EmptySync),
             Self::Fence(FenceCommand::Drain { .. })
             | Self::Report { report: VmReport::Diagnosed { .. }, .. } => Some(Feature::Changes),
             Self::InitCluster { .. }

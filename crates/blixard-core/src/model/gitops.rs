@@ -76,6 +76,9 @@ pub struct SyncRequests {
     pub last: u64,
     pub last_forced: u64,
     pub last_take_over: u64,
+    /// Set only from state machine version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_start_empty: Option<u64>,
     /// The last one that a poll has answered.
     pub served: u64,
 }
@@ -90,6 +93,9 @@ pub struct Attempt {
     pub started: UnixMillis,
     pub tries: u32,
     pub takes_over: bool,
+    /// Set only from state machine version 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_empty: bool,
     /// Names the files that the copy of the commit lacks. Set from state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

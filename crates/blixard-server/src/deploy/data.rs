@@ -93,6 +93,9 @@ impl Resolved {
         for (repository, vms) in repositories {
             self.look_for_backups(repository, &vms, data, &mut found).await;
         }
+        if !found.doubts.is_empty() && !self.order.starts_empty {
+            return Err(DeployError::StartsEmpty(found.doubts));
+        }
         data.displaced = found.displaced;
         data.notes.clone_from(&found.notes);
         data.notes.sort_by_key(|note| !note.is_warning);
@@ -128,7 +131,7 @@ impl Resolved {
             let all = match &listed {
                 Ok(all) => all.iter().filter(|backup| backup.belongs_to(series)),
                 Err(error) => {
-                    found.warn(id, &format!("it {starts} empty, and the repository {name} could not be checked for its backups: {}", status::first_line(error)));
+                    found.doubt(id, &format!("it {starts} empty, and the repository {name} could not be checked for its backups: {}", status::first_line(error)));
                     continue;
                 }
             };

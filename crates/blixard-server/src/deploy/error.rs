@@ -56,6 +56,8 @@ pub(crate) enum DeployError {
     OtherHostsGuest(#[from] OtherHostsGuest),
     #[error(transparent)]
     OlderCommit(#[from] OlderCommit),
+    #[error("{}", crate::status::listed(doubts.iter()).join("\n"))]
+    StartsEmpty { doubts: Vec<String>, is_gitops: bool },
     #[error(transparent)]
     Build(#[from] BuildError),
     #[error("VM {vm}: {out}/{RUN_PROGRAM}: {problem}")]

@@ -64,6 +64,7 @@ pub(super) fn order(source: LockedSource) -> DeployOrder {
         selection: Selection::All,
         take_over: TakeOver::Refuse,
         allows_older: false,
+        starts_empty: false,
         prune: false,
         show_trace: false,
         uses_cache: true,

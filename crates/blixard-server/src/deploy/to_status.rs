@@ -66,6 +66,14 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
             Code::FailedPrecondition,
             "nothing was deployed; run `git pull`, or pass `--allow-older` to go back to this commit",
         ),
+        DeployError::StartsEmpty { is_gitops, .. } => {
+            let consent =
+                if *is_gitops { "run `blixard gitops sync --start-empty`" } else { "pass `--start-empty`" };
+            hinted(
+                Code::FailedPrecondition,
+                &format!("nothing was deployed; to start without that data, {consent}"),
+            )
+        }
         DeployError::Runner { .. } => hinted(
             Code::InvalidArgument,
             "a runner must be a derivation that provides bin/microvm-run, like the runners of microvm.nix",

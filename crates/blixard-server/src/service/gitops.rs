@@ -124,15 +124,16 @@ impl GitopsService for GitopsApi {
     }
 
     async fn sync(&self, request: Request<SyncGitopsRequest>) -> Result<Response<GitopsRepository>, Status> {
-        let (SyncGitopsRequest { request_id, name, force, take_over }, caller) =
+        let (SyncGitopsRequest { request_id, name, force, take_over, start_empty }, caller) =
             self.server.called(request)?;
-        let flags =
-            [(force, "--force"), (take_over, "--take-over")].into_iter().filter(|(is_set, _)| *is_set);
+        let flags = [(force, "--force"), (take_over, "--take-over"), (start_empty, "--start-empty")]
+            .into_iter()
+            .filter(|(is_set, _)| *is_set);
         caller.describe("gitops sync", &flags.map(|(_, flag)| flag).collect::<Vec<_>>().join(" "));
         self.control(
             &caller,
             ControlGitopsRequest { request_id, name },
-            GitopsControl::Sync { force, take_over },
+            GitopsControl::Sync { force, take_over, start_empty },
         )
         .await
     }

@@ -38,6 +38,9 @@ pub(crate) struct PlanArgs {
     /// Plan to deploy a commit that is older than the deployed one.
     #[arg(long)]
     allow_older: bool,
+    /// Plan to start new volumes empty although their data may exist.
+    #[arg(long)]
+    start_empty: bool,
     /// Plan to delete VMs that were removed from this flake.
     #[arg(long)]
     prune: bool,
@@ -63,6 +66,7 @@ impl From<PlanArgs> for DeployArgs {
             flakes,
             take_over,
             allow_older,
+            start_empty,
             prune,
             restart,
             print_build_logs,
@@ -74,6 +78,7 @@ impl From<PlanArgs> for DeployArgs {
             flakes,
             take_over,
             allow_older,
+            start_empty,
             prune,
             restart,
             print_build_logs,

@@ -31,6 +31,9 @@ pub(crate) struct SyncArgs {
     /// Take over VMs that were deployed from another flake.
     #[arg(long)]
     take_over: bool,
+    /// Let new volumes start empty although their data may exist.
+    #[arg(long)]
+    start_empty: bool,
     /// Return once the poll is requested.
     #[arg(long)]
     no_wait: bool,
@@ -50,6 +53,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
         name: name.clone(),
         force: args.force,
         take_over: args.take_over,
+        start_empty: args.start_empty,
     };
     let mut known = session.gitops().sync(call(request)).await?.into_inner();
     let request_number = known.last_request;

@@ -14,7 +14,7 @@ use crate::model::gitops::{AttemptFailure, AttemptStage, CommitId, Tracker};
 use crate::model::rejection::{GitopsRejection, Rejection};
 use crate::model::{HealthStatus, Principal};
 
-const SYNC: GitopsControl = GitopsControl::Sync { force: false, take_over: false };
+const SYNC: GitopsControl = GitopsControl::Sync { force: false, take_over: false, start_empty: false };
 
 fn declared(keys: &serde_json::Value) -> String {
     let mut repository = json!({ "url": "https://example.org/infra", "user": "ci" });
@@ -142,7 +142,7 @@ fn only_a_forced_request_repeats_a_rollout_or_skips_the_ancestor() {
         |cluster: &Cluster| (tracker(cluster).known_commits(), tracker(cluster).required_ancestor().cloned());
     cluster.ok(control(SYNC));
     assert_eq!(plan(&cluster), (vec![commit("1")], Some(commit("1"))));
-    cluster.ok(control(GitopsControl::Sync { force: true, take_over: false }));
+    cluster.ok(control(GitopsControl::Sync { force: true, take_over: false, start_empty: false }));
     assert_eq!(plan(&cluster), (vec![], None));
     let forced = accept(&cluster, "1");
     cluster.ok(control(SYNC));

@@ -46,7 +46,12 @@ pub struct GitopsRound {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum GitopsControl {
-    Sync { force: bool, take_over: bool },
+    Sync {
+        force: bool,
+        take_over: bool,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        start_empty: bool,
+    },
     Pause,
     Resume,
 }
