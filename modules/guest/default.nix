@@ -217,7 +217,7 @@ let
 
   # The rollout settings that differ from their defaults. They stay out of the runner, so changing them restarts nothing.
   isSet = declared: name: value: value != declared.${name}.default;
-  withoutUnset = keys: lib.filterAttrs (key: value: lib.elem key keys -> value != null && value != false);
+  withoutUnset = keys: lib.filterAttrs (key: value: lib.elem key keys -> value != null && value != false && value != [ ]);
   withKey = key: lib.zipListsWith (item: declared: item // withoutUnset [ key ] (only [ key ] declared));
   shareKeys = [ "disposable" "state" "renamedFrom" ];
   withState =
@@ -230,7 +230,7 @@ let
   rollout =
     withoutNull {
       inherit (cfg) replicas renamedFrom autostart;
-      backup = lib.mapNullable (withoutUnset [ "startEmpty" "verify" ]) cfg.backup;
+      backup = lib.mapNullable (withoutUnset [ "omitShares" "startEmpty" "verify" ]) cfg.backup;
       volumes = withKey "renamedFrom" spec.volumes cfg.volumes ++ cfg.adopted.volumes;
       shares = map withState (lib.foldr (key: all: withKey key all cfg.shares) spec.shares shareKeys ++ cfg.adopted.shares);
     }

@@ -30,5 +30,6 @@ pub mod spec_diff;
 pub mod switch_gaps;
 #[cfg(test)]
 mod tests;
+pub mod uncovered_shares;
 pub mod validate;
 pub mod waves;

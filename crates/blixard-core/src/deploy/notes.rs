@@ -237,10 +237,11 @@ impl Notes {
             })
         {
             let uncovered = format!("snapshots and backups do not cover the writable share {source}");
-            if definition.backup.is_none() && !definition.update.rollback_data {
-                self.say(id, &uncovered);
-            } else {
+            // With `backup`, the flake has named the share in `omitShares`.
+            if definition.update.rollback_data {
                 self.warn(id, &format!("{uncovered}; mark it as state"));
+            } else {
+                self.say(id, &uncovered);
             }
             let is_local = state.nodes.iter().any(|(node, host)| {
                 host.session

@@ -27,6 +27,8 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         schedule,
         keep,
         start_empty: settings.starts_empty,
+        // Only the deployment acts on this key.
+        omit_shares: Vec::new(),
         verify: settings.verify.clone(),
     });
 

@@ -23,6 +23,11 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("default" = false))]
     pub start_empty: bool,
+    /// The tags of the writable shares that the backups may lack, because something else backs them up. Any other
+    /// writable share must be marked as `state` or as `disposable`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = []))]
+    pub omit_shares: Vec<String>,
     /// When the newest backup is restored and booted in isolation, as by `blixard backup verify`. By default, never.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("default" = null))]

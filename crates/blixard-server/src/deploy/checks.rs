@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{declaring_host, dry_run, older_commit, references, refusals, replicas};
+use blixard_core::deploy::{
+    declaring_host, dry_run, older_commit, references, refusals, replicas, uncovered_shares,
+};
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
@@ -63,6 +65,7 @@ impl Resolved {
             .map(DeployError::from)
             .chain(self.bad_schedules(&flake, &expanded))
             .chain(store_shares(&state, &expanded))
+            .chain(uncovered_shares::find(&expanded).into_iter().map(DeployError::from))
             .chain(self.other_hosts_guests(&state, &flake, &expanded))
             .map(|error| to_status(&error, &caller))
             .filter(|status| status.message() != said.message())
@@ -117,6 +120,7 @@ impl Resolved {
             store.read(|state| secrets::check(state, vms))?;
         }
         store.read(|state| refuse_first(store_shares(state, vms)))?;
+        refuse_first(uncovered_shares::find(vms))?;
         size::check(&self.order, flake, vms)
     }
 

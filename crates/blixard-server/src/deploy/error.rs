@@ -2,6 +2,7 @@
 
 use blixard_core::deploy::declaring_host::OtherHostsGuest;
 use blixard_core::deploy::older_commit::OlderCommit;
+use blixard_core::deploy::uncovered_shares::UncoveredShare;
 use blixard_core::deploy::validate::ValidationError;
 use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::rejection::{Rejection, SecretRejection};
@@ -58,6 +59,8 @@ pub(crate) enum DeployError {
     OlderCommit(#[from] OlderCommit),
     #[error("{}", crate::status::listed(doubts.iter()).join("\n"))]
     StartsEmpty { doubts: Vec<String>, is_gitops: bool },
+    #[error(transparent)]
+    UncoveredShare(#[from] UncoveredShare),
     #[error(transparent)]
     Build(#[from] BuildError),
     #[error("VM {vm}: {out}/{RUN_PROGRAM}: {problem}")]

@@ -74,6 +74,13 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
                 &format!("nothing was deployed; to start without that data, {consent}"),
             )
         }
+        DeployError::UncoveredShare(share) => hinted(
+            Code::InvalidArgument,
+            &format!(
+                "set `state = true` on the share, or list it in `stateShares`; if something else backs it up, set `backup.omitShares = [ {:?} ]`",
+                share.tag
+            ),
+        ),
         DeployError::Runner { .. } => hinted(
             Code::InvalidArgument,
             "a runner must be a derivation that provides bin/microvm-run, like the runners of microvm.nix",

@@ -51,8 +51,11 @@ fn deployed(written: &Value) -> Value {
     let ValidatedVm { vm, spec, definition, .. } = &vms[0];
     let mut stored = rollout.settings_of(vm).definition(spec);
     stored.replicas = rollout.settings.get(vm).and_then(|settings| settings.replicas);
-    // The deployment itself acts on this key.
+    // The deployment itself acts on these keys.
     stored.generated_secrets.clone_from(&definition.generated_secrets);
+    if let Some((stored, written)) = stored.backup.as_mut().zip(definition.backup.as_ref()) {
+        stored.omit_shares.clone_from(&written.omit_shares);
+    }
     json!(stored)
 }
 
