@@ -1,15 +1,16 @@
 //! Decides which secrets a deployment creates, and keeps a new value away from data that was written with another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::Storage;
-use blixard_types::{Incarnation, SecretId, SnapshotName, VmId};
+use blixard_types::{Incarnation, NodeId, SecretId, SnapshotName, VmId, VolumeId};
 
+use super::live_copies::possible_hosts;
 use super::validate::ValidatedVm;
 use crate::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
-use crate::model::{ClusterState, Generated, Vm};
+use crate::model::{ClusterState, Generated, Vm, managed};
 use crate::time::UnixMillis;
 
 /// The secrets that a deployment creates.
@@ -30,16 +31,49 @@ pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<SecretId, 
     found
 }
 
+/// A volume that the cluster does not know yet, of a VM that would get a new secret. A host may have data for it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewVolume {
+    pub id: VolumeId,
+    pub image: String,
+    pub hosts: Vec<NodeId>,
+}
+
+#[must_use]
+pub fn new_volumes(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData) -> Vec<NewVolume> {
+    let mut secrets = missing(state, vms);
+    secrets.retain(|_, is_replaceable| !*is_replaceable);
+    let mut found = Vec::new();
+    for vm in vms.iter().filter(|vm| secrets.keys().any(|id| uses(vm, id))) {
+        let owner = data.renames.get(&vm.vm).unwrap_or(&vm.vm);
+        let hosts: Vec<_> = possible_hosts(state, vm).into_iter().map(|(node, _)| node).collect();
+        for (name, volume) in managed(&vm.spec) {
+            if state.record_for(owner, &vm.spec, &name).is_none() {
+                let id = VolumeId { vm: vm.vm.clone(), name };
+                found.push(NewVolume { id, image: volume.image.clone(), hosts: hosts.clone() });
+            }
+        }
+    }
+    found
+}
+
 /// Returns the secrets to create, and a note about each. Fails if a VM's data may have been written with another value.
+/// `occupied` has the VMs for whose [new volumes](new_volumes) a host has data.
 pub fn plan(
     state: &ClusterState,
     vms: &[ValidatedVm],
     data: &DeployData,
+    occupied: &BTreeSet<VmId>,
 ) -> Result<(NewSecrets, Vec<Note>), SecretRejection> {
     let mut secrets = NewSecrets::new();
     let mut notes = Vec::new();
     for (id, is_replaceable) in missing(state, vms) {
         let consumers: Vec<_> = vms.iter().filter(|consumer| uses(consumer, &id)).collect();
+        if !is_replaceable
+            && let Some(consumer) = consumers.iter().find(|consumer| occupied.contains(&consumer.vm))
+        {
+            return Err(SecretRejection::EarlierData { vm: consumer.vm.clone(), id });
+        }
         let generated =
             if is_replaceable { Generated::Replaceable } else { timing(state, &id, &consumers, data)? };
         notes.extend(note(state, &id, generated, &consumers));
@@ -122,6 +156,22 @@ pub fn check_restore(state: &ClusterState, vm: &VmId, backup: &ListedBackup) -> 
 pub fn check_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Result<(), SecretRejection> {
     let snapshot = state.data.snapshots.get(vm).and_then(|all| all.get(name));
     snapshot.map_or(Ok(()), |snapshot| check_data(state, vm, snapshot.taken, false))
+}
+
+/// Like [`check_restore`], for a copy of the data of the VM `source`.
+pub fn check_copy(state: &ClusterState, vm: &VmId, source: &VmId) -> Result<(), SecretRejection> {
+    let spec_of = |id| state.vms.get(id).and_then(|vm| state.target_spec(vm));
+    // The first deployment of a VM that does not exist yet finds the copy. A source without secrets has used none.
+    if spec_of(vm).is_none() || spec_of(source).is_some_and(|spec| spec.secrets.is_empty()) {
+        return Ok(());
+    }
+    let of_source = possible_secrets(state, source);
+    let is_other_value = |id: &SecretId| {
+        let generated = state.secrets.values.get(id).and_then(|secret| secret.generated);
+        generated.is_some_and(|generated| generated != Generated::Replaceable) && !of_source.contains(id)
+    };
+    let found = possible_secrets(state, vm).into_iter().find(is_other_value);
+    found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanData { vm: vm.clone(), id }))
 }
 
 fn check_data(

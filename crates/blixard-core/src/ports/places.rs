@@ -34,6 +34,9 @@ pub trait Places: Send + Sync + 'static {
     /// runs.
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>>;
 
+    /// Whether a volume that the cluster does not know yet would start with data: files in place, or an import.
+    fn is_occupied(&self, volume: VolumeId, image: String) -> BoxFuture<'_, bool>;
+
     /// Why no VM could start with the share or the image at this absolute path.
     fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>>;
 }

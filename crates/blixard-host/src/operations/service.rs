@@ -78,7 +78,14 @@ impl HostDataService for Operations {
     ) -> Result<Response<CheckPathsResponse>, Status> {
         let places = self.places().ok_or_else(not_a_host)?;
         let mut response = CheckPathsResponse::default();
-        let CheckPathsRequest { images, for_start, links } = request.into_inner();
+        let CheckPathsRequest { images, for_start, links, new_volumes } = request.into_inner();
+        for (name, image) in new_volumes {
+            let volume =
+                name.parse().map_err(|_| Status::invalid_argument("invalid name in `new_volumes`"))?;
+            if places.is_occupied(volume, image).await {
+                response.occupied.push(name);
+            }
+        }
         for link in links {
             // If the interfaces cannot be listed, a start will tell.
             if let Some(networks) = &self.networks

@@ -84,8 +84,13 @@ impl Resolved {
         self.server.state.read(|state| defaults::apply(state, &mut vms));
         self.check_vms(&flake, &vms).await?;
         let mut notes = self.describe_data(&mut flake, &vms).await?;
-        let planned =
-            self.server.state.read(|state| generated_secrets::plan(state, &vms, &flake.rollout.data));
+        let new_volumes =
+            self.server.state.read(|state| generated_secrets::new_volumes(state, &vms, &flake.rollout.data));
+        let occupied = self.occupied(&new_volumes).await;
+        let planned = self
+            .server
+            .state
+            .read(|state| generated_secrets::plan(state, &vms, &flake.rollout.data, &occupied));
         let (new_secrets, about_secrets) = planned.map_err(Rejection::from)?;
         flake.new_secrets = new_secrets;
         notes.extend(about_secrets);

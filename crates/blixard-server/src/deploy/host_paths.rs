@@ -1,13 +1,14 @@
-//! Warns of starts and scheduled backups that would fail because of a path. Only a host knows its file systems.
+//! Asks hosts about their file systems: which paths would fail a start or a backup, and which already have data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_api::v1::CheckPathsRequest;
+use blixard_api::v1::{CheckPathsRequest, CheckPathsResponse};
+use blixard_core::deploy::generated_secrets::NewVolume;
 use blixard_core::deploy::host_paths::NewPaths;
 use blixard_core::deploy::live_copies::{LiveCopy, Obstacles};
 use blixard_core::deploy::notes::Notes;
-use blixard_types::NodeId;
+use blixard_types::{NodeId, VmId};
 use futures_util::StreamExt as _;
 
 use super::Resolved;
@@ -41,28 +42,52 @@ impl Questions {
 
 impl Resolved {
     /// `None` if the host does not say.
-    async fn obstacles_on(
-        &self,
-        node: NodeId,
-        request: CheckPathsRequest,
-    ) -> Option<BTreeMap<String, String>> {
+    async fn ask(&self, node: NodeId, request: CheckPathsRequest) -> Option<(NodeId, CheckPathsResponse)> {
         let asked = async { self.hosts.data_of(node).await.ok()?.check_paths(request).await.ok() };
-        Some(tokio::time::timeout(TIMEOUT, asked).await.ok()??.into_inner().obstacles.into_iter().collect())
+        Some((node, tokio::time::timeout(TIMEOUT, asked).await.ok()??.into_inner()))
     }
 
-    async fn obstacles(&self, questions: Questions, for_start: bool) -> Obstacles {
-        let mut asked = Vec::new();
-        for (node, Question { images, links }) in questions.0 {
-            let request = CheckPathsRequest {
-                images: images.into_iter().collect(),
-                for_start,
-                links: links.into_iter().collect(),
-            };
-            asked.push(async move { Some((node, self.obstacles_on(node, request).await?)) });
-        }
+    async fn ask_all(
+        &self,
+        requests: BTreeMap<NodeId, CheckPathsRequest>,
+    ) -> Vec<(NodeId, CheckPathsResponse)> {
+        let asked: Vec<_> = requests.into_iter().map(|(node, request)| self.ask(node, request)).collect();
         let answers: Vec<_> =
             futures_util::stream::iter(asked).buffer_unordered(HOSTS_AT_ONCE).collect().await;
         answers.into_iter().flatten().collect()
+    }
+
+    async fn obstacles(&self, questions: Questions, for_start: bool) -> Obstacles {
+        let request = |Question { images, links }| CheckPathsRequest {
+            images: images.into_iter().collect(),
+            for_start,
+            links: links.into_iter().collect(),
+            ..CheckPathsRequest::default()
+        };
+        let requests = questions.0.into_iter().map(|(node, question)| (node, request(question))).collect();
+        let answers = self.ask_all(requests).await.into_iter();
+        answers.map(|(node, answer)| (node, answer.obstacles.into_iter().collect())).collect()
+    }
+
+    /// The VMs of the volumes for which some host has data.
+    pub(super) async fn occupied(&self, volumes: &[NewVolume]) -> BTreeSet<VmId> {
+        let mut requests: BTreeMap<NodeId, CheckPathsRequest> = BTreeMap::new();
+        for volume in volumes {
+            for node in &volume.hosts {
+                requests
+                    .entry(*node)
+                    .or_default()
+                    .new_volumes
+                    .insert(volume.id.to_string(), volume.image.clone());
+            }
+        }
+        let answers = self.ask_all(requests).await;
+        let names: BTreeSet<_> = answers.into_iter().flat_map(|(_, answer)| answer.occupied).collect();
+        volumes
+            .iter()
+            .filter(|volume| names.contains(&volume.id.to_string()))
+            .map(|volume| volume.id.vm.clone())
+            .collect()
     }
 
     pub(super) async fn warn_of_live_copies(&self, copies: &[LiveCopy], notes: &mut Notes) {

@@ -19,6 +19,7 @@ use super::script::check_nested;
 use super::survey::has_data;
 use super::{PLACES, SHARES, data_path, refused};
 use crate::DiskVolumes;
+use crate::import::import_name;
 use crate::register::{Entry, Register};
 
 fn no_data(path: &str, vm: &VmId) -> VolumeError {
@@ -184,6 +185,23 @@ impl Places for DiskVolumes {
 
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>> {
         Box::pin(async move { self.check_live_copy(&image).await.err() })
+    }
+
+    fn is_occupied(&self, volume: VolumeId, image: String) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let directory = self.state_dir.join("vms").join(volume.vm.to_string());
+            if directory.join(import_name(&volume.name)).symlink_metadata().is_ok() {
+                return true;
+            }
+            match Backing::decode(&image) {
+                backing if backing.is_in_place() => {
+                    self.survey(&image).await.is_ok_and(|survey| survey.has_data)
+                }
+                // Each instance of a relative share has a directory of its own.
+                backing if backing.is_directory() => false,
+                _ => has_data(&directory.join(&image)),
+            }
+        })
     }
 
     fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>> {

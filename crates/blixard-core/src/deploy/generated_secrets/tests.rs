@@ -48,7 +48,7 @@ fn create(ciphertext: &str, generated: Generated) -> Command {
 }
 
 fn planned(cluster: &Cluster, app: ValidatedVm) -> Result<Vec<Generated>, SecretRejection> {
-    Ok(plan(&cluster.state, &[app], &DeployData::default())?.0.into_values().collect())
+    Ok(plan(&cluster.state, &[app], &DeployData::default(), &BTreeSet::new())?.0.into_values().collect())
 }
 
 fn backup(cluster: Option<ClusterId>, taken: UnixMillis) -> ListedBackup {
@@ -77,7 +77,9 @@ fn concurrent_deployments_yield_one_value() {
 
 #[test]
 fn vm_with_volumes_is_warned_while_the_cluster_has_no_backup() {
-    let is_warning = |app| plan(&cluster().state, &[app], &DeployData::default()).unwrap().1[0].is_warning;
+    let is_warning = |app| {
+        plan(&cluster().state, &[app], &DeployData::default(), &BTreeSet::new()).unwrap().1[0].is_warning
+    };
     assert!(is_warning(app(false)));
     assert!(!is_warning(app(true)));
 }
@@ -104,8 +106,8 @@ fn volumes_without_their_vm_get_only_a_replaceable_value() {
 #[test]
 fn backups_of_another_cluster_prevent_a_new_value() {
     let data = DeployData { foreign_backups: [(vm("app"), UnixMillis(1))].into(), ..DeployData::default() };
-    assert!(plan(&cluster().state, &[app(false)], &data).is_err());
-    assert!(plan(&cluster().state, &[app(true)], &data).is_ok());
+    assert!(plan(&cluster().state, &[app(false)], &data, &BTreeSet::new()).is_err());
+    assert!(plan(&cluster().state, &[app(true)], &data, &BTreeSet::new()).is_ok());
 }
 
 #[test]

@@ -26,6 +26,8 @@ impl DataApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.server.linearize().await?;
         let nodes = self.server.state.read(|state| {
+            blixard_core::deploy::generated_secrets::check_copy(state, &vm, &from)
+                .map_err(|refused| crate::status::rejection(&refused.into()))?;
             let mut nodes = hosts_for(state, &vm, &request.node)?;
             nodes.sort_by_key(|node| state.volumes_of(&from).all(|(_, volume)| volume.node != *node));
             Ok::<_, Status>(nodes)
