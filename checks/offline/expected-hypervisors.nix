@@ -197,6 +197,24 @@ lib.runTests {
           }
         )
       );
+  testPlainFirecrackerFlushesItsVolumes =
+    let
+      machine = plain {
+        hypervisor = "firecracker";
+        volumes = [ { image = "data.img"; mountPoint = "/data"; size = 8; } ];
+      };
+      inherit (import (inputs.blixard + "/modules/guest/from-microvm.nix")) withFsync;
+    in
+    is [ null "Writeback" ] (cacheTypes (withFsync machine));
+  testStopTimeoutFollowsTheSlowestService = is [ 120 330 181 3600 120 ] (
+    map (serviceConfig: (on "qemu" { systemd.services.app = { inherit serviceConfig; }; }).config.blixard.vm.spec.stopTimeoutMs / 1000) [
+      { TimeoutStopSec = 5; }
+      { TimeoutSec = "5min"; }
+      { TimeoutStopSec = "2m 30s 500ms"; }
+      { TimeoutStopSec = "infinity"; }
+      { Type = "oneshot"; TimeoutSec = "1h"; }
+    ]
+  );
   testPlainFirecrackerNeedsEvenVcpusForSmt = is [ 1 0 ] (
     map (settings: lib.length (refusalsOfPlainFirecracker settings)) [
       { vcpu = 3; }

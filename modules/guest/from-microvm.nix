@@ -25,6 +25,43 @@ let
   # microvm.nix has no version number, and a flake may lock any revision. It has had this option since then.
   predatesDecember2026 = microvm: !microvm ? crosvm.memoryBase;
 
+  firecrackerDrive = microvm: id: path: readOnly: {
+    drive_id = id;
+    path_on_host = path;
+    is_root_device = false;
+    is_read_only = readOnly;
+    io_engine = microvm.firecracker.driveIoEngine;
+  };
+  # The drives of the user's `settings`, or else those that microvm.nix generates. `extraConfig` can only replace the
+  # whole list. The default cache type, `Unsafe`, offers the guest no flush, so `fsync` would end in the host's page cache.
+  firecrackerDrives =
+    microvm: settings:
+    map (drive: (if drive.is_read_only or false == true then { } else { cache_type = "Writeback"; }) // drive) (
+      settings.drives or (
+        [ (firecrackerDrive microvm "store" microvm.storeDisk true) ]
+        ++ map (volume: firecrackerDrive microvm volume.image volume.image volume.readOnly or false) microvm.volumes
+      )
+    );
+  ignoresFsync =
+    microvm:
+    microvm.hypervisor == "firecracker"
+    && builtins.any (drive: drive.is_read_only or false != true && drive.cache_type or null != "Writeback") (
+      microvm.firecracker.extraConfig.drives or (map (volume: { is_read_only = volume.readOnly or false; }) microvm.volumes)
+    );
+  # Makes a guest without the guest module flush its volumes.
+  withFsync =
+    machine:
+    let
+      inherit (machine.config) microvm;
+      module = { config, lib, ... }: {
+        options.microvm.firecracker.extraConfig = lib.mkOption {
+          apply = settings: settings // { drives = firecrackerDrives config.microvm settings; };
+        };
+      };
+      isPlain = !machine.config ? blixard.vm && machine ? extendModules;
+    in
+    if isPlain && ignoresFsync microvm && microvm ? firecracker.extraConfig then machine.extendModules { modules = [ module ]; } else machine;
+
   # The most memory that the hypervisor gives a guest, in MiB.
   memoryOf =
     microvm:
@@ -184,19 +221,16 @@ let
         || builtins.replaceStrings [ "vms/default/${vmName name}/" ] [ "" ] path != path;
       socketIsUsable = !(isAbsolute socket) || isWritable socket;
 
-      # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Here the runner is the user's.
+      # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Without that module, only `withFsync` changes the runner.
       firecracker = microvm.firecracker.extraConfig or { };
       isFirecracker = microvm.hypervisor == "firecracker";
       isFirecrackerOnX86 = isFirecracker && runner.system == "x86_64-linux";
       hasOddVcpus = microvm.vcpu > 1 && builtins.bitAnd microvm.vcpu 1 == 1;
-      losesWrites = builtins.any (
-        drive: drive.is_read_only or false != true && drive.cache_type or null != "Writeback"
-      ) (firecracker.drives or (map (one: { is_read_only = one.readOnly or false; }) microvm.volumes));
       ignoresShutdown =
         !(firecracker ? boot-source.boot_args) && !(builtins.elem "i8042.nopnp=0" microvm.kernelParams);
       runnerWarnings =
-        messageIf (isFirecracker && losesWrites)
-          "Firecracker ignores this guest's `fsync`, so a crash of the host can corrupt its volumes; import blixard.nixosModules.guest, or see docs/manual/hypervisors.md"
+        messageIf (ignoresFsync microvm)
+          "Firecracker ignores this guest's `fsync`, so a crash of the host can corrupt its volumes; remove `cache_type` from its drives, or update microvm.nix"
         ++
           messageIf (isFirecrackerOnX86 && ignoresShutdown)
             "this Firecracker guest may ignore a shutdown request, and is then killed; add \"i8042.nopnp=0\" to `boot.kernelParams`";
@@ -363,8 +397,11 @@ in
 {
   inherit
     convert
+    firecrackerDrive
+    firecrackerDrives
     memoryOf
     predatesDecember2026
     vmName
+    withFsync
     ;
 }

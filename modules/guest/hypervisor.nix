@@ -15,21 +15,7 @@ let
 
   hasNoClock = cfg.hypervisor == "qemu" && microvm.qemu.machine == "microvm" && microvm.qemu.machineOpts == null;
 
-  # The drives that microvm.nix generates. `extraConfig` can only replace the whole list.
-  drive = id: path: readOnly: {
-    drive_id = id;
-    path_on_host = path;
-    is_root_device = false;
-    is_read_only = readOnly;
-    io_engine = microvm.firecracker.driveIoEngine;
-  };
-  drives = [
-    (drive "store" microvm.storeDisk true)
-  ]
-  ++ map ({ image, readOnly, ... }: drive image image readOnly) microvm.volumes;
-  # The default, `Unsafe`, offers the guest no flush, so `fsync` would end in the host's page cache.
-  withFlush =
-    drive: lib.optionalAttrs (drive.is_read_only or false != true) { cache_type = "Writeback"; } // drive;
+  inherit (import ./from-microvm.nix) firecrackerDrive firecrackerDrives;
 
   # The arguments of microvm.nix without `i8042.nopnp`, with which a kernel that uses ACPI ignores Ctrl-Alt-Del.
   bootArguments = "console=ttyS0,115200 reboot=k panic=1 i8042.noaux i8042.nomux i8042.dumbkbd ${toString microvm.kernelParams}";
@@ -48,7 +34,7 @@ let
     settings:
     settings
     // {
-      drives = map withFlush (settings.drives or drives) ++ lib.mapAttrsToList (id: path: drive id path true) cfg.drives.files;
+      drives = firecrackerDrives microvm settings ++ lib.mapAttrsToList (id: path: firecrackerDrive microvm id path true) cfg.drives.files;
       boot-source = {
         boot_args = bootArguments;
       }
