@@ -16,6 +16,8 @@ pub struct ListedBackup {
     /// Its ID before it was pinned or unpinned.
     pub first_id: Option<String>,
     pub taken: UnixMillis,
+    /// Its place in its series. That is `taken`, unless an earlier backup had a later date, as after a wrong clock.
+    pub sequence: u64,
     /// How much it added to the repository.
     pub added_bytes: u64,
     /// The name that its VM had.
@@ -63,7 +65,7 @@ impl ListedBackup {
     }
 }
 
-/// Moves the backups that are dated in the future to the beginning of `all`, which is ordered by date.
+/// Moves the backups that are dated in the future to the beginning of `all`, which is ordered by sequence.
 ///
 /// `last` is the date of the backup that was made last. If that is in the future too, no other is known to be newer.
 pub fn order_by_age(all: &mut [ListedBackup], last: Option<UnixMillis>, now: UnixMillis) {
@@ -72,7 +74,7 @@ pub fn order_by_age(all: &mut [ListedBackup], last: Option<UnixMillis>, now: Uni
     }
 }
 
-/// The backups that retention may remove, of those that `is_expired` selects. `all` is ordered by date.
+/// The backups that retention may remove, of those that `is_expired` selects. `all` is ordered by sequence.
 pub fn removable<'a>(
     all: &'a [ListedBackup],
     series: &[NameSpan],

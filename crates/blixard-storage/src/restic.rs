@@ -90,11 +90,12 @@ impl Restic {
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        self.open(repository, host, upload, None).await?;
+        let listed = self.open(repository, host, upload, None).await?;
         let backup = NewBackup {
             host,
             dir: &session.directory_with(name, bytes)?,
             parent: None,
+            previous: listed.last().map_or(0, |newest| newest.sequence),
             reused: Vec::new(),
             shares: Vec::new(),
             job: None,
@@ -131,7 +132,7 @@ impl Restic {
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
-        let (tag, used) = (history::tags(upload, backup.proof()?), session.dir.join("used"));
+        let (tag, used) = (history::tags(upload, backup.proof()?, backup.previous), session.dir.join("used"));
         let time =
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
         let time = time.replace('T', " ").replace('Z', "");
@@ -267,6 +268,8 @@ pub(crate) struct NewBackup<'a> {
     pub(crate) host: &'a str,
     pub(crate) dir: &'a Path,
     pub(crate) parent: Option<&'a str>,
+    /// The highest sequence number of the series so far.
+    pub(crate) previous: u64,
     /// The size of each placeholder, whose contents restic must take from the parent.
     pub(crate) reused: Vec<u64>,
     pub(crate) shares: Vec<MountedShare<'a>>,

@@ -59,6 +59,9 @@ struct Record {
     scanned: UnixMillis,
     /// The ID of the backup that has the earlier files.
     parent: Option<String>,
+    /// The highest sequence number of the earlier backups.
+    #[serde(default)]
+    previous: u64,
     /// Set once it is uploaded.
     result: Option<PhaseResult>,
 }
@@ -155,7 +158,9 @@ impl DiskCopies {
         let (mut manifest, parent) =
             (Manifest::new(job.order.key.to_string(), volumes), parent.filter(|_| !rereads));
         manifest.shares = shares;
-        let record = Record { url, manifest, scanned: scanned.unwrap_or(now), parent, result: None };
+        let previous = listed.last().map_or(0, |newest| newest.sequence);
+        let record =
+            Record { url, manifest, scanned: scanned.unwrap_or(now), parent, previous, result: None };
         blocking(move || {
             let files = work.join(FILES);
             lay_out(&record.manifest, &files).map_err(failed("write to", &files))?;
@@ -185,6 +190,7 @@ impl DiskCopies {
                 host: &job.vm.to_string(),
                 dir: &work.join(FILES),
                 parent: record.parent.as_deref(),
+                previous: record.previous,
                 reused: earlier.map(|part| part.size_bytes).collect(),
                 shares,
                 job: Some(job),

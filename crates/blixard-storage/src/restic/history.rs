@@ -1,6 +1,6 @@
 //! Tags backups with their origin, lists them, checks them, and removes them.
 //!
-//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `reused:N` or `files:N`, and `pinned`.
+//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `sequence:N`, `reused:N` or `files:N`, and `pinned`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,6 +19,7 @@ use super::session::{Call, RESTIC, ResticSession};
 use crate::disk::failed;
 
 const PINNED: &str = "pinned";
+const SEQUENCE: &str = "sequence:";
 /// Pruning reads the whole index and locks the repository, so it is rarer than a backup.
 const PRUNE_INTERVAL_MS: u64 = 23 * 3_600_000;
 /// The parent of a backup is among this many of the newest, or else the backup begins a new base.
@@ -46,6 +47,11 @@ impl Listed {
         UnixMillis(self.time.as_millisecond().try_into().unwrap_or_default())
     }
 
+    fn sequence(&self) -> u64 {
+        let tagged = self.tags.iter().find_map(|tag| tag.strip_prefix(SEQUENCE)?.parse().ok());
+        tagged.unwrap_or(self.taken().0)
+    }
+
     /// Whether restic has read a placeholder, or has left a file out.
     fn is_incomplete(&self) -> bool {
         let differs = |prefix, found: u64| {
@@ -63,8 +69,11 @@ fn cluster_tag(upload: &Upload) -> String {
     format!("cluster:{}", upload.cluster)
 }
 
-/// The value of `--tag` for a new backup.
-pub(super) fn tags(upload: &Upload, proof: String) -> String {
+/// The value of `--tag` for a new backup. `previous` is the highest sequence number of its series.
+pub(super) fn tags(upload: &Upload, proof: String, previous: u64) -> String {
+    // restic stores whole seconds.
+    let is_misdated = upload.taken.0 / 1000 * 1000 < previous;
+    let sequence = is_misdated.then(|| format!("{SEQUENCE}{}", previous.saturating_add(1)));
     let data = upload.history.identities.iter().map(|(volume, id)| format!("data:{volume}={id}"));
     let pin = upload.history.is_pinned.then(|| PINNED.to_owned());
     let recovery = upload.history.recovery.map(|number| format!("recovery:{number}"));
@@ -73,6 +82,7 @@ pub(super) fn tags(upload: &Upload, proof: String) -> String {
         .chain(data)
         .chain(pin)
         .chain(recovery)
+        .chain(sequence)
         .collect::<Vec<_>>()
         .join(",")
 }
@@ -85,13 +95,14 @@ fn parse<T: DeserializeOwned + Default>(output: &[u8]) -> Result<T, CopyError> {
 /// Oldest first.
 fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
     listed.retain(|backup| !backup.is_incomplete());
-    listed.sort_by_key(|backup| (backup.time, backup.summary.backup_start));
+    listed.sort_by_key(|backup| (backup.sequence(), backup.summary.backup_start));
     let identity = |tag: &String| {
         let (volume, id) = tag.strip_prefix("data:")?.split_once('=')?;
         Some((volume.parse().ok()?, id.parse().ok()?))
     };
     let backup = |listed: Listed| ListedBackup {
         taken: listed.taken(),
+        sequence: listed.sequence(),
         first_id: listed.original,
         id: listed.id,
         added_bytes: listed.summary.data_added_packed,
@@ -276,4 +287,34 @@ async fn apply_rules(
     let mut call = Call::list(&["forget", "--dry-run", "--no-lock", "--json", grouping]);
     call.arguments.extend(options.iter().map(String::as_str));
     parse(&session.run(&call).await?.stdout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_after_the_clock_was_set_back_is_still_the_newest() {
+        let upload = |taken| Upload {
+            cluster: blixard_types::ClusterId([1; 16]),
+            taken: UnixMillis(taken),
+            keep: blixard_types::spec::Keep::default(),
+            initializes: false,
+            history: blixard_core::fencing::assignment::data::History::default(),
+            limit_kib: None,
+        };
+        let mut stored = Vec::new();
+        let mut listed: Vec<ListedBackup> = Vec::new();
+        for (id, taken) in [("a", 50_000), ("b", 20_000), ("c", 10_000), ("d", 60_000)] {
+            let tags =
+                tags(&upload(taken), "reused:0".to_owned(), listed.last().map_or(0, |last| last.sequence));
+            let time = jiff::Timestamp::from_millisecond(taken.try_into().unwrap()).unwrap().to_string();
+            stored.insert(
+                0,
+                serde_json::json!({ "id": id, "time": time, "tags": tags.split(',').collect::<Vec<_>>() }),
+            );
+            listed = backups_of(serde_json::from_value(stored.clone().into()).unwrap());
+        }
+        assert_eq!(listed.iter().map(|backup| backup.id.as_str()).collect::<String>(), "abcd");
+    }
 }

@@ -52,17 +52,7 @@ fn planned(cluster: &Cluster, app: ValidatedVm) -> Result<Vec<Generated>, Secret
 }
 
 fn backup(cluster: Option<ClusterId>, taken: UnixMillis) -> ListedBackup {
-    ListedBackup {
-        id: "0123abcd".to_owned(),
-        first_id: None,
-        taken,
-        added_bytes: 0,
-        vm: Some(vm("app")),
-        cluster,
-        identities: [].into(),
-        is_pinned: false,
-        recovery: None,
-    }
+    ListedBackup { id: "0123abcd".to_owned(), taken, vm: Some(vm("app")), cluster, ..ListedBackup::default() }
 }
 
 #[test]

@@ -329,14 +329,13 @@ impl World {
         let (vm, cluster, identities) = (Some(vm.clone()), Some(*cluster), history.identities.clone());
         let backup = ListedBackup {
             id: id.clone(),
-            first_id: None,
             taken: *taken,
-            added_bytes: 0,
             vm,
             cluster,
             identities,
             is_pinned: history.is_pinned,
             recovery: history.recovery,
+            ..ListedBackup::default()
         };
         self.repository.push((backup, contents));
         let all: Vec<_> = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
