@@ -47,14 +47,24 @@ pub(super) fn orders_from(json: &str) -> DataOrders {
 /// Encodes a repository and its secrets for a host.
 pub fn encode_repository(access: RepositoryAccess) -> Result<v1::OpenRepository, ConvertError> {
     let repository = encode_json("repository", &access.repository.location())?;
-    Ok(v1::OpenRepository { repository, password: access.password.into(), login: access.login.into() })
+    Ok(v1::OpenRepository {
+        repository,
+        password: access.password.into(),
+        login: access.login.into(),
+        vm_secrets: access.vm_secrets.into(),
+    })
 }
 
 /// Decodes a repository and its secrets.
 pub fn decode_repository(open: Option<v1::OpenRepository>) -> Result<RepositoryAccess, ConvertError> {
     let open = open.ok_or_else(|| ConvertError::missing("repository"))?;
     let repository = decode_json("repository", &open.repository)?;
-    Ok(RepositoryAccess { repository, password: open.password.into(), login: open.login.into() })
+    Ok(RepositoryAccess {
+        repository,
+        password: open.password.into(),
+        login: open.login.into(),
+        vm_secrets: open.vm_secrets.into(),
+    })
 }
 
 /// Converts an operation to its client API form.

@@ -27,6 +27,8 @@ pub struct ListedBackup {
     /// Empty if it was made before state machine version 11.
     pub identities: Identities,
     pub is_pinned: bool,
+    /// Whether it has the generated secrets of its VM.
+    pub has_secrets: bool,
     /// Its cluster's incarnation, if that had been recovered.
     pub recovery: Option<u64>,
 }

@@ -47,7 +47,8 @@ pub(crate) async fn describe(
     (vm, name): (&VmId, &RepositoryName),
     found: &ListedBackup,
 ) -> Result<(StoredBackup, Images), Status> {
-    let request = HostBackupRequest { repository: Some(repository.clone()), id: found.id.clone() };
+    let request =
+        HostBackupRequest { repository: Some(repository.clone()), id: found.id.clone(), secrets: false };
     let volumes: Images = decode_json("volumes", &client.read_backup(request).await?.get_ref().volumes)?;
     let identities =
         volumes.keys().filter_map(|name| Some((name.clone(), found.identity_of(name)?))).collect();

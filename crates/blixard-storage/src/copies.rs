@@ -387,6 +387,14 @@ impl Copies for DiskCopies {
         Box::pin(async move { self.restic.query(&repository, &query).await })
     }
 
+    fn read_secrets(
+        &self,
+        repository: RepositoryAccess,
+        id: String,
+    ) -> BoxFuture<'_, Result<Vec<u8>, CopyError>> {
+        Box::pin(async move { self.restic.read(&repository, &id, crate::restic::SECRETS).await })
+    }
+
     fn read_backup(
         &self,
         repository: RepositoryAccess,

@@ -31,11 +31,13 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::disk::{failed, make_dir, names};
+use crate::disk::{failed, make_dir, names, remove};
 use crate::program::Programs;
 use output::{FileFailure, Summary};
 use session::{Call, FILES, ResticSession};
 
+/// The file of a backup that has its VM's generated secrets.
+pub(crate) const SECRETS: &str = "secrets.json";
 /// How long a backup or a restore waits for a lock.
 const LOCK_WAIT: Duration = Duration::from_hours(2);
 /// A restore that has begun is repeated until it has made no progress for this long.
@@ -132,6 +134,7 @@ impl Restic {
         upload: &Upload,
     ) -> Result<PhaseResult, CopyError> {
         let session = ResticSession::open(self, repository)?;
+        let secrets = mount_secrets(&session, backup.dir)?;
         let (tag, used) = (history::tags(upload, backup.proof()?, backup.previous), session.dir.join("used"));
         let time =
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(upload.taken.0)).to_string();
@@ -140,6 +143,9 @@ impl Restic {
         let mut arguments =
             vec!["backup", ".", "--json", "--host", backup.host, "--tag", &tag, "--time", &time];
         arguments.extend(excluded.iter().map(String::as_str));
+        if secrets.is_some() {
+            arguments.extend(["--tag", history::HAS_SECRETS]);
+        }
         match backup.parent {
             Some(id) if !backup.shares.is_empty() => arguments.extend(["--parent", id]),
             Some(id) if !backup.reused.is_empty() => {
@@ -151,7 +157,7 @@ impl Restic {
         let call = Call {
             arguments,
             files,
-            shares: backup.shares.iter().map(MountedShare::mount).collect(),
+            shares: backup.shares.iter().map(MountedShare::mount).chain(secrets).collect(),
             privilege: if backup.shares.is_empty() { Privilege::None } else { Privilege::ReadsFiles },
             job: backup.job,
             limit_kib: upload.limit_kib,
@@ -213,7 +219,8 @@ impl Restic {
         RestoreTarget { dir, shares, privilege }: RestoreTarget<'_>,
         job: &Job,
     ) -> Result<(), CopyError> {
-        let arguments = ["restore", "--json", "--sparse", "--delete", "--target", FILES, "--", id];
+        let secrets = format!("--exclude=/{SECRETS}");
+        let arguments = ["restore", "--json", "--sparse", "--delete", &secrets, "--target", FILES, "--", id];
         let mount = |(name, from): &(PathBuf, PathBuf)| Mount {
             from: from.clone(),
             to: format!("{FILES}/{}", name.display()).into(),
@@ -252,6 +259,20 @@ impl Restic {
             }
         }
     }
+}
+
+/// The secrets must not touch the disk, so `dir` gets only a placeholder of their size, over which they are mounted.
+fn mount_secrets(session: &ResticSession<'_>, dir: &Path) -> Result<Option<Mount>, CopyError> {
+    let placeholder = dir.join(SECRETS);
+    remove(&placeholder)?;
+    let secrets = &session.access.vm_secrets;
+    if secrets.is_empty() {
+        return Ok(None);
+    }
+    let created = fs::File::create(&placeholder).and_then(|file| file.set_len(secrets.len() as u64));
+    created.map_err(failed("write", &placeholder))?;
+    let from = session.directory_with(SECRETS, secrets)?.join(SECRETS);
+    Ok(Some(Mount { from, to: format!("{FILES}/{SECRETS}").into(), mode: MountMode::Read }))
 }
 
 /// Where a backup is restored.

@@ -93,7 +93,7 @@ fn note(
     let with_volumes =
         consumers.iter().find(|consumer| consumer.definition.storage().iter().any(Storage::is_recorded));
     if let Some(consumer) = with_volumes
-        && let Some(risk) = risk(state, generated)
+        && let Some(risk) = risk(state, generated, consumer)
     {
         return Some(Note { vm: consumer.vm.clone(), text: format!("{text}{risk}"), is_warning: true });
     }
@@ -132,20 +132,35 @@ fn may_have_used(state: &ClusterState, vm: &VmId, id: &SecretId) -> bool {
     })
 }
 
-fn risk(state: &ClusterState, generated: Generated) -> Option<&'static str> {
+fn risk(state: &ClusterState, generated: Generated, consumer: &ValidatedVm) -> Option<&'static str> {
     match generated {
         Generated::Replaceable => None,
         Generated::AfterData if state.incarnation() > Incarnation(1) => Some(
             ", but this cluster was restored from a backup; if the VM's data needs a value that is newer than that backup, set it with `blixard secret set`",
         ),
-        _ if state.data.policy.cluster_repository().is_none() => Some(
-            " that only this cluster has, and a restore of the VM's data may need it; schedule the cluster's own backup with `blixard.cluster.backup`",
-        ),
+        _ if consumer.definition.backup.is_none() && state.data.policy.cluster_repository().is_none() => {
+            Some(
+                " that only this cluster has, and a restore of the VM's data may need it; give the VM a `backup`, or schedule the cluster's own with `blixard.cluster.backup`",
+            )
+        }
         _ => None,
     }
 }
 
-/// Fails if the VM would start on a backup's data with a generated value that did not write it.
+/// The generated secrets that a VM's data may need, and that its backups therefore store.
+#[must_use]
+pub fn needed_by_data(state: &ClusterState, vm: &VmId) -> Vec<SecretId> {
+    let mut secrets = possible_secrets(state, vm);
+    secrets.retain(|id| is_irreplaceable(state, id));
+    secrets
+}
+
+fn is_irreplaceable(state: &ClusterState, id: &SecretId) -> bool {
+    let generated = state.secrets.values.get(id).and_then(|secret| secret.generated);
+    generated.is_some_and(|generated| generated != Generated::Replaceable)
+}
+
+/// For a backup without secrets. Fails if the VM would start on the backup's data with a generated value that did not write it.
 pub fn check_restore(state: &ClusterState, vm: &VmId, backup: &ListedBackup) -> Result<(), SecretRejection> {
     let is_foreign =
         backup.cluster.is_some() && backup.cluster != state.identity.map(|identity| identity.cluster);
@@ -166,11 +181,7 @@ pub fn check_copy(state: &ClusterState, vm: &VmId, source: &VmId) -> Result<(), 
         return Ok(());
     }
     let of_source = possible_secrets(state, source);
-    let is_other_value = |id: &SecretId| {
-        let generated = state.secrets.values.get(id).and_then(|secret| secret.generated);
-        generated.is_some_and(|generated| generated != Generated::Replaceable) && !of_source.contains(id)
-    };
-    let found = possible_secrets(state, vm).into_iter().find(is_other_value);
+    let found = needed_by_data(state, vm).into_iter().find(|id| !of_source.contains(id));
     found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanData { vm: vm.clone(), id }))
 }
 

@@ -28,6 +28,8 @@ pub struct RepositoryAccess {
     pub password: Vec<u8>,
     /// Empty for a directory.
     pub login: Vec<u8>,
+    /// For a new backup: the generated secrets that its data may need, as a JSON object. Empty if there are none.
+    pub vm_secrets: Vec<u8>,
 }
 
 impl fmt::Debug for RepositoryAccess {
@@ -216,6 +218,13 @@ pub trait Copies: Send + Sync + 'static {
         repository: RepositoryAccess,
         query: BackupQuery,
     ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>>;
+
+    /// What a backup has stored of [`RepositoryAccess::vm_secrets`].
+    fn read_secrets(
+        &self,
+        repository: RepositoryAccess,
+        id: String,
+    ) -> BoxFuture<'_, Result<Vec<u8>, CopyError>>;
 
     /// The volumes in a backup.
     fn read_backup(

@@ -53,12 +53,23 @@ impl HostDataService for Operations {
         &self,
         request: Request<HostBackupRequest>,
     ) -> Result<Response<HostBackupResponse>, Status> {
-        let HostBackupRequest { repository, id } = request.into_inner();
+        let HostBackupRequest { repository, id, secrets } = request.into_inner();
         if !StoredBackup::is_id(&id) {
             return Err(Status::invalid_argument("id is not the ID of a backup"));
         }
+        if secrets {
+            let stored =
+                self.copies()?.read_secrets(decode_repository(repository)?, id).await.map_err(status)?;
+            return Ok(Response::new(HostBackupResponse {
+                vm_secrets: stored.into(),
+                ..HostBackupResponse::default()
+            }));
+        }
         let volumes = self.copies()?.read_backup(decode_repository(repository)?, id).await.map_err(status)?;
-        Ok(Response::new(HostBackupResponse { volumes: encode_json("volumes", &volumes)? }))
+        Ok(Response::new(HostBackupResponse {
+            volumes: encode_json("volumes", &volumes)?,
+            ..HostBackupResponse::default()
+        }))
     }
 
     async fn accept_data(

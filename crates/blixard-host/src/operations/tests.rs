@@ -72,6 +72,10 @@ impl Copies for Recorder {
         unreachable!()
     }
 
+    fn read_secrets(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Vec<u8>, CopyError>> {
+        Box::pin(std::future::pending())
+    }
+
     fn read_backup(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Images, CopyError>> {
         unreachable!()
     }

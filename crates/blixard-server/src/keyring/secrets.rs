@@ -116,6 +116,7 @@ impl Server {
             repository,
             password: values.next().unwrap_or_default(),
             login: values.next().unwrap_or_default(),
+            vm_secrets: Vec::new(),
         })
     }
 }

@@ -1,6 +1,7 @@
 //! `OperationService`, and what the services for snapshots, backups and exports share.
 
 mod backup;
+mod backup_secrets;
 mod copy;
 mod export;
 mod files;

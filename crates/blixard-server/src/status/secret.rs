@@ -25,11 +25,13 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
             "run `blixard secret set {id} < FILE`; if another VM has it in `generatedSecrets`, deploy that VM too"
         )),
         SecretRejection::NoPrevious { id } => precondition(&format!("run `blixard secret set {id} < FILE`")),
-        SecretRejection::EarlierData { id, .. } | SecretRejection::NewerThanData { id, .. } => {
-            precondition(&format!(
-                "set the earlier value with `blixard secret set {id} < FILE`; if the data does not depend on it, set any value"
-            ))
-        }
+        SecretRejection::EarlierData { vm, id } => precondition(&format!(
+            "if it has backups, run `blixard backup restore {vm}`, which brings the secret back; otherwise set the earlier \
+             value with `blixard secret set {id} < FILE`, or any value if the data does not depend on it"
+        )),
+        SecretRejection::NewerThanData { id, .. } => precondition(&format!(
+            "set the earlier value with `blixard secret set {id} < FILE`; if the data does not depend on it, set any value"
+        )),
         SecretRejection::InUse { .. } => {
             precondition("remove it from `blixard.vm.secrets` and deploy, or delete the VM")
         }

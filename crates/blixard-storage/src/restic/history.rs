@@ -1,6 +1,6 @@
 //! Tags backups with their origin, lists them, checks them, and removes them.
 //!
-//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `sequence:N`, `reused:N` or `files:N`, and `pinned`.
+//! The tags are `cluster:ID`, `data:VOLUME=ID` for each volume, `recovery:N`, `sequence:N`, `reused:N` or `files:N`, `secrets` and `pinned`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,6 +19,7 @@ use super::session::{Call, RESTIC, ResticSession};
 use crate::disk::failed;
 
 const PINNED: &str = "pinned";
+pub(super) const HAS_SECRETS: &str = "secrets";
 const SEQUENCE: &str = "sequence:";
 /// Pruning reads the whole index and locks the repository, so it is rarer than a backup.
 const PRUNE_INTERVAL_MS: u64 = 23 * 3_600_000;
@@ -109,6 +110,7 @@ fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
         vm: listed.hostname.parse().ok(),
         cluster: listed.tags.iter().find_map(|tag| tag.strip_prefix("cluster:")?.parse().ok()),
         identities: listed.tags.iter().filter_map(identity).collect(),
+        has_secrets: listed.tags.iter().any(|tag| tag == HAS_SECRETS),
         is_pinned: listed.tags.iter().any(|tag| tag == PINNED),
         recovery: listed.tags.iter().find_map(|tag| tag.strip_prefix("recovery:")?.parse().ok()),
     };

@@ -125,6 +125,10 @@ impl Copies for Mover {
         unused()
     }
 
+    fn read_secrets(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Vec<u8>, CopyError>> {
+        Box::pin(std::future::pending())
+    }
+
     fn read_backup(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Images, CopyError>> {
         unused()
     }

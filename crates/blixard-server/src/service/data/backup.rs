@@ -8,7 +8,6 @@ use blixard_api::v1::{
 };
 use blixard_convert::{backup_status_view, vm_id};
 use blixard_core::backups::ListedBackup;
-use blixard_core::deploy::generated_secrets;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
@@ -20,7 +19,6 @@ use super::repository::repository_of;
 use super::{DataApi, refused};
 use crate::leader::upkeep::UpkeepJob;
 use crate::service::parse_optional;
-use crate::status;
 
 fn details_of(backup: v1::VolumeBackup) -> v1::BackupDetails {
     let v1::VolumeBackup { vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms, .. } =
@@ -243,10 +241,12 @@ impl VolumeBackupService for DataApi {
             reader.check_unambiguous(&all, self.server.clock.wall())?;
         }
         let found = reader.find(&all, &request.id)?;
-        let usable = self.server.state.read(|state| generated_secrets::check_restore(state, &vm, found));
-        usable.map_err(|refusal| status::rejection(&refusal.into()))?;
+        let secrets = super::backup_secrets::check(&self.server, &mut reader, &vm, found).await?;
         let downloads = reader.downloads(found).await?;
         let restore = self.choose(&vm, downloads.into_iter().map(OperationRequest::RestoreBackup))?;
+        if !request.dry_run {
+            secrets.create(&self.server, &caller).await?;
+        }
         self.server
             .restore(&caller, &request.request_id, &vm, restore, request.dry_run)
             .await

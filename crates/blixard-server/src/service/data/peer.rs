@@ -68,6 +68,8 @@ impl OperationPeerService for OperationPeerApi {
             Ok::<_, Status>((tenant.clone(), state.usable_repository(tenant, name).map_err(refused)?.clone()))
         })?;
         tracing::info!(operation = %id, %node, "sent a repository's secrets to a host");
-        Ok(Response::new(encode_repository(self.server.open_repository(&tenant, repository).await?)?))
+        let mut access = self.server.open_repository(&tenant, repository).await?;
+        access.vm_secrets = super::backup_secrets::for_operation(&self.server, id).await?;
+        Ok(Response::new(encode_repository(access)?))
     }
 }

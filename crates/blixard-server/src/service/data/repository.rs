@@ -35,7 +35,7 @@ pub(super) struct Reader {
     nodes: Vec<NodeId>,
     pub(super) node: NodeId,
     pub(super) node_name: String,
-    client: HostDataServiceClient<Channel>,
+    pub(super) client: HostDataServiceClient<Channel>,
 }
 
 /// The repository that a request means.
