@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, StatusRequest};
 use blixard_model::alike::Alike;
+use blixard_types::text::count;
 use blixard_view::{group_problems, node_status, one_line, problem_subject};
 use serde::Serialize;
 
@@ -34,6 +35,7 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
         Ok(health) => {
             groups = group_problems(health.problems.clone(), session.out.wide);
             status.problems = Some(health.problems.into_iter().map(Problem::from).collect());
+            status.vms_without_copy = Some(health.vms_without_copy);
             status.problems_total = Some(health.problems_total);
         }
         Err(error) => {
@@ -85,6 +87,8 @@ struct Status {
     /// The most severe first; null if they could not be read.
     problems: Option<Vec<Problem>>,
     problems_total: Option<u64>,
+    /// The VMs whose local volumes have no backup; null if that could not be read.
+    vms_without_copy: Option<u64>,
 }
 
 impl From<v1::StatusResponse> for Status {
@@ -113,6 +117,7 @@ impl From<v1::StatusResponse> for Status {
             failover: status.failover.map(Into::into),
             problems: None,
             problems_total: None,
+            vms_without_copy: None,
         }
     }
 }
@@ -121,6 +126,12 @@ impl From<v1::StatusResponse> for Status {
 fn write_text(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
     out.field("Nodes", counts(out, status.nodes, &status.nodes_by_state))?;
     out.field("VMs", counts(out, status.vms, &status.vms_by_status))?;
+    if let Some(number @ 1..) = status.vms_without_copy {
+        out.field(
+            "No backup",
+            format!("the data of {} is on one disk only; set `blixard.vm.backup`", count(number, "VM")),
+        )?;
+    }
     out.field("Leader", status.leader.as_deref().unwrap_or("none"))?;
     out.field("Voters", status.voters.join(", "))?;
     if let Some(failover) = &status.failover {

@@ -241,7 +241,8 @@ async fn status_counts_nodes_and_vms_by_state() {
       },
       "failover": null,
       "problems": [],
-      "problemsTotal": 0
+      "problemsTotal": 0,
+      "vmsWithoutCopy": 0
     }
     --- exit 0
     "#);

@@ -26,6 +26,11 @@ pub(super) fn health(
             && (row.status == VmStatus::Healthy || row.status == VmStatus::Running && state.is_task(row.vm))
     };
     let is_idle = |row: &&VmRow<'_>| matches!(row.status, VmStatus::Stopped | VmStatus::Succeeded);
+    let lacks_copy = |row: &&VmRow<'_>| {
+        let has_backup =
+            state.data.protected.get(row.id).is_some_and(|protected| protected.backups.last.is_some());
+        !has_backup && state.volumes_of(row.id).any(|(_, volume)| volume.rbd.is_none())
+    };
     let problems = problems::derive(view, measured).open;
     let limit = if request.all_problems { usize::MAX } else { PROBLEMS_MAX };
     ClusterHealth {
@@ -36,6 +41,7 @@ pub(super) fn health(
         vms: vms.len() as u64,
         vms_healthy: vms.iter().filter(is_healthy).count() as u64,
         vms_idle: vms.iter().filter(is_idle).count() as u64,
+        vms_without_copy: vms.iter().filter(lacks_copy).count() as u64,
         memory_mib: Some(total.memory_mib),
         vcpus: Some(total.vcpus),
         disk_mib: Some(total.disk_mib),
