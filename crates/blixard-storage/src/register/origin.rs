@@ -30,6 +30,12 @@ fn fingerprint(path: &Path) -> Option<Fingerprint> {
     Fingerprint::of(path).ok().flatten()
 }
 
+/// Whether the file was last written before it was created. A copy that keeps the owner also keeps that time.
+fn is_copy(path: &Path) -> bool {
+    let times = path.symlink_metadata().and_then(|file| Ok((file.modified()?, file.created()?)));
+    times.is_ok_and(|(modified, created)| modified < created)
+}
+
 impl Register {
     pub(super) fn origin_file(&self, name: &VolumeName) -> PathBuf {
         self.dir.join(format!("{name}.origin"))
@@ -76,8 +82,8 @@ impl Register {
     pub(crate) fn is_replaced(&self, name: &VolumeName, path: &Path) -> bool {
         self.origin(name).zip(fingerprint(path)).is_some_and(|(origin, found)| {
             let owner = path.symlink_metadata().ok().map(|found| found.uid());
-            origin.data.is_same(&found) == Some(false)
-                && origin.lent_to.is_none_or(|account| Some(account) != owner)
+            let is_runners = origin.lent_to.is_some_and(|account| Some(account) == owner) && !is_copy(path);
+            origin.data.is_same(&found) == Some(false) && !is_runners
         })
     }
 
@@ -157,6 +163,16 @@ mod tests {
         assert!(register.is_replaced(&name, &image));
         register.record_origin(&name, &image, None).unwrap();
         assert!(!register.is_replaced(&name, &image));
+    }
+
+    #[test]
+    fn copy_that_replaces_the_image_of_a_running_vm_is_noticed() {
+        let (_dir, register, name, image) = registered();
+        register.record_origin(&name, &image, Some(image.metadata().unwrap().uid())).unwrap();
+        replace(&image);
+        fs::File::open(&image).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        register.end_loan(&name, &image).unwrap();
+        assert!(register.is_replaced(&name, &image));
     }
 
     #[test]
