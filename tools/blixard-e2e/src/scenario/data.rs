@@ -10,6 +10,7 @@ pub(super) mod rbd;
 mod rehearsal;
 mod reinstalled_host;
 mod restic_locks;
+mod safe_defaults;
 pub(super) mod servers;
 mod snapshots;
 mod volume_copy;
@@ -25,6 +26,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     snapshots::SCENARIO,
     snapshots::WITH_REFLINKS,
     backups::SCENARIO,
+    safe_defaults::SCENARIO,
     backup_chain::SCENARIO,
     file_restore::SCENARIO,
     volume_copy::SCENARIO,
