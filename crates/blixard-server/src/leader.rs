@@ -60,7 +60,12 @@ pub async fn run(server: Server) {
     loop {
         changes.mark_unchanged();
         let mut pause = None;
-        if server.consensus.raft_status().leads() {
+        let leads = server.consensus.raft_status().leads();
+        if leads && !server.state.read(|state| state.machine_version.is_supported()) {
+            // The proposer refuses the commands of the other planners.
+            let (_, replan) = place(&server, &mut planner).await;
+            pause = replan.map(|at| delay_until(&server, at));
+        } else if leads {
             let next_due = timetable.fire(&server).await;
             let (count, placed) = place(&server, &mut planner).await;
             let drained = drain(&server).await;
