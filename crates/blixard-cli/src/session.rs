@@ -49,7 +49,10 @@ impl Session<'_> {
     /// Fails if a server is older than this program supports. Call it before a request with a field that such a server
     /// would ignore.
     pub(crate) async fn require_supported_cluster(&self) -> Result<(), tonic::Status> {
-        let caller = self.access().who_am_i(call(WhoAmIRequest {})).await?.into_inner();
+        let caller = match self.access().who_am_i(call(WhoAmIRequest {})).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => return Err(too_old()),
+            response => response?.into_inner(),
+        };
         if StateMachineVersion(caller.machine_version).is_supported() { Ok(()) } else { Err(too_old()) }
     }
 

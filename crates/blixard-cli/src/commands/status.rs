@@ -30,6 +30,12 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
     for vm in vm::read_all(session, None, true).await.iter().flat_map(|list| &list.vms) {
         *status.vms_by_status.entry(vm.status).or_default() += 1;
     }
+    // A server that is too old does not list that as a problem.
+    if let Err(error) = session.require_supported_cluster().await
+        && error.code() == tonic::Code::FailedPrecondition
+    {
+        session.reporter.warning(format_args!("{}; {}", error.message(), blixard_model::UPGRADE_STEPS));
+    }
     let mut groups = Vec::new();
     match health(session, true).await {
         Ok(health) => {

@@ -88,3 +88,10 @@ async fn status_names_the_reason_if_the_daemon_cannot_list_problems() {
     let ran = Daemon::start(Script::default()).blixard("status").await;
     assert!(ran.err.contains("cannot list the problems: this version of blixardd does not have"), "{ran}");
 }
+
+#[tokio::test]
+async fn status_of_an_unsupported_cluster_has_the_steps_of_an_upgrade() {
+    let machine_version = Some(blixard_model::StateMachineVersion::V11);
+    let ran = Daemon::start(Script { machine_version, ..Script::default() }).blixard("status").await;
+    assert!(ran.err.contains("all servers together"), "{ran}");
+}
