@@ -28,3 +28,10 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// The largest `limit` of a request for the access log of the ingress.
 pub const LOGGED_REQUESTS_MAX: u32 = 1000;
+
+impl From<v1::GuestJournalRequest> for v1::JournalQuery {
+    fn from(request: v1::GuestJournalRequest) -> Self {
+        let v1::GuestJournalRequest { vm, unit, tail, follow, since_ms, generation } = request;
+        Self { vm, units: vec![unit], max_priority: None, tail, follow, since_ms, generation }
+    }
+}

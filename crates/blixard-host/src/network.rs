@@ -37,8 +37,8 @@ use crate::server_stream::{MESSAGE_BYTES_MAX, REVOKED};
 /// How often a failed step is retried, and removed rules or links are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
-/// How often a cluster that cannot record reports yet is asked again.
-const OLD_CLUSTER_DELAY: Duration = Duration::from_secs(30);
+/// Delay before a refused report is sent again.
+const REFUSED_REPORT_DELAY: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a VM's start waits for a map that covers it.
 const MAP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -212,7 +212,7 @@ impl Shared {
                 Ok(Err(status))
                     if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) =>
                 {
-                    OLD_CLUSTER_DELAY
+                    REFUSED_REPORT_DELAY
                 }
                 _ => Duration::ZERO,
             };

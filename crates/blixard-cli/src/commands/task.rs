@@ -22,7 +22,6 @@ use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
-use crate::resources::vm::{self, Vm};
 use crate::session::{Session, call, millis, request_id, waiting_call};
 use console::Console;
 
@@ -116,9 +115,6 @@ pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Resu
     match command {
         TaskCommand::Logs { task, run, follow } => logs(session, &task, run, follow).await,
         TaskCommand::Run { wait, no_wait, arguments } => {
-            if !arguments.is_empty() {
-                require_arguments(session, &wait.task).await?;
-            }
             let request = RunTaskRequest { request_id: request_id()?, vm: wait.task.to_string(), arguments };
             let run = session.tasks().run(call(request)).await?.into_inner();
             if no_wait {
@@ -151,14 +147,6 @@ pub(super) async fn run(session: &mut Session<'_>, command: TaskCommand) -> Resu
             list(session, request, task.as_ref()).await
         }
     }
-}
-
-async fn require_arguments(session: &Session<'_>, task: &VmId) -> Result {
-    if Vm::from(vm::get(session, task, false).await?).spec.get("arguments").is_some() {
-        return Ok(());
-    }
-    let failure = Failure::refused(format!("{task} does not accept arguments"));
-    Err(failure.hint("deploy it as a task with `blixard.vm.arguments = [ ]`"))
 }
 
 async fn logs(session: &mut Session<'_>, task: &VmId, number: Option<u64>, follow: bool) -> Result {

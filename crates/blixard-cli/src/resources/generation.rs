@@ -17,7 +17,7 @@ pub(crate) struct Generation {
     pub(crate) deployment_number: Option<u64>,
     /// That deployment's Git revision.
     pub(crate) commit: Option<String>,
-    /// `healthy`, `succeeded`, `failed`, `reverted` or `unproven`; null if the daemon is too old to report it.
+    /// `healthy`, `succeeded`, `failed`, `reverted` or `unproven`.
     pub(crate) outcome: Option<&'static str>,
     /// When the generation was deployed, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,

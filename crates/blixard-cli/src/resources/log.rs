@@ -13,7 +13,7 @@ pub(crate) struct LogLine<'a> {
     /// When the console line was logged, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
     pub(crate) text: &'a str,
-    /// The host that stored the console line; null if the daemon is too old to report it.
+    /// The host that stored the console line.
     pub(crate) node: Option<String>,
     /// ID of the VM's run, which changes at every start; null if unknown, or if the line is not the hypervisor's
     /// output.

@@ -129,5 +129,4 @@ async fn preemption_without_argument_shows_setting() {
     let daemon = Daemon::start(script);
     assert_eq!(daemon.blixard("cluster preemption --json").await.json()["on"], true);
     assert_eq!(daemon.calls(), "");
-    assert_eq!(Daemon::start(Script::default()).blixard("cluster preemption").await.code, 6);
 }

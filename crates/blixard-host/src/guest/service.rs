@@ -62,10 +62,7 @@ impl HostGuestService for GuestApi {
         &self,
         request: Request<GuestJournalRequest>,
     ) -> Result<Response<Self::JournalStream>, Status> {
-        let GuestJournalRequest { vm, unit, tail, follow, since_ms, generation } = request.into_inner();
-        let query =
-            JournalQuery { vm, units: vec![unit], max_priority: None, tail, follow, since_ms, generation };
-        self.query_journal(Request::new(query)).await
+        self.query_journal(request.map(JournalQuery::from)).await
     }
 
     async fn query_journal(

@@ -19,7 +19,6 @@ use blixard_types::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status, Streaming};
 
-use self::journal::JournalCall;
 use self::leaderless::Deadline;
 use super::ResponseStream;
 use crate::audit::actions::session_action;
@@ -72,7 +71,7 @@ impl GuestService for GuestApi {
         request: Request<GuestJournalRequest>,
     ) -> Result<Response<Self::JournalStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.relay_journal(&caller, JournalCall::Unit(request)).await.map(Response::new)
+        self.relay_journal(&caller, request.into()).await.map(Response::new)
     }
 
     async fn query_journal(
@@ -80,7 +79,7 @@ impl GuestService for GuestApi {
         request: Request<JournalQuery>,
     ) -> Result<Response<Self::QueryJournalStream>, Status> {
         let (request, caller) = self.server.called(request)?;
-        self.relay_journal(&caller, JournalCall::Query(request)).await.map(Response::new)
+        self.relay_journal(&caller, request).await.map(Response::new)
     }
 }
 

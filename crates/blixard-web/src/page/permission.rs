@@ -62,7 +62,7 @@ impl Visit {
         }
     }
 
-    /// `tenants` lacks those that the user cannot see, and an older server omits `control_denied`.
+    /// `tenants` lacks those that the user cannot see.
     pub(super) fn may_control(&self, record: &DeploymentRecord) -> bool {
         !record.control_denied && record.tenants.iter().all(|tenant| self.has(tenant, Role::Deployer))
     }

@@ -3,7 +3,7 @@
 use blixard_api::v1::{SetPreemptionRequest, StatusRequest};
 use clap::ValueEnum;
 
-use crate::error::{Failure, Result};
+use crate::error::Result;
 use crate::resources::status::read_status;
 use crate::session::{Session, call, request_id};
 
@@ -20,9 +20,7 @@ pub(super) async fn run(session: &mut Session<'_>, to: Option<Switch>) -> Result
         session.placement().set_preemption(call(request)).await?.into_inner().on
     } else {
         let status = read_status(session, StatusRequest::default()).await?;
-        status.preemption.ok_or_else(|| {
-            Failure::refused("this server does not report the preemption setting").hint("upgrade blixardd")
-        })?
+        status.preemption.unwrap_or_default()
     };
     let text = if on {
         "preemption is on: VMs with `placement.preempts` may stop VMs of lower priority"

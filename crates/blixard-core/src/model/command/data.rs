@@ -77,8 +77,6 @@ pub enum DataChoice {
     Node(NodeId),
 }
 
-impl DataCommand {}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum OperationRequest {

@@ -1,6 +1,6 @@
 //! Relays a guest's journal, and follows it from one instance of the VM to the next.
 
-use blixard_api::v1::{GuestJournalEntry, GuestJournalRequest, JournalQuery};
+use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_convert::vm_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, Instance};
@@ -14,34 +14,18 @@ use crate::{Caller, status};
 
 type Entries = ResponseStream<GuestJournalEntry>;
 
-/// The host gets the caller's own method.
-#[derive(Clone)]
-pub(super) enum JournalCall {
-    Unit(GuestJournalRequest),
-    Query(JournalQuery),
-}
-
-impl JournalCall {
-    /// The same call for all entries from `from_ms` on.
-    fn since(mut self, from_ms: u64) -> Self {
-        let (Self::Unit(GuestJournalRequest { tail, since_ms, .. })
-        | Self::Query(JournalQuery { tail, since_ms, .. })) = &mut self;
-        *tail = None;
-        *since_ms = Some(from_ms).max(*since_ms);
-        self
-    }
-}
-
 impl GuestApi {
-    pub(super) async fn relay_journal(&self, caller: &Caller, call: JournalCall) -> Result<Entries, Status> {
-        let (JournalCall::Unit(GuestJournalRequest { vm, follow, .. })
-        | JournalCall::Query(JournalQuery { vm, follow, .. })) = &call;
-        let vm = vm_id(vm)?;
+    pub(super) async fn relay_journal(
+        &self,
+        caller: &Caller,
+        query: JournalQuery,
+    ) -> Result<Entries, Status> {
+        let vm = vm_id(&query.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         self.server.linearize().await?;
         let instance = self.server.state.read(|state| journal_instance(state, &vm))?;
-        let entries = self.open_journal(&vm, &instance, call.clone()).await?;
-        if !follow {
+        let entries = self.open_journal(&vm, &instance, query.clone()).await?;
+        if !query.follow {
             return Ok(entries);
         }
         let changes = self.server.state.changes();
@@ -49,7 +33,7 @@ impl GuestApi {
         let follower = Follower {
             api: self.clone(),
             vm,
-            call,
+            query,
             instance,
             entries,
             changes,
@@ -63,15 +47,12 @@ impl GuestApi {
         &self,
         id: &VmId,
         instance: &Instance,
-        call: JournalCall,
+        query: JournalQuery,
     ) -> Result<Entries, Status> {
         let failed = self.explain_failure(id.clone(), instance.host);
         let mut client = self.hosts.guests_of(instance.host).await.map_err(&failed)?;
         let vm = instance.name.to_string();
-        let response = match call {
-            JournalCall::Unit(request) => client.journal(GuestJournalRequest { vm, ..request }).await,
-            JournalCall::Query(query) => client.query_journal(JournalQuery { vm, ..query }).await,
-        };
+        let response = client.query_journal(JournalQuery { vm, ..query }).await;
         Ok(Box::pin(response.map_err(&failed)?.into_inner().map_err(failed)))
     }
 }
@@ -79,7 +60,7 @@ impl GuestApi {
 struct Follower {
     api: GuestApi,
     vm: VmId,
-    call: JournalCall,
+    query: JournalQuery,
     instance: Instance,
     entries: Entries,
     changes: Changes,
@@ -102,7 +83,9 @@ impl Follower {
             };
             // A second instance has booted beside the first. A guest that moves live repeats its entries to its new host.
             let from_ms = if next.name == self.instance.name { self.unread_from_ms } else { self.opened_ms };
-            self.entries = self.api.open_journal(&self.vm, &next, self.call.clone().since(from_ms)).await?;
+            let since_ms = Some(from_ms).max(self.query.since_ms);
+            let query = JournalQuery { tail: None, since_ms, ..self.query.clone() };
+            self.entries = self.api.open_journal(&self.vm, &next, query).await?;
             self.instance = next;
             self.opened_ms = self.api.server.clock.wall().0;
         }
