@@ -55,7 +55,6 @@ in
         "blixard.profiles.database.address: ${config.networking.hostName} gets its address from the cluster network, so the health check cannot reach ${cfg.address}; remove the option, or set blixard.vm.interfaces.";
     blixard.vm = {
       memory = lib.mkDefault 1024;
-      # Leave time for the final checkpoint.
       volumes = [
         {
           name = "postgresql";

@@ -69,7 +69,7 @@ pub enum Action {
     /// Stop the VM's systemd unit, and wait until no process is left.
     Stop(StopCause),
     /// Ask the guest to shut down, wait up to its stop timeout, then stop the unit.
-    Shutdown { ask: Box<GracefulStop>, cause: StopCause },
+    Shutdown { epoch: Epoch, ask: Box<GracefulStop>, cause: StopCause },
     /// Start the VM's health checks, which repeat until its hypervisor exits. They do not make the VM busy.
     Probe(Box<RunIntent>),
     /// Delete the files of a VM that is being deleted.

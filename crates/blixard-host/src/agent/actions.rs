@@ -117,9 +117,10 @@ impl Agent {
                 let since = self.running_since(vm, now);
                 self.spawn_busy(vm, stop(host, vm.clone(), cause, since));
             }
-            Action::Shutdown { ask, cause } => {
+            Action::Shutdown { epoch, ask, cause } => {
                 let cancel = slot.begin(Task::Shutdown);
-                let order = ShutdownOrder { ask: *ask, cause, since: self.running_since(vm, now), cancel };
+                let order =
+                    ShutdownOrder { epoch, ask: *ask, cause, since: self.running_since(vm, now), cancel };
                 self.spawn_busy(vm, shutdown(host, vm.clone(), order));
             }
             Action::Probe(run) => self.start_checks(vm, &run),

@@ -72,7 +72,7 @@ fn graceful_shutdown(vm: &VmId) -> Action {
         timeout_ms: 90_000,
     };
     let ended = Ended::failed(Epoch(1), GenerationNumber(0), "stopped on request".to_owned());
-    Action::Shutdown { ask: Box::new(ask), cause: StopCause::Ended(ended) }
+    Action::Shutdown { epoch: blixard_types::Epoch(1), ask: Box::new(ask), cause: StopCause::Ended(ended) }
 }
 
 /// Gives the agent these assignments, and lets it plan.

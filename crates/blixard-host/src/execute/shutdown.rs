@@ -4,7 +4,7 @@ use blixard_core::host::reconcile::StopCause;
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
 use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
-use blixard_types::{VmId, chain};
+use blixard_types::{Epoch, VmId, chain};
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +14,7 @@ use crate::{Host, epoch_tombstone};
 
 /// The arguments of [`shutdown`].
 pub(crate) struct ShutdownOrder {
+    pub(crate) epoch: Epoch,
     pub(crate) ask: GracefulStop,
     pub(crate) cause: StopCause,
     /// When the VM was started.
@@ -24,7 +25,7 @@ pub(crate) struct ShutdownOrder {
 
 /// Asks the guest to shut down, waits for it, and then stops the VM.
 pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Outcome {
-    let ShutdownOrder { ask, cause, since, cancel } = order;
+    let ShutdownOrder { epoch, ask, cause, since, cancel } = order;
     tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
     if let Err(error) = epoch_tombstone::stopping(host.files(), &vm, ask.main_pid).await {
         tracing::warn!(%vm, %error, "cannot mark the VM as stopping, so systemd may restart it for a moment");
@@ -44,7 +45,7 @@ pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Outc
     };
     let cause = if let Some(reason) = kill_cause {
         tracing::warn!(%vm, reason, "guest did not shut down and will be killed");
-        cause.killed(&reason)
+        cause.killed(epoch, &reason)
     } else {
         tracing::info!(%vm, "guest shut down");
         cause

@@ -85,13 +85,14 @@ impl Ended {
 }
 
 impl StopCause {
-    /// Returns this stop cause, marked as a kill because the guest did not shut down on request.
+    /// Returns this stop cause, marked as a kill because the guest did not shut down on request. A replacement then ends
+    /// the placement `epoch`, because only the end of a placement is reported with its reason.
     #[must_use]
-    pub fn killed(self, cause: &str) -> Self {
+    pub fn killed(self, epoch: Epoch, cause: &str) -> Self {
+        let killed = |ended| Self::Ended(Ended { exit: Exit::Killed, reason: kill_report(cause), ..ended });
         match self {
-            Self::Ended(ended) if ended.was_requested() => {
-                Self::Ended(Ended { exit: Exit::Killed, reason: kill_report(cause), ..ended })
-            }
+            Self::Ended(ended) if ended.was_requested() => killed(ended),
+            Self::Replaced => killed(Ended::requested(epoch)),
             other => other,
         }
     }

@@ -62,7 +62,7 @@ pub(super) fn step(
 /// immediately, because the VM may already run elsewhere.
 pub(super) fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) -> Action {
     match unit.filter(|unit| unit.epoch == Some(epoch)).and_then(graceful_stop) {
-        Some(ask) => Action::Shutdown { ask: Box::new(ask), cause },
+        Some(ask) => Action::Shutdown { epoch, ask: Box::new(ask), cause },
         None => Action::Stop(cause),
     }
 }

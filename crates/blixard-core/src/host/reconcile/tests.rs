@@ -140,7 +140,7 @@ fn shown(plan: &HostPlan) -> String {
         Action::Receive { epoch, run } => format!("receive {} at {epoch}", run.generation),
         Action::Activate { epoch } => format!("activate {epoch}"),
         Action::Stop(cause) => shown_cause(cause),
-        Action::Shutdown { ask, cause } => {
+        Action::Shutdown { ask, cause, .. } => {
             format!("ask {} for {} ms, {}", ask.main_pid, ask.timeout_ms, shown_cause(cause))
         }
         Action::Probe(run) => format!("probe {}", run.generation),

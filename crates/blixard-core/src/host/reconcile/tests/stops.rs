@@ -78,7 +78,8 @@ fn start_is_cancelled_when_no_longer_wanted() {
 
 #[test]
 fn killed_guest_is_reported_with_the_cause() {
-    let cause = StopCause::Ended(Ended::requested(Epoch(1))).killed("timeout");
+    let cause = StopCause::Ended(Ended::requested(Epoch(1))).killed(Epoch(1), "timeout");
+    assert_eq!(StopCause::Replaced.killed(Epoch(1), "timeout"), cause);
     let StopCause::Ended(ended) = cause else { panic!("{cause:?}") };
     let memory = VmMemory { ended: Some(ended), ..nothing() };
     let report = failed(0, "killed without a clean shutdown: timeout");
