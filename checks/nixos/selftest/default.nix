@@ -13,6 +13,8 @@ let
         ../host.nix
         blixard.nixosModules.blixard
       ];
+      # After the move, one machine has both guests.
+      virtualisation.memorySize = 5120;
       services.blixard = {
         openFirewall = true;
         bridge.enable = lib.mkForce false;

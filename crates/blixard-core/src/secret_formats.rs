@@ -93,8 +93,9 @@ fn variable(line: &str) -> Option<(String, String)> {
     }
     let has_comment = value.contains(" #") || value.contains("\t#");
     let value = value.trim();
-    if !has_comment && !value.starts_with(['"', '\'']) {
-        return Some((name.to_owned(), value.to_owned()));
+    if !has_comment {
+        let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_circumfix(quote, quote));
+        return Some((name.to_owned(), unquoted.unwrap_or(value).to_owned()));
     }
     let mut words = shlex::split(value)?;
     (words.len() <= 1).then(|| (name.to_owned(), words.pop().unwrap_or_default()))
@@ -135,6 +136,7 @@ mod tests {
     fn variables_are_read_as_people_write_them() {
         let text = "\u{feff}# token\r\nexport A_1=\"x y\"\r\n\nB = 'a=b'\nC=$(id)\nD=a b\\c#d";
         assert_eq!(read(text).unwrap(), ["A_1=x y", "B=a=b", "C=$(id)", "D=a b\\c#d"]);
+        assert_eq!(read(r#"A="{"key":"it's"}""#).unwrap(), [r#"A={"key":"it's"}"#]);
         assert_eq!(read("# old Mac\rA=1\rB=2").unwrap(), ["A=1", "B=2"]);
     }
 
@@ -146,7 +148,7 @@ mod tests {
 
     #[test]
     fn invalid_line_is_named_by_its_number() {
-        for line in ["secret-token", "-x=1", "B=\"open", "B=two words # comment"] {
+        for line in ["secret-token", "-x=1", "B=\"open # comment", "B=two words # comment"] {
             assert_eq!(read(&format!("A=1\r\n{line}")), Err(FormatError::Variable(2)), "{line}");
         }
         assert_eq!(read("A\x00=\x001\x00"), Err(FormatError::NotText));

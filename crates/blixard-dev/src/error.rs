@@ -78,7 +78,7 @@ impl Error {
             Self::Unconfirmed { .. } => "run again with `--confirm`",
             Self::Policy => "run `blixard cluster apply` for a real cluster",
             Self::Node { .. } => {
-                "the node needs Linux 5.12 or newer; if the log shows that its state is damaged, `nix run .#dev -- --reset` deletes that, with all volumes"
+                "the node needs Linux 5.12 or newer; if the log shows that its state is damaged, `nix run .#dev -- --reset --confirm` deletes that, with all volumes"
             }
             Self::Guest(_) => {
                 "its node has ended, so the hints above do not apply; `nix run .#dev -- --only VM` keeps a guest for inspection"

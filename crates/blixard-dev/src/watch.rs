@@ -56,6 +56,8 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
     arguments.push("--take-over".to_owned());
     // It follows the working tree, whichever commit is checked out.
     arguments.push("--allow-older".to_owned());
+    // This command has no such flag. The deployment warns, and keeps the unused volume.
+    arguments.push("--start-empty".to_owned());
     let client = Client { socket: node.client.socket.clone() };
     let mut sources = Sources::read(flake).await;
     let mut abandoned = 0;
@@ -125,7 +127,10 @@ mod tests {
         let save = r#": > "$MACHINE/flake/web.nix""#;
         let script = format!(r#"if [ -e "$MACHINE/flake/web.nix" ]; then {STOP_CONTAINER}; else {save}; fi"#);
         machine.program("vm-logs", &script);
-        assert_eq!(deployments(&machine, &[]).await, [". --prune --take-over --allow-older"; 2]);
+        assert_eq!(
+            deployments(&machine, &[]).await,
+            [". --prune --take-over --allow-older --start-empty"; 2]
+        );
     }
 
     #[tokio::test]
@@ -146,7 +151,10 @@ mod tests {
         let vm = |id| json!({ "vm": id, "ports": [], "spec": {} });
         machine.list(&json!([vm("default/db"), vm("default/web")]));
         machine.program("vm-logs", STOP_CONTAINER);
-        assert_eq!(deployments(&machine, &["web".to_owned()]).await, [".#web --take-over --allow-older"]);
+        assert_eq!(
+            deployments(&machine, &["web".to_owned()]).await,
+            [".#web --take-over --allow-older --start-empty"]
+        );
         assert_eq!(machine.calls("vm-delete"), ["--no-wait default/db"]);
     }
 }

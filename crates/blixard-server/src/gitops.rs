@@ -222,6 +222,7 @@ fn failure(name: &GitopsName, error: &DeployError, status: &Status, build: Optio
         DeployError::Propose(failure) => matches!(failure, ProposeFailure::Log(_)),
         DeployError::Build(_)
         | DeployError::NotUploaded { .. }
+        | DeployError::UncheckedHost { .. }
         | DeployError::Closure(_)
         | DeployError::Linearize(_)
         | DeployError::Nix(_)
@@ -242,6 +243,9 @@ fn failure(name: &GitopsName, error: &DeployError, status: &Status, build: Optio
             | DeployError::Propose(ProposeFailure::Rejected(Rejection::OtherSource { .. })),
             _,
         ) => format!("to take the VMs over, run `blixard gitops sync {name} --take-over`"),
+        (DeployError::StartsEmpty(_), _) => {
+            format!("fix the cause and run {sync}, or start without that data: `blixard gitops sync {name} --start-empty`")
+        }
         (DeployError::NotDeployer(_), _) => {
             "set `blixard.vm.tenant` in the flake, or give the repository's user the role in `blixard.cluster.users`".to_owned()
         }

@@ -278,7 +278,7 @@ impl Default for Restart {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Update {
     /// Roll back to the last healthy generation if the new one does not become healthy in time. This applies only to
-    /// services, and only if both generations have the same volumes.
+    /// services, and only if the update has removed no volume, and changed no more than its size.
     pub rollback: bool,
 }
 

@@ -46,7 +46,9 @@ pub fn new_volumes(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData)
     let mut found = Vec::new();
     for vm in vms.iter().filter(|vm| secrets.keys().any(|id| uses(vm, id))) {
         let owner = data.renames.get(&vm.vm).unwrap_or(&vm.vm);
-        let hosts: Vec<_> = possible_hosts(state, vm).into_iter().map(|(node, _)| node).collect();
+        let mut hosts: Vec<_> = possible_hosts(state, vm).into_iter().map(|(node, _)| node).collect();
+        // The VM cannot start on a lost host.
+        hosts.retain(|node| state.data_host(&vm.vm, *node).is_ok());
         for (name, volume) in managed(&vm.spec) {
             if state.record_for(owner, &vm.spec, &name).is_none() {
                 let id = VolumeId { vm: vm.vm.clone(), name };
@@ -160,17 +162,23 @@ fn is_irreplaceable(state: &ClusterState, id: &SecretId) -> bool {
     generated.is_some_and(|generated| generated != Generated::Replaceable)
 }
 
-/// For a backup without secrets. Fails if the VM would start on the backup's data with a generated value that did not write it.
-pub fn check_restore(state: &ClusterState, vm: &VmId, backup: &ListedBackup) -> Result<(), SecretRejection> {
+/// Fails if the VM would start on a backup's data with a generated value that did not write it. The backup has the secrets
+/// in `stored` itself, so their values can be compared instead.
+pub fn check_restore(
+    state: &ClusterState,
+    vm: &VmId,
+    backup: &ListedBackup,
+    stored: &[&str],
+) -> Result<(), SecretRejection> {
     let is_foreign =
         backup.cluster.is_some() && backup.cluster != state.identity.map(|identity| identity.cluster);
-    check_data(state, vm, backup.taken, is_foreign)
+    check_data(state, vm, backup.taken, is_foreign, stored)
 }
 
 /// Like [`check_restore`], for a snapshot. Snapshots outlive their VM and its volumes.
 pub fn check_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Result<(), SecretRejection> {
     let snapshot = state.data.snapshots.get(vm).and_then(|all| all.get(name));
-    snapshot.map_or(Ok(()), |snapshot| check_data(state, vm, snapshot.taken, false))
+    snapshot.map_or(Ok(()), |snapshot| check_data(state, vm, snapshot.taken, false, &[]))
 }
 
 /// Like [`check_restore`], for a copy of the data of the VM `source`.
@@ -190,6 +198,7 @@ fn check_data(
     vm: &VmId,
     taken: UnixMillis,
     is_foreign: bool,
+    stored: &[&str],
 ) -> Result<(), SecretRejection> {
     let is_other_value = |id: &SecretId| {
         state.secrets.values.get(id).is_some_and(|secret| match secret.generated {
@@ -198,7 +207,8 @@ fn check_data(
             Some(Generated::Replaceable) | None => false,
         })
     };
-    let found = possible_secrets(state, vm).into_iter().find(is_other_value);
+    let found =
+        possible_secrets(state, vm).into_iter().find(|id| !stored.contains(&id.name()) && is_other_value(id));
     found.map_or(Ok(()), |id| Err(SecretRejection::NewerThanData { vm: vm.clone(), id }))
 }
 

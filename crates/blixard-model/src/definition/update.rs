@@ -11,7 +11,7 @@ use super::is_default;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Update {
     /// Roll back to the last healthy generation if the new one does not become healthy in time. This applies only to
-    /// services, and only if both generations have the same volumes.
+    /// services, and only if the update has removed no volume, and changed no more than its size.
     pub rollback: bool,
     /// Takes a snapshot before a new generation starts, and restores it if that generation never becomes healthy. The
     /// VM is stopped while the snapshot is taken.

@@ -57,10 +57,14 @@ pub(crate) enum DeployError {
     OtherHostsGuest(#[from] OtherHostsGuest),
     #[error(transparent)]
     OlderCommit(#[from] OlderCommit),
-    #[error("{}", crate::status::listed(doubts.iter()).join("\n"))]
-    StartsEmpty { doubts: Vec<String>, is_gitops: bool },
+    #[error("{}", crate::status::listed(.0.iter()).join("\n"))]
+    StartsEmpty(Vec<String>),
     #[error(transparent)]
     UncoveredShare(#[from] UncoveredShare),
+    #[error(
+        "no secret is generated for VM {vm}, because node {node} does not say whether it has data for that VM"
+    )]
+    UncheckedHost { vm: VmId, node: String },
     #[error(transparent)]
     Build(#[from] BuildError),
     #[error("VM {vm}: {out}/{RUN_PROGRAM}: {problem}")]

@@ -86,7 +86,7 @@ impl Resolved {
         let mut notes = self.describe_data(&mut flake, &vms).await?;
         let new_volumes =
             self.server.state.read(|state| generated_secrets::new_volumes(state, &vms, &flake.rollout.data));
-        let occupied = self.occupied(&new_volumes).await;
+        let occupied = self.occupied(&new_volumes).await?;
         let planned = self
             .server
             .state

@@ -11,8 +11,8 @@ use blixard_core::deploy::notes::Notes;
 use blixard_types::{NodeId, VmId};
 use futures_util::StreamExt as _;
 
-use super::Resolved;
 use super::data::HOSTS_AT_ONCE;
+use super::{DeployError, Resolved};
 
 /// How long a deployment waits for one host.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,7 +50,7 @@ impl Resolved {
     async fn ask_all(
         &self,
         requests: BTreeMap<NodeId, CheckPathsRequest>,
-    ) -> Vec<(NodeId, CheckPathsResponse)> {
+    ) -> BTreeMap<NodeId, CheckPathsResponse> {
         let asked: Vec<_> = requests.into_iter().map(|(node, request)| self.ask(node, request)).collect();
         let answers: Vec<_> =
             futures_util::stream::iter(asked).buffer_unordered(HOSTS_AT_ONCE).collect().await;
@@ -70,7 +70,7 @@ impl Resolved {
     }
 
     /// The VMs of the volumes for which some host has data.
-    pub(super) async fn occupied(&self, volumes: &[NewVolume]) -> BTreeSet<VmId> {
+    pub(super) async fn occupied(&self, volumes: &[NewVolume]) -> Result<BTreeSet<VmId>, DeployError> {
         let mut requests: BTreeMap<NodeId, CheckPathsRequest> = BTreeMap::new();
         for volume in volumes {
             for node in &volume.hosts {
@@ -82,12 +82,19 @@ impl Resolved {
             }
         }
         let answers = self.ask_all(requests).await;
-        let names: BTreeSet<_> = answers.into_iter().flat_map(|(_, answer)| answer.occupied).collect();
-        volumes
-            .iter()
-            .filter(|volume| names.contains(&volume.id.to_string()))
-            .map(|volume| volume.id.vm.clone())
-            .collect()
+        let mut occupied = BTreeSet::new();
+        for NewVolume { id, hosts, .. } in volumes {
+            for node in hosts {
+                let Some(answer) = answers.get(node) else {
+                    let node = self.server.state.read(|state| state.name_of(*node));
+                    return Err(DeployError::UncheckedHost { vm: id.vm.clone(), node });
+                };
+                if answer.occupied.contains(&id.to_string()) {
+                    occupied.insert(id.vm.clone());
+                }
+            }
+        }
+        Ok(occupied)
     }
 
     pub(super) async fn warn_of_live_copies(&self, copies: &[LiveCopy], notes: &mut Notes) {

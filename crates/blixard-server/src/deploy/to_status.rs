@@ -66,14 +66,14 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
             Code::FailedPrecondition,
             "nothing was deployed; run `git pull`, or pass `--allow-older` to go back to this commit",
         ),
-        DeployError::StartsEmpty { is_gitops, .. } => {
-            let consent =
-                if *is_gitops { "run `blixard gitops sync --start-empty`" } else { "pass `--start-empty`" };
-            hinted(
-                Code::FailedPrecondition,
-                &format!("nothing was deployed; to start without that data, {consent}"),
-            )
-        }
+        DeployError::StartsEmpty(_) => hinted(
+            Code::FailedPrecondition,
+            "nothing was deployed; to start without that data, pass `--start-empty`",
+        ),
+        DeployError::UncheckedHost { .. } => hinted(
+            Code::Unavailable,
+            "deploy again when the host responds, or set the secret with `blixard secret set`",
+        ),
         DeployError::UncoveredShare(share) => hinted(
             Code::InvalidArgument,
             &format!(

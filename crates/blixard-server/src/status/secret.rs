@@ -26,7 +26,7 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
         )),
         SecretRejection::NoPrevious { id } => precondition(&format!("run `blixard secret set {id} < FILE`")),
         SecretRejection::EarlierData { vm, id } => precondition(&format!(
-            "if it has backups, run `blixard backup restore {vm}`, which brings the secret back; otherwise set the earlier \
+            "if its data is only in a backup, run `blixard backup restore {vm}`, which brings the secret back; otherwise set the earlier \
              value with `blixard secret set {id} < FILE`, or any value if the data does not depend on it"
         )),
         SecretRejection::NewerThanData { id, .. } => precondition(&format!(

@@ -44,7 +44,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
 ];
 
 fn deploy(host: &Host, settings: &Value) -> anyhow::Result<String> {
-    host.run_ok(&["blixard", "deploy", ledger::write(host, settings)?])
+    host.run_ok(&["blixard", "deploy", "--start-empty", ledger::write(host, settings)?])
 }
 
 /// Runs `blixard` with these arguments, which must fail with this exit code and these words.

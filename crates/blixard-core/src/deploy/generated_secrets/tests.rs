@@ -126,7 +126,7 @@ fn restore_of_data_from_before_the_value_waits_until_the_secret_is_set() {
         let backups =
             [backup(ours, at), backup(ours, UnixMillis(999)), backup(Some(ClusterId([99; 16])), at)];
         let refused = |cluster: &Cluster| {
-            backups.each_ref().map(|backup| check_restore(&cluster.state, &vm("app"), backup).is_err())
+            backups.each_ref().map(|backup| check_restore(&cluster.state, &vm("app"), backup, &[]).is_err())
         };
         assert_eq!(refused(&cluster), [false, refuses_older, refuses_foreign], "{generated:?}");
         cluster.ok(Command::Secret(SecretCommand::Set { id: id(), ciphertext: "value".to_owned() }));
@@ -139,7 +139,7 @@ fn restore_without_the_vm_checks_the_secrets_that_no_vm_receives() {
     let mut cluster = cluster();
     cluster.ok(create("value", Generated::BeforeData));
     let foreign = backup(Some(ClusterId([99; 16])), UnixMillis(1));
-    assert!(check_restore(&cluster.state, &vm("app"), &foreign).is_err());
+    assert!(check_restore(&cluster.state, &vm("app"), &foreign, &[]).is_err());
     cluster.deploy("other", "a", app(false).spec);
-    assert_eq!(check_restore(&cluster.state, &vm("app"), &foreign), Ok(()));
+    assert_eq!(check_restore(&cluster.state, &vm("app"), &foreign, &[]), Ok(()));
 }

@@ -48,12 +48,14 @@ pub(super) async fn check(
     backup: &ListedBackup,
 ) -> Result<Missing, Status> {
     let refused = |refusal: SecretRejection| status::rejection(&refusal.into());
-    if !backup.has_secrets {
-        server.state.read(|state| generated_secrets::check_restore(state, vm, backup)).map_err(refused)?;
-        return Ok(Missing(Vec::new()));
-    }
+    let values = if backup.has_secrets { read(reader, backup).await? } else { Values::new() };
+    let names: Vec<_> = values.keys().map(String::as_str).collect();
+    server
+        .state
+        .read(|state| generated_secrets::check_restore(state, vm, backup, &names))
+        .map_err(refused)?;
     let mut missing = Vec::new();
-    for (name, stored) in read(reader, backup).await? {
+    for (name, stored) in values {
         let id = SecretId::new(vm.tenant().clone(), &name).map_err(|_| damaged())?;
         let (present, is_of_policy) = server.state.read(|state| {
             (state.secrets.values.get(&id).map(|secret| secret.generated), state.is_secret_of_policy(&id))

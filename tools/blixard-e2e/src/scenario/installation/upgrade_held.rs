@@ -50,13 +50,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     upgrade(&format!("{settings}[cluster]\nhold_version = {version}\n"))?;
     host.await_success(&format!("journalctl --unit blixardd | grep 'the upgrade is held.*{version}'"))?;
-    runners::deploy(host, &[Runner::sleeper("new").with_spec(VOLUME)])?;
+    let flake = runners::write(host, &[Runner::sleeper("new").with_spec(VOLUME)])?;
+    host.run_ok(&["blixard", "deploy", "--take-over", "--start-empty", flake])?;
     let unguarded = runners::write(host, &[Runner::sleeper("wiki").with_spec(&site(""))])?;
     host.shell(&format!("blixard plan {unguarded} | grep 'loses its guard'"))?;
     host.shell("blixard vm stop new; blixard snapshot create new first")?;
     host.shell("blixard snapshot restore new first --confirm")?;
     version_11::redeploy(host)?;
-    host.run_ok(&["blixard", "deploy", flake_with_verification(host)?])?;
+    host.run_ok(&["blixard", "deploy", "--start-empty", flake_with_verification(host)?])?;
 
     host.shell("systemctl stop blixardd")?;
     release.install(host, settings)?;
@@ -65,7 +66,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     upgrade(settings)?;
     host.await_success("blixard vm list | grep -Ec '/(old|new) +healthy' | grep 2")?;
-    host.run_ok(&["blixard", "deploy", flake_with_verification(host)?])?;
+    host.run_ok(&["blixard", "deploy", "--start-empty", flake_with_verification(host)?])?;
     version_11::use_after_upgrade(host)?;
     check_guard_is_restored(host)?;
     ensure!(guest_pid()? == original_pid, "the guest was restarted");

@@ -77,7 +77,9 @@ fn device_carries_data(client: &Host, machine: EmulatedHost<'_>) -> anyhow::Resu
 fn moves(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [server, first, second]) = (context.binaries()?, &hosts_with_flake(context)?);
     start_server(server, &binaries, Kind::Builds)?;
-    let [one, other] = [add_host(server, first, &binaries, "")?, add_host(server, second, &binaries, "")?];
+    let settings = "memory_reserve_mib = 0";
+    let [one, other] =
+        [add_host(server, first, &binaries, settings)?, add_host(server, second, &binaries, settings)?];
     for machine in [one, other] {
         machine.power_on("")?;
     }

@@ -22,7 +22,7 @@ fn deploy(ledger: Ledger<'_>, size_mib: u64, data_mib: u64) -> anyhow::Result<()
         ledger.host,
         &json!({ "name": ledger.name, "onStart": "mkdir /record", "sizeMib": size_mib, "spec": spec }),
     )?;
-    ledger.host.run_ok(&["blixard", "deploy", flake])?;
+    ledger.host.run_ok(&["blixard", "deploy", "--start-empty", flake])?;
     ledger.fill(data_mib).and_then(|()| back_up(ledger)).map(drop)
 }
 

@@ -122,9 +122,15 @@ impl Oracle {
     }
 
     pub(super) fn remember(&mut self, deployment: DeploymentId, flake: &[Written<'_>]) {
-        self.flakes.extend(
-            flake.iter().map(|(name, _, keys)| ((deployment, (*name).to_owned()), parse(keys).unwrap())),
-        );
+        for (name, _, keys) in flake {
+            let mut definition = parse(keys).unwrap();
+            definition.stop_timeout_ms.get_or_insert(blixard_model::definition::FORMER_STOP_TIMEOUT_MS);
+            // Only the deployment acts on this key.
+            if let Some(backup) = &mut definition.backup {
+                backup.omit_shares.clear();
+            }
+            self.flakes.insert((deployment, (*name).to_owned()), definition);
+        }
     }
 
     fn written(&self, workload: &VmId, generation: &Generation) -> &Definition {
