@@ -120,6 +120,7 @@ features! {
     }
     13 => {
         NoReplicatedCache: "dropping the replicated evaluation cache",
+        LongerStopTimeout: "the default `stopTimeoutMs` of 2 minutes",
         EmptySync: "`gitops sync --start-empty`",
         RollbackOnLargerVolumes: "a rollback after a volume has grown or was added",
     }

@@ -5,16 +5,20 @@ use blixard_model::definition::{FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS};
 use blixard_types::spec::OnPartition;
 
 use crate::deploy::validate::ValidatedVm;
-use crate::model::ClusterState;
+use crate::model::{ClusterState, Feature};
 
 pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
     for vm in vms {
         let target = state.vms.get(&vm.vm).and_then(|present| present.target_generation());
-        let deployed = target
-            .filter(|target| target.closure.root == vm.out)
-            .and_then(|target| state.specs.get(&target.spec));
-        let has_former_timeout = deployed.is_some_and(|spec| spec.stop_timeout_ms == FORMER_STOP_TIMEOUT_MS);
-        if vm.definition.stop_timeout_ms.is_none() && !has_former_timeout {
+        let present = target.and_then(|target| state.specs.get(&target.spec));
+        let deployed =
+            if target.is_some_and(|target| target.closure.root == vm.out) { present } else { None };
+        // Another timeout would restart a guest that otherwise keeps running.
+        let running = if vm.spec.switches() { present } else { deployed };
+        let keeps_timeout = running.is_some_and(|spec| spec.stop_timeout_ms == FORMER_STOP_TIMEOUT_MS);
+        // Until the feature is active, a builder of the last release may deploy the same flake.
+        if vm.definition.stop_timeout_ms.is_none() && state.has(Feature::LongerStopTimeout) && !keeps_timeout
+        {
             vm.spec.stop_timeout_ms = STOP_TIMEOUT_MS;
         }
         // The first release has stored `stop` as the default.
@@ -70,6 +74,13 @@ mod tests {
         assert_eq!((changed.placement.on_partition, changed.stop_timeout_ms), (OnPartition::Auto, 120_000));
         cluster.deploy("db", "b", changed.clone());
         assert_eq!(deployed_as(&cluster.state, "b", None), changed);
+    }
+
+    #[test]
+    fn held_cluster_keeps_the_former_stop_timeout() {
+        let mut cluster = cluster();
+        cluster.state.machine_version = crate::model::version::StateMachineVersion::V12;
+        assert_eq!(deployed_as(&cluster.state, "b", None).stop_timeout_ms, FORMER_STOP_TIMEOUT_MS);
     }
 
     #[test]
