@@ -48,7 +48,7 @@ struct StandIn {
 struct Run<'a> {
     checker: &'a Checker<'a>,
     cache: &'a Arc<SourceCache>,
-    call: FlakeCall,
+    call: OnceCell<FlakeCall>,
     tree: &'a Tree,
     stand_in: OnceCell<StandIn>,
 }
@@ -73,13 +73,13 @@ impl Checker<'_> {
         let cache = self.cache.of_source(&job.flake_id, &job.source);
         cache.blocking(|cache| cache.tree().is_some()).await;
         let Some(tree) = cache.tree() else { return Ok(None) };
-        let call = self.cli.flake_call(job.source.clone()).await.map_err(io::Error::other)?;
-        let run = Run { checker: self, cache: &cache, call, tree, stand_in: OnceCell::new() };
+        let run =
+            Run { checker: self, cache: &cache, call: OnceCell::new(), tree, stand_in: OnceCell::new() };
         for vm in &job.vms {
             run.trace(vm, &job.source).await?;
         }
         for vm in &job.vms {
-            if run.was_reused_wrongly(vm).await {
+            if run.was_reused_wrongly(vm).await? {
                 return Ok(Some(StaleResult { flake_id: job.flake_id, name: vm.name.clone() }));
             }
         }
@@ -94,15 +94,22 @@ impl Checker<'_> {
 }
 
 impl Run<'_> {
+    /// Is prepared at its first use, so that a job with nothing left to do runs no Nix.
+    async fn call(&self) -> io::Result<&FlakeCall> {
+        let prepare = || self.checker.cli.flake_call(self.cache.source.clone());
+        self.call.get_or_try_init(prepare).await.map_err(io::Error::other)
+    }
+
     /// Does not wait after it has withdrawn a result, so that a cancellation cannot lose the report.
-    async fn was_reused_wrongly(&self, vm: &Wanted) -> bool {
-        let (Self { checker, cache, call, .. }, subject) = (self, vm.nix());
+    async fn was_reused_wrongly(&self, vm: &Wanted) -> io::Result<bool> {
+        let (Self { checker, cache, .. }, subject) = (self, vm.nix());
         tokio::task::yield_now().await;
         let results = cache.results(&subject);
         // Later sources may have displaced the record of the reuse.
         let reused =
-            results.reused(cache.key).or_else(|| results.reusable(&call.source, || Some(self.tree)).ok());
-        let (Some(reused), None) = (reused, results.exact(cache.key)) else { return false };
+            results.reused(cache.key).or_else(|| results.reusable(&cache.source, || Some(self.tree)).ok());
+        let (Some(reused), None) = (reused, results.exact(cache.key)) else { return Ok(false) };
+        let call = self.call().await?;
         let messages = Messages::default();
         let progress = messages.recording(&call.source.path, &silent());
         let is_wrong =
@@ -111,7 +118,7 @@ impl Run<'_> {
                 Err(EvaluateError::Failed { .. }) => true,
                 Err(error) => {
                     skip(vm, &error);
-                    return false;
+                    return Ok(false);
                 }
             };
         cache.update(&subject, |results| {
@@ -121,7 +128,7 @@ impl Run<'_> {
                 results.add_exact(cache.key, messages.with_result(reused.json.clone()));
             }
         });
-        is_wrong
+        Ok(is_wrong)
     }
 
     /// Runs the second evaluation of a VM, if it needs one. `source` has the job's files, perhaps in another git state.
@@ -133,8 +140,11 @@ impl Run<'_> {
             return Ok(());
         }
         let stand_in = self.stand_in.get_or_try_init(|| self.prepare()).await?;
-        let mut call =
-            FlakeCall { source: source.clone(), stand_in: Some(stand_in.nar_hash), ..self.call.clone() };
+        let mut call = FlakeCall {
+            source: source.clone(),
+            stand_in: Some(stand_in.nar_hash),
+            ..self.call().await?.clone()
+        };
         // A build reads the source without being observed.
         call.limits.allow_import_from_derivation = false;
         let (copy, mut cell) = (checker.cache.scratch.join(COPY), checker.cell.clone());
