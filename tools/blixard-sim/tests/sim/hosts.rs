@@ -6,7 +6,9 @@ use super::run_clean;
 
 #[test]
 fn vms_never_run_twice_and_recover_after_healing() {
-    let reports = run_clean(&FaultProfile::cluster(), 2..=3);
+    let mut reports = run_clean(&FaultProfile::cluster(), 2..=3);
+    // The outages of `cluster` are rarely long enough to lose a host.
+    reports.extend(run_clean(&FaultProfile::fencing(), 2..=2));
     let executions: u64 = reports.iter().map(|report| report.executions).sum();
     assert!(executions > 20, "too few VM starts: {executions}");
     let lost: usize = reports.iter().map(|report| report.hosts_lost).sum();
