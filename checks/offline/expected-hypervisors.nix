@@ -205,7 +205,7 @@ lib.runTests {
       };
       inherit (import (inputs.blixard + "/modules/guest/from-microvm.nix")) withFsync;
     in
-    is [ null "Writeback" ] (cacheTypes (withFsync machine));
+    is [ null "Writeback" ] (cacheTypes (firecrackerJson (withFsync machine) { }));
   testStopTimeoutFollowsTheSlowestService = is [ 120 330 181 3600 120 ] (
     map (serviceConfig: (on "qemu" { systemd.services.app = { inherit serviceConfig; }; }).config.blixard.vm.spec.stopTimeoutMs / 1000) [
       { TimeoutStopSec = 5; }
