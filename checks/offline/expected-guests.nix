@@ -42,12 +42,13 @@ let
       environment.persistence = anything;
     };
   ids = "/var/lib/nixos";
+  noState.blixard.vm.state = lib.mkDefault null;
   warnsAboutIds = modules: lib.any (lib.hasInfix ids) (guest modules).config.warnings;
   # The names of the cases with that warning. Each case is added to a guest with a volume.
   casesThatWarn =
     cases:
     lib.attrNames (
-      lib.filterAttrs (_: case: warnsAboutIds [ vmProfiles.minimal thirdParty (withVolumes [ data ]) case ]) cases
+      lib.filterAttrs (_: case: warnsAboutIds [ vmProfiles.minimal thirdParty (withVolumes [ data ]) noState case ]) cases
     );
 
   # Whether the kernel parameter for the closure's registration makes the runner refer to the system.
@@ -98,9 +99,15 @@ lib.runTests {
   );
   testStatefulGuestChoosesItsStateVersion = is [ false false false ] (
     map setsStateVersion [
-      (withVolumes [ data ])
+      { imports = [ noState (withVolumes [ data ]) ]; }
       (withShare false)
-      { imports = [ vmProfiles.database (withVolumes [ data ]) ]; }
+      { imports = [ noState vmProfiles.database (withVolumes [ data ]) ]; }
+    ]
+  );
+  testStateVolumeNeedsNoStateVersion = is [ true true ] (
+    map setsStateVersion [
+      { services.postgresql.enable = true; }
+      { blixard.vm.state = "1GiB"; }
     ]
   );
   testOwnDefaultStateVersionWins =
@@ -119,6 +126,7 @@ lib.runTests {
   testKeptUserIdsDoNotWarn = is [ ] (casesThatWarn {
     volume = withVolumes [ (volume "ids" ids) ];
     state.blixard.vm.state = 16;
+    automatic.blixard.vm.state = "auto";
     fixedOwners.blixard.vm.volumesWithFixedOwners = [ "data" ];
     parentVolume = withVolumes [ (volume "var" "/var") ];
     bindMount.fileSystems."/var/lib" = {
@@ -132,8 +140,8 @@ lib.runTests {
       preserveAt."/data".directories = [ { directory = "/var/lib"; } ];
     };
   });
-  testLostUserIdsWarnWithoutAProfile = is true (warnsAboutIds [ (withVolumes [ data ]) ]);
-  testDatabaseHasFixedOwners = is false (warnsAboutIds [ vmProfiles.database ]);
+  testLostUserIdsWarnWithoutAProfile = is true (warnsAboutIds [ noState (withVolumes [ data ]) ]);
+  testDatabaseHasFixedOwners = is false (warnsAboutIds [ noState vmProfiles.database ]);
 
   testOnlyGuestOnHostStoreRefersToItsRegistration = is [ [ false ] [ false ] [ true ] ] (
     map registrationOf [

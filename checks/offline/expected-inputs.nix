@@ -11,8 +11,8 @@ let
   emulation = (import (blixard + "/nix/local/adapter.nix") { emulates = true; }).modules;
   isVolatile = modules: lib.hasInfix "\nStorage=volatile\n" (configOf modules).environment.etc."systemd/journald.conf".text;
 
-  warnsAboutNginx =
-    nginx: lib.any (lib.hasInfix "/var/lib/nginx") (configOf [ { services.nginx = nginx // { enable = true; }; } ]).warnings;
+  nginxHasVolume =
+    nginx: (configOf [ { services.nginx = nginx // { enable = true; }; } ]).blixard.vm.volumes != [ ];
   withNginxKey =
     let
       inherit ((guest [ ]).options.services) nginx;
@@ -54,7 +54,7 @@ lib.runTests {
     ]
   );
   testNixosServicesAreNotTheUsers = is [ ] (configOf [ ]).blixard.vm.unstartedServices;
-  testNginxHasStateOnlyWithItsKey = is [ false (withNginxKey != { }) ] (map warnsAboutNginx [ { } withNginxKey ]);
+  testNginxHasStateOnlyWithItsKey = is [ false (withNginxKey != { }) ] (map nginxHasVolume [ { } withNginxKey ]);
   testSshdOffersOnlyTheStableKey = is [ true false ] (
     map (sshd: lib.hasInfix "HostKeyAlgorithms ssh-ed25519" (configOf [ { services.openssh = sshd; } ]).services.openssh.extraConfig) [
       { enable = true; }
@@ -73,7 +73,7 @@ lib.runTests {
         containers.storage = if hasRootful then { rootful = moved; } else moved;
       };
     in
-    is true (lib.any (lib.hasInfix "/srv/containers") (configOf [ { inherit virtualisation; } ]).warnings);
+    is true ((configOf [ { inherit virtualisation; } ]).fileSystems ? "/srv/containers");
 
   # A changed package would be compiled on the builder.
   testGuestsRunTheQemuOfNixpkgs = is [ true true ] (

@@ -13,6 +13,12 @@ let
   withModule = module: of ((node { }).extendModules { modules = [ module ]; });
   ofGuestModule = module: of (guest [ module ]);
   ofGuest = settings: ofGuestModule { blixard.vm = settings; };
+  withDatabase =
+    settings:
+    ofGuestModule {
+      services.postgresql.enable = true;
+      blixard.vm = settings;
+    };
   dropping =
     option: items: name:
     ofGuestModule {
@@ -45,6 +51,23 @@ in
     state = "1GiB";
     volumes = [ (volume // { mountPoint = "/var"; }) ];
   } "blixard.vm.state: it declares the volume `state` at /var";
+  automatic-volume-with-a-used-name = ofGuest {
+    volumes = [ (volume // { name = "state"; }) ];
+  } "blixard.vm.state: it declares the volume `state` at /var";
+  detected-state-with-replicas = withDatabase { replicas = 2; } "give each replica its own volume with blixard.vm.state";
+  detected-state-with-surge = withDatabase {
+    update.strategy = "surge";
+  } ''set blixard.vm.disposable = [ "/var/lib/postgresql" ]'';
+  detected-state-with-replace = withDatabase {
+    placement.onPartition = "replace";
+  } "To keep the data, remove blixard.vm.placement.onPartition";
+  changing-owners-with-replicas = ofGuest {
+    replicas = 2;
+    volumes = [ volume ];
+  } "the owners of the files on data are recorded in /var/lib/nixos";
+  persistent-root = ofGuest { persistent = [ "/" ]; } "blixard.vm.persistent: NixOS creates / at each boot";
+  persistent-path-with-a-colon = ofGuest { persistent = [ "/a:b" ]; } "blixard.vm.persistent: /a:b contains a colon";
+  disposable-path-with-a-colon = ofGuest { disposable = [ "/a:b" ]; } "blixard.vm.disposable: /a:b contains a colon";
   lean-with-a-pattern-of-iptables = ofGuestModule {
     imports = [ blixard.vmProfiles.lean ];
     networking.firewall.trustedInterfaces = [ "podman+" ];

@@ -24,7 +24,7 @@ in
     }
   ];
   standin.init = ''
-    ${lib.concatMapStrings ({ mountPoint, ... }: mount mountPoint) config.blixard.vm.volumes}
+    ${lib.concatMapStrings mount (lib.sortOn (path: path != "/var") (lib.catAttrs "mountPoint" config.blixard.vm.volumes))}
     ${lib.optionalString (config.systemd.services ? blixard-worker) ''
       # Ends the guest as the profile `worker` does on QEMU's machine `microvm`.
       set -- $(tr '\0' ' ' 2>/dev/null </run/credentials/@system/blixard.arguments)

@@ -57,6 +57,15 @@ let
   # Just weaker than a plain definition, so that a user's value reaches assertions.nix instead of causing a conflict.
   mkDerived = lib.mkOverride (lib.modules.defaultOverridePriority + 1);
 
+  isAutomatic = volume: cfg.hasAutomaticVolume && volume.name == "state";
+  diskOf = volume: {
+    image = import ./image.nix volume;
+    inherit (volume) mountPoint fsType direct;
+    # Blixard creates images before the start. A runner that also did would replace a lost image with an empty one.
+    autoCreate = false;
+    size = volume.sizeMib;
+  };
+
   # The socket of the virtiofsd that serves a share.
   socketOf = tag: "virtiofs-${tag}.sock";
 
@@ -238,6 +247,7 @@ let
       labels =
         cfg.labels
         // lib.optionalAttrs lacksQmp { "blixard/no-qmp" = "true"; }
+        // cfg.stateLabels
         // lib.optionalAttrs hasPortableCpu { "blixard/cpu" = cpuModel; }
         // lib.optionalAttrs switches config.system.build.blixardSwitch.labels;
     }
@@ -377,11 +387,6 @@ in
       pkgs.writeText "blixard-command-lines" commandLines
     );
 
-    # Only a guest without state can follow nixpkgs. For any other, NixOS warns until the user sets the option.
-    system.stateVersion = lib.mkIf (import ./state/mounts.nix { inherit config lib; } == [ ]) (
-      lib.mkOverride 1400 lib.trivial.release
-    );
-
     # Each would put the whole source of nixpkgs on the disk of every guest.
     nixpkgs.flake = {
       setFlakeRegistry = lib.mkDefault false;
@@ -401,27 +406,11 @@ in
           inherit id mac;
         }
       ) cfg.interfaces;
-      volumes = map (
-        volume@{
-          sizeMib,
-          mountPoint,
-          fsType,
-          direct,
-          ...
-        }:
-        {
-          image = import ./image.nix volume;
-          inherit
-            mountPoint
-            fsType
-            direct
-            ;
-          # Blixard creates images before the start. A runner that also did would replace a lost image with an empty
-          # one.
-          autoCreate = false;
-          size = sizeMib;
-        }
-      ) cfg.volumes;
+      volumes = lib.mkMerge [
+        (map diskOf (lib.filter (volume: !isAutomatic volume) cfg.volumes))
+        # After the guest's own `microvm.volumes` too, so that they keep their letters.
+        (lib.mkOrder 1600 (map diskOf (lib.filter isAutomatic cfg.volumes)))
+      ];
       shares = map (
         {
           tag,

@@ -1,21 +1,32 @@
-# Keeps the interface names of a guest from microvm.nix, where this module's devices move its interfaces to later PCI slots.
+# Keeps a guest's interface names where devices that it did not ask for move its interfaces to later PCI slots: the automatic
+# volume, and this module's devices in a guest from microvm.nix.
 {
   config,
   lib,
+  options,
   pkgs,
   ...
 }:
 let
   cfg = config.blixard.vm;
   disks = if cfg.identity.enable && !cfg.identity.comesLast then 1 else 0;
-  interfaceShift = if cfg.adopted.interfaces != [ ] && !cfg.drives.isSupported then disks else 0;
+  renamesInterface = import ./renames-interface.nix {
+    inherit (config) microvm;
+    inherit options lib;
+  };
+  automaticDisks = if cfg.hasAutomaticVolume then 1 else 0;
+  interfaceShift =
+    (if cfg.adopted.interfaces != [ ] && !cfg.drives.isSupported then disks else 0)
+    + (if renamesInterface then automaticDisks else 0);
 
   # QEMU puts a card that is passed through before the virtio devices, and cloud-hypervisor after them.
   cardShift =
-    if cfg.adopted.devices != [ ] && cfg.hypervisor == "cloud-hypervisor" then
-      disks + lib.length (lib.attrNames cfg.network.taps) + agentDevices
+    if config.microvm.devices == [ ] || cfg.hypervisor != "cloud-hypervisor" then
+      0
+    else if cfg.adopted.devices != [ ] then
+      automaticDisks + disks + lib.length (lib.attrNames cfg.network.taps) + agentDevices
     else
-      0;
+      automaticDisks;
   agentDevices = if cfg.agent.addsVsock then 1 else 0;
 
   busybox = "${pkgs.busybox}/bin/busybox";

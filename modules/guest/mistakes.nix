@@ -10,7 +10,7 @@ let
   cfg = config.blixard.vm;
   inherit (config) microvm systemd;
   inherit (import ./state/paths.nix { inherit lib; }) coveredBy;
-  storageOf = import ./state/storage.nix { inherit config lib; };
+  inherit (import ./state/storage.nix { inherit config lib; }) storageOf;
   vmName = config._module.args.blixardVmName or config.networking.hostName;
 
   # NixOS, microvm.nix and Blixard, each by the directory of its modules.

@@ -1,7 +1,8 @@
 # The directories in which a guest's services keep state, as far as their NixOS modules declare them.
+# The stand-in for nixpkgs in checks/offline declares only some of these options.
 { config, lib }:
 let
-  inherit (import ./paths.nix { inherit lib; }) normalize coveredBy;
+  inherit (import ./paths.nix { inherit lib; }) normalize coveredBy withPrivate;
 
   services = lib.mapAttrs' (name: unit: lib.nameValuePair "${name}.service" unit.serviceConfig) (
     lib.filterAttrs (name: unit: unit.enable && !lib.hasPrefix "systemd-" name) config.systemd.services
@@ -41,7 +42,7 @@ let
   servicesOf = user: lib.attrNames (lib.filterAttrs (_: settings: settings.User or null == user) services);
   # A module's main service usually has the shortest name.
   ownerFor = user: lib.head (lib.sortOn lib.stringLength (servicesOf user) ++ [ "the user ${user}" ]);
-  usersWithHome = lib.filter (user: user.createHome) (lib.attrValues config.users.users);
+  usersWithHome = lib.filter (user: user.createHome) (lib.attrValues config.users.users or { });
   serviceHomes = map (user: directory (ownerFor user.name) user.home) (
     lib.filter (user: user.uid != 0 && (user.isNormalUser -> servicesOf user.name != [ ])) usersWithHome
   );
@@ -54,8 +55,9 @@ let
   # Scripts create these, or units that come from a package, which evaluation cannot read.
   undeclared =
     let
-      inherit (config.services) mongodb postgresql tailscale;
-      inherit (config.virtualisation) docker oci-containers podman;
+      inherit (config) services virtualisation;
+      inherit (services) mongodb postgresql;
+      inherit (virtualisation) docker;
       inherit (config.virtualisation.containers) storage;
       ofContainer =
         name: container:
@@ -63,46 +65,33 @@ let
           lib.filter (volume: builtins.match "[^:]*|.*[:,]ro(,.*)?" volume == null) container.volumes
         );
     in
-    lib.optional mongodb.enable (directory "mongodb.service" mongodb.dbpath)
-    ++ lib.optional postgresql.enable (directory "postgresql.service" postgresql.dataDir)
-    ++ lib.optional tailscale.enable (directory "tailscaled.service" "/var/lib/tailscale")
+    lib.optional services.mongodb.enable or false (directory "mongodb.service" mongodb.dbpath // { inherit (mongodb) user; })
+    ++ lib.optional postgresql.enable (
+      directory "postgresql.service" postgresql.dataDir or "/var/lib/postgresql" // { user = "postgres"; }
+    )
+    ++ lib.optional services.tailscale.enable or false (directory "tailscaled.service" "/var/lib/tailscale")
     ++ lib.optional docker.enable (directory "docker.service" docker.daemon.settings.data-root or "/var/lib/docker")
-    ++ lib.optional podman.enable (
+    ++ lib.optional virtualisation.podman.enable or false (
       directory "Podman" storage.rootful.settings.storage.graphroot or storage.settings.storage.graphroot or "/var/lib/containers"
     )
-    ++ lib.concatLists (lib.mapAttrsToList ofContainer oci-containers.containers);
+    ++ lib.concatLists (lib.mapAttrsToList ofContainer virtualisation.oci-containers.containers or { });
 
   dynamic = lib.filter ({ link, path, ... }: link != path) (
     stateDirectories ++ managed "CacheDirectory" "/var/cache" ++ managed "LogsDirectory" "/var/log"
   );
-  # These hold nothing that a guest misses after a restart. The targets of the links are listed by themselves.
-  ignored = lib.catAttrs "link" dynamic ++ [
-    "/dev"
-    "/etc"
-    "/nix"
-    "/proc"
-    "/run"
-    "/sys"
-    "/tmp"
-    "/var/cache"
-    "/var/empty"
-    "/var/lib/chrony"
-    "/var/lib/dhcpcd"
-    "/var/lib/lastlog"
-    "/var/lib/nftables"
-    "/var/lib/systemd"
-    "/var/lock"
-    "/var/log"
-    "/var/run"
-    "/var/tmp"
-  ];
+  # The targets of the links are listed by themselves.
+  ignored = lib.catAttrs "link" dynamic ++ (import ./expendable.nix).directories;
   isState = { path, ... }: builtins.match "/.+" (toString path) != null && !coveredBy ignored path;
+  isDisposable = coveredBy (withPrivate config.blixard.vm.disposable);
 in
 {
-  inherit dynamic;
-  homes = lib.catAttrs "home" usersWithHome;
-  # Each is `{ owner, path }`. A path may occur more than once.
-  state = map ({ owner, path, ... }: directory owner (normalize path)) (
-    lib.filter isState (stateDirectories ++ undeclared ++ serviceHomes ++ ownedDirectories)
+  inherit dynamic usersWithHome;
+  # Each is `{ owner, path }`, with a `user` if nothing else gives an existing directory to its service. A path may occur
+  # more than once.
+  state = map (found: found // { path = builtins.unsafeDiscardStringContext (normalize found.path); }) (
+    lib.filter (found: isState found && !isDisposable found.path) (
+      stateDirectories ++ undeclared ++ serviceHomes ++ ownedDirectories
+    )
+    ++ map (directory "blixard.vm.persistent") config.blixard.vm.persistent
   );
 }

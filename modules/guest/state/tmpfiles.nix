@@ -20,9 +20,12 @@ let
   ofPath =
     path:
     lib.mapAttrsToList (
-      _: entry: {
+      name: entry: {
         inherit path;
-        inherit (entry) type user argument;
+        # The stand-in for nixpkgs has no defaults here.
+        type = entry.type or name;
+        user = entry.user or "-";
+        argument = entry.argument or "";
       }
     );
 in

@@ -18,6 +18,7 @@ let
     (extendModules {
       modules = lib.singleton {
         _module.args.pkgs = blank pkgs;
+        blixard.vm.detectedState = blank cfg.detectedState;
         microvm = {
           kernelParams = blank [ ];
           initrdPath = blank "/initrd";
@@ -120,6 +121,8 @@ in
   list-of-sysctl-names = lib.attrNames (withoutNull config.boot.kernel.sysctl);
   post-boot-script = config.boot.postBootCommands;
 }
+# Only a boot compares it with the version of the data.
+// lib.optionalAttrs (config.systemd.services ? blixard-state-version) { state-version = config.system.stateVersion; }
 # No new path can reach these stores.
 // lib.optionalAttrs (microvm.writableStoreOverlay != null) { store-below-the-writable-overlay = toplevel; }
 // lib.optionalAttrs (microvm.storeOnDisk && !cfg.drives.haveRoom) { only-store-image = toplevel; }
