@@ -18,6 +18,8 @@ let
           inherit hypervisor;
           # expected-images.nix covers the further drives.
           splitStore = false;
+          # expected-state.nix covers the automatic volume.
+          volumesWithFixedOwners = [ "data" ];
         };
         system.stateVersion = lib.trivial.release;
       }

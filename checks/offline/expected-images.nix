@@ -150,10 +150,16 @@ lib.runTests (
     testGlobalEnvironmentNeedsABoot = is [ "initrd" "locale-or-global-environment" ] (changedBy {
       systemd.globalEnvironment.EDITED = "1";
     });
-    testNewDatabaseNeedsNoBoot = is [ ] (changedBy {
-      services.postgresql.enable = true;
-      systemd.tmpfiles.rules = [ "L+ /srv/www - - - - /srv/new" ];
-    });
+    testNewDatabaseOnAnExistingVolumeNeedsNoBoot =
+      let
+        existing.blixard.vm.persistent = [ "/var/lib/app" ];
+      in
+      is (bootParts existing) (bootParts {
+        imports = [ existing ];
+        services.postgresql.enable = true;
+        systemd.tmpfiles.rules = [ "L+ /srv/www - - - - /srv/new" ];
+      });
+    testFirstDatabaseNeedsABoot = is true (lib.elem "hypervisor" (changedBy { services.postgresql.enable = true; }));
     testEncryptedSecretNeedsABootUnlessItRestartsAUnit = is [ [ "list-of-encrypted-secrets" ] [ "list-of-encrypted-secrets" ] [ ] ] (
       map (secrets: changedBy (withSecrets secrets)) [
         { age = { secrets.api.file = ./README.md; identityPaths = [ ]; }; }

@@ -151,7 +151,8 @@ lib.runTests {
   );
 
   testAgentSkipsDisposablePaths = is [ ] (
-    lib.subtractLists (skippedByAgent [ (discard [ "/var/lib/app/" ]) ]) [
+    lib.subtractLists (skippedByAgent [ (discard [ "/var/lib/app/" ]) { systemd.tmpfiles.rules = [ "f+ /srv/page - - - - text" ]; } ]) [
+      "/srv/page"
       "/var/lib/app"
       "/var/lib/private/app"
       "/var/lib/unbound"

@@ -54,6 +54,7 @@ let
   withSecrets = {
     blixard.vm.credentials.key = "web/key";
     blixard.vm.volumes = [ data ];
+    blixard.vm.volumesWithFixedOwners = [ "data" ];
   };
   # The hypervisor's disks, the spec's volumes, the credentials in fw_cfg, and whether the guest passes its assertions.
   disksOf = config: [

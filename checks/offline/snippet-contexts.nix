@@ -11,7 +11,6 @@ let
 in
 {
   "docs/manual/applications.md".guest.imports = [
-    plain
     # The page gives this line for that release.
     (lib.optionalAttrs (lib.trivial.release == "26.05") {
       services.nextcloud.config = { adminuser = null; adminpassFile = null; };
@@ -47,6 +46,5 @@ in
     type = lib.types.listOf lib.types.path;
   };
   "docs/manual/shares.md".guest = plain;
-  "docs/manual/storage.md".guest.system.stateVersion = lib.mkDefault "26.05";
   "docs/manual/testing.md".outputs.microvms = blixard.lib.mkMicrovms { } { web = blixard.vmProfiles.web; };
 }

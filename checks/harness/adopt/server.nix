@@ -18,6 +18,7 @@ let
           blixard.vm = {
             drives.isSupported = lib.mkIf (stage == 4) false;
             stateShares = [ "pages" ];
+            disposable = [ "/srv/slot" ];
             backup.to = "local";
             network.mode = "cluster";
             ports.http = {

@@ -1,8 +1,11 @@
 # The guests of the scenario `real_apps`: the manual's recipes for Gitea and ntfy, and the changes of each version.
 #
+# The forge has no storage setting.
+#
 #   1  ntfy's data is still on a volume of its own.
-#   2  Both guests get a system user, the forge's volume grows, and ntfy has only `state`.
-#   3  A setting of ntfy is invalid.
+#   2  A migration changes the forge's database, and then fails.
+#   3  Both guests get a system user. ntfy has only `state`, with a fixed size above the automatic one.
+#   4  A setting of ntfy is invalid.
 {
   nixpkgs,
   blixard,
@@ -16,7 +19,6 @@ let
 
   common = {
     imports = [ ../../patient.nix ];
-    system.stateVersion = "26.05";
     blixard.vm = {
       backup.to = "local";
       backup.schedule = null;
@@ -25,7 +27,7 @@ let
       stopTimeoutMs = 180000;
     };
     # NixOS assigns IDs in the order of the names, so this user would take the ID of another.
-    users = lib.mkIf (version > 1) {
+    users = lib.mkIf (version > 2) {
       users.aardvark = {
         isSystemUser = true;
         group = "aardvark";
@@ -41,7 +43,6 @@ let
         (recipe "gitea.nix")
         (agenix + "/modules/age.nix")
       ];
-      blixard.vm.state = lib.mkForce (if version > 1 then "1GiB" else "512MiB");
       age.identityPaths = [ "/etc/ssh/ssh_host_ed25519_key" ];
       age.secrets.metrics-token = {
         file = encrypted;
@@ -52,10 +53,26 @@ let
         path = "/var/lib/gitea/password";
       };
       services.gitea = {
+        repositoryRoot = "/srv/repositories";
         metricsTokenFile = config.age.secrets.metrics-token.path;
         settings.metrics.ENABLED = true;
         settings.repository.ENABLE_PUSH_CREATE_USER = true;
         settings.server.OFFLINE_MODE = true;
+      };
+      systemd.services.migrate = lib.mkIf (version == 2) {
+        requiredBy = [ "gitea.service" ];
+        before = [ "gitea.service" ];
+        requires = [ "postgresql.target" ];
+        after = [ "postgresql.target" ];
+        path = [ config.services.postgresql.package ];
+        serviceConfig = {
+          Type = "oneshot";
+          User = "postgres";
+        };
+        # It fails only after it has changed the database.
+        script = ''
+          if psql --dbname gitea --command 'ALTER TABLE "user" RENAME TO half_migrated'; then exit 1; fi
+        '';
       };
       # For the Git hooks. nixpkgs' package has a wrapper that adds it.
       systemd.services.gitea.path = [ pkgs.bash ];
@@ -68,12 +85,13 @@ let
 
   ntfy = {
     imports = [ (recipe "ntfy.nix") ];
-    blixard.vm.volumes = lib.optional (version == 1) {
+    blixard.vm.volumes = lib.optional (version <= 2) {
       name = "data";
       sizeMib = 32;
       mountPoint = "/var/lib/private/ntfy-sh";
     };
-    services.ntfy-sh.settings.cache-duration = if version == 3 then "a while" else "12h";
+    blixard.vm.state = lib.mkIf (version > 2) "5GiB";
+    services.ntfy-sh.settings.cache-duration = if version == 4 then "a while" else "12h";
   };
 in
 blixard.lib.mkMicrovms {

@@ -24,6 +24,7 @@
       port = 80;
       publish = 8080;
     };
+    volumesWithFixedOwners = [ "data" ];
     volumes = [
       {
         name = "data";

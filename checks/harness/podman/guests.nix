@@ -10,7 +10,7 @@ let
     {
       system.stateVersion = "26.05";
       blixard.vm = {
-        state = lib.mkForce "256MiB";
+        state = "256MiB";
         health.deadlineMs = lib.mkForce "20min";
         stopTimeoutMs = "3min";
       };

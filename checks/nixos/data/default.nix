@@ -1,4 +1,4 @@
-# Snapshots, backups, a rehearsal, a rollback with data and a rename, for a guest with two volumes.
+# Snapshots, backups, a rehearsal, a rollback with data and a rename, for a guest with `state` and two volumes.
 { blixard, infra, ... }:
 let
   versions = [

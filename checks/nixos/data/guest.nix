@@ -14,14 +14,22 @@ in
 {
   imports = [ blixard.vmProfiles.minimal ];
   environment.etc."version".text = version;
-  system.stateVersion = "26.05";
-  blixard.vm = rec {
+  users.groups.notes = { };
+  users.users.notes = {
+    isSystemUser = true;
+    group = "notes";
+    home = "/opt/notes";
+    createHome = true;
+  };
+  blixard.vm = {
     renamedFrom = if isRenamed then "db" else null;
     volumes = [
       (volume "first")
       (volume "second" // (if isRenamed then rename else { }))
     ];
-    volumesWithFixedOwners = builtins.catAttrs "name" volumes;
+    # The automatic size would not fit on the machine with its copies.
+    state = "64MiB";
+    persistent = [ "/home" ];
     generatedSecrets.key = { };
     update.rollbackData = true;
     backup.to = "local";

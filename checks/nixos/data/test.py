@@ -9,7 +9,7 @@ def in_guest(script, vm="db"):
 
 
 def write(text):
-    in_guest(f"echo {text} | tee /srv/first/note /srv/second/note && sync")
+    in_guest(f"echo {text} | tee /srv/first/note /srv/second/note /opt/notes/note /home/note && sync")
 
 
 machine.wait_for_unit("blixardd.service")
@@ -50,6 +50,9 @@ with subtest("code and data are rolled back together"):
     machine.succeed("blixard vm rollback db --with-data --confirm", timeout=900)
     assert in_guest("cat /srv/*/note /etc/version") == ["in-the-backup", "in-the-backup", "one"]
 
+with subtest("a service's home and a persistent directory are kept with their owners"):
+    assert in_guest("cat /opt/notes/note /home/note; stat -c %U /opt/notes") == ["in-the-backup", "in-the-backup", "notes"]
+
 with subtest("a renamed VM and volume keep their data, snapshots and backups"):
     use("renamed")
     machine.succeed("blixard deploy /root/infra", timeout=1200)
@@ -69,3 +72,8 @@ with subtest("a VM waits for a replaced image until that is accepted"):
     machine.succeed("blixard volume choose ledger --current")
     assert in_guest("cat /srv/first/note", "ledger") == ["in-the-backup"]
     machine.succeed("blixard backup pin ledger $(blixard backup list ledger -q | tail -n 1) | grep 'is pinned'")
+
+with subtest("data of another implicit state version stops the boot"):
+    in_guest("test -s /var/lib/nixos/blixard-state-version && echo 24.11 >/var/lib/nixos/blixard-state-version", "ledger")
+    machine.succeed("blixard vm restart --no-wait ledger")
+    machine.wait_until_succeeds("""blixard vm logs ledger | grep -F 'system.stateVersion = "24.11";'""", timeout=900)

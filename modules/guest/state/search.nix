@@ -2,9 +2,18 @@
 { config, lib, ... }:
 let
   cfg = config.blixard.vm;
-  inherit (import ./paths.nix { inherit lib; }) normalize withPrivate;
+  inherit (import ./paths.nix { inherit lib; }) normalize coveredBy withPrivate;
   expendable = import ./expendable.nix;
   searches = cfg.agent.enable && cfg.state != null && cfg.kind != "task";
+
+  # Each boot replaces these files.
+  rewritten = lib.catAttrs "path" (
+    lib.filter ({ type, path, ... }: builtins.match "F.*|f.*[+].*" type != null && builtins.match "/[^:%]+" path != null) (
+      import ./tmpfiles.nix { inherit config lib; }
+    )
+  );
+  system = expendable.directories ++ expendable.writtenAtRuntime;
+  skipped = withPrivate cfg.disposable ++ system ++ lib.filter (path: !coveredBy system path) rewritten;
 
   # A whole spec has at most 32 KiB.
   labelMaxBytes = 4096;
@@ -31,8 +40,6 @@ in
 
   systemd.services = lib.mkIf searches {
     # systemd would expand a percent sign.
-    blixard-guest.environment.BLIXARD_DISPOSABLE = lib.replaceString "%" "%%" (
-      lib.concatStringsSep ":" (lib.unique (withPrivate cfg.disposable ++ expendable.directories ++ expendable.writtenAtRuntime))
-    );
+    blixard-guest.environment.BLIXARD_DISPOSABLE = lib.replaceString "%" "%%" (lib.concatStringsSep ":" (lib.unique skipped));
   };
 }

@@ -2,11 +2,9 @@
 {
   blixard.vm = {
     memory = 768;
-    # An update boots beside the running VM, which serves until the new one is healthy.
+    # An update boots beside the running VM, which serves until the new one is healthy. Remove this line for a service
+    # with data, which then gets a volume.
     update.strategy = "surge";
-    # A restart erases the guest's files. For a service with data, replace the strategy with the next line, and set
-    # `system.stateVersion`.
-    # state = "20GiB";
     # Port 8080 opens on every address of the machine, including public ones.
     ports.http = {
       port = 80;
