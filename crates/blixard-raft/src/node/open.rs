@@ -17,7 +17,7 @@ use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
 use crate::compaction::{self, Compaction, Due};
 use crate::database::DatabaseError;
-use crate::disk::{DiskError, DiskFile, RealFile};
+use crate::disk::{DiskError, DiskFile, RealFile, ReservingFile};
 use crate::executor::RaftRuntime;
 use crate::log::{FoundLog, LogFile, LogOpenError, LogStore};
 use crate::machine::Machine;
@@ -121,7 +121,7 @@ fn reach(checkpoint: Option<u64>) -> String {
 pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
     let path = path.to_owned();
     match RealFile::open(&path) {
-        Ok(disk) => Ok(Box::new(disk)),
+        Ok(disk) => Ok(Box::new(ReservingFile::new(disk))),
         Err(DiskError::InUse) => Err(OpenError::InUse { path }),
         Err(DiskError::Open(source)) => Err(OpenError::File { path, source }),
     }

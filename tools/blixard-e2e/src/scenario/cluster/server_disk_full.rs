@@ -20,12 +20,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
 /// Enough to use up the log's preallocated space within the timeout.
 const WRITERS: u32 = 16;
 
-/// Moves the log to a file system that is small enough to fill.
+/// Moves the log to a file system that is small enough to fill. The log reserves only half of the space that is free.
 const SMALL_DISK: &str = "
 systemctl stop blixardd
 mv /var/lib/blixard /var/lib/blixard.was; mkdir -m 700 /var/lib/blixard
 mount -t tmpfs -o size=96m,mode=700 tmpfs /var/lib/blixard
 cp -a /var/lib/blixard.was/. /var/lib/blixard/
+fallocate -l $(($(df --output=avail /var/lib/blixard | tail -n 1) - 1024))K /var/lib/blixard/filler.first
 systemctl start blixardd
 ";
 
@@ -57,7 +58,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         Ok(if opened { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     ensure!(leader(&hosts, first)?.name() != last.name(), "the server with the full disk is the leader");
-    last.shell(&format!("rm /var/lib/blixard/filler; {RESTART}"))
+    last.shell(&format!("rm /var/lib/blixard/filler*; {RESTART}"))
         .context("restarting after freeing space")?;
     await_voters(first, hosts.len())?;
     let due = writers::stop(first)?;
