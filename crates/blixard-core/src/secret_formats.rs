@@ -21,6 +21,10 @@ pub enum FormatError {
     S3Character,
     #[error("it is not a whole private SSH key, from its line BEGIN to its line END")]
     SshKey,
+    #[error("it is not one line")]
+    Line,
+    #[error("it is not one URL that begins with https:// or http://")]
+    Url,
 }
 
 /// A use of a secret that needs a format.
@@ -29,6 +33,8 @@ pub enum Format {
     DnsVariables,
     S3Login,
     SshKey,
+    GitToken,
+    WebhookUrl,
 }
 
 impl Format {
@@ -49,6 +55,19 @@ impl Format {
                 }
             }
         }
+        for tracker in
+            state.gitops.values().filter(|tracker| tracker.policy.credential_secret.as_ref() == Some(id))
+        {
+            formats.extend(
+                tracker
+                    .policy
+                    .remote()
+                    .map(|remote| if remote.is_ssh { Self::SshKey } else { Self::GitToken }),
+            );
+        }
+        if state.receivers.values().any(|receiver| receiver.policy.secrets().any(|secret| secret == id)) {
+            formats.push(Self::WebhookUrl);
+        }
         formats
     }
 
@@ -58,7 +77,9 @@ impl Format {
         match self {
             Self::DnsVariables => "the `environmentSecret` of a DNS provider",
             Self::S3Login => "the login of an S3 repository",
-            Self::SshKey => "the login of an SFTP repository",
+            Self::SshKey => "the login of an SSH or SFTP server",
+            Self::GitToken => "the credential of a Git repository",
+            Self::WebhookUrl => "the URL of a receiver",
         }
     }
 
@@ -67,6 +88,8 @@ impl Format {
             Self::DnsVariables => variables(value).map(drop),
             Self::S3Login => s3_login(value).map(drop),
             Self::SshKey => ssh_key(value).map(drop),
+            Self::GitToken => line(value).map(drop),
+            Self::WebhookUrl => url(value).map(drop),
         }
     }
 }
@@ -99,6 +122,22 @@ fn variable(line: &str) -> Option<(String, String)> {
     }
     let mut words = shlex::split(value)?;
     (words.len() <= 1).then(|| (name.to_owned(), words.pop().unwrap_or_default()))
+}
+
+pub fn line(value: &[u8]) -> Result<&str, FormatError> {
+    let lines: Vec<_> = lines(value)?.filter(|line| !line.is_empty()).collect();
+    match lines[..] {
+        [line] if !line.contains(char::is_control) => Ok(line),
+        _ => Err(FormatError::Line),
+    }
+}
+
+pub fn url(value: &[u8]) -> Result<&str, FormatError> {
+    let is_url = |line: &&str| {
+        ["https://", "http://"].iter().any(|scheme| line.starts_with(scheme))
+            && !line.contains(char::is_whitespace)
+    };
+    line(value).ok().filter(is_url).ok_or(FormatError::Url)
 }
 
 /// Returns the ID and the secret key.
@@ -160,6 +199,14 @@ mod tests {
         assert_eq!(s3_login(b"backup:two words"), Err(FormatError::S3Character));
         for text in ["backup", ":key", "a:b\nc:d"] {
             assert_eq!(s3_login(text.as_bytes()), Err(FormatError::S3Form), "{text}");
+        }
+    }
+
+    #[test]
+    fn url_is_one_line_with_a_scheme() {
+        assert_eq!(url("\u{feff}https://a.test/b \r\n\r\n".as_bytes()), Ok("https://a.test/b"));
+        for text in ["a.test", "https://a.test/b c", "https://a.test\nhttps://b.test", ""] {
+            assert_eq!(url(text.as_bytes()), Err(FormatError::Url), "{text}");
         }
     }
 

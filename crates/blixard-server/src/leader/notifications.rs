@@ -11,7 +11,7 @@ use blixard_core::model::command::{AutomationCommand, Command};
 use blixard_core::model::notification::{Receiver, Topic, TopicKind};
 use blixard_core::notify::message::{Message, render};
 use blixard_core::notify::{Findings, Outbox};
-use blixard_core::ports::webhook::Webhook;
+use blixard_core::ports::webhook::{Webhook, WebhookError};
 use blixard_core::problems;
 use blixard_types::{ReceiverName, SecretId};
 use futures_util::future::join_all;
@@ -72,10 +72,8 @@ pub(crate) async fn send(
     message: Option<&Message>,
 ) -> Result<(), String> {
     let (url, _) = server.secret_value(secret).await?;
-    webhook
-        .send(String::from_utf8_lossy(&url).trim_start_matches('\u{feff}').trim(), message)
-        .await
-        .map_err(|error| error.to_string())
+    let url = blixard_core::secret_formats::url(&url).map_err(|_| WebhookError::InvalidUrl.to_string())?;
+    webhook.send(url, message).await.map_err(|error| error.to_string())
 }
 
 pub(crate) fn cluster_id(server: &Server) -> String {
