@@ -248,9 +248,11 @@ let
         cfg.labels
         // lib.optionalAttrs lacksQmp { "blixard/no-qmp" = "true"; }
         // cfg.stateLabels
+        // lib.optionalAttrs (import ./overlays.nix { inherit config lib; } != "") { "blixard/overlays" = "true"; }
         // lib.optionalAttrs hasPortableCpu { "blixard/cpu" = cpuModel; }
         // lib.optionalAttrs switches config.system.build.blixardSwitch.labels;
     }
+    // lib.optionalAttrs (!cfg.autoBackup) { inherit (cfg) autoBackup; }
     // lib.optionalAttrs (cfg.generatedSecrets != { }) { inherit (cfg) generatedSecrets; }
     // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (key: value: value != route.${key}); }
     // {

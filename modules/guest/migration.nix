@@ -1,4 +1,4 @@
-# Lets a host start QEMU so that it waits for a guest that moves there live. See docs/manual/moves.md.
+# Lets a host start QEMU so that it waits for a guest that moves there live (docs/manual/moves.md), or on overlays.
 {
   config,
   lib,
@@ -8,6 +8,7 @@
 let
   cfg = config.blixard.vm;
   isSupported = cfg.hypervisor == "qemu" && config.microvm.socket != null;
+  overlays = import ./overlays.nix { inherit config lib; };
 
   withHostArguments =
     script:
@@ -15,7 +16,7 @@ let
       pkgs.writeShellScript "blixard-qemu-arguments" ''
         set -o errexit
         ${lib.optionalString (script != null) script}
-        echo " ''${BLIXARD_QEMU_ARGS-}"
+        ${overlays}echo " ''${BLIXARD_QEMU_ARGS-}"
       ''
     );
 in
@@ -29,7 +30,7 @@ in
     };
     # Unlike a definition, `apply` can extend the user's own script.
     microvm.extraArgsScript = lib.mkOption {
-      apply = script: if cfg.liveMigration then withHostArguments script else script;
+      apply = script: if cfg.liveMigration || overlays != "" then withHostArguments script else script;
     };
   };
 

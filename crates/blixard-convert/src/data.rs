@@ -297,6 +297,7 @@ pub(super) fn change_view(change: &DataChange) -> (&'static str, String) {
         DataChange::Unpinned => ("unpinned", "it leaves the files of its shares behind".to_owned()),
         DataChange::Held => ("data-in-doubt", "it waits for a decision; see `blixard vm explain`".to_owned()),
         DataChange::Chosen => ("data-chosen", String::new()),
+        DataChange::Grown { volume, size_mib } => ("volume-grown", format!("{volume} has {size_mib} MiB")),
         DataChange::Found { volume } => ("volume-found", volume.to_string()),
         DataChange::Imported { volume } => ("volume-imported", volume.to_string()),
         DataChange::Warning { text } => ("data-warning", text.clone()),

@@ -23,6 +23,7 @@ pub(super) fn diagnosed_to(generation: GenerationNumber, diagnosis: &Diagnosis) 
         units: diagnosis.units.clone(),
         root: diagnosis.root.clone(),
         is_recovering: diagnosis.is_recovering,
+        has_unkept_files: diagnosis.has_unkept_files,
         redirected_check: diagnosis.redirected_check.clone(),
     }
 }
@@ -35,6 +36,7 @@ pub(super) fn diagnosed_from(report: Diagnosed) -> Result<VmReport, ConvertError
         units: report.units,
         root: report.root,
         is_recovering: report.is_recovering,
+        has_unkept_files: report.has_unkept_files,
         redirected_check: report.redirected_check,
     };
     Ok(VmReport::Diagnosed {

@@ -31,5 +31,6 @@ pub mod switch_gaps;
 #[cfg(test)]
 mod tests;
 pub mod uncovered_shares;
+pub mod unkept_files;
 pub mod validate;
 pub mod waves;

@@ -11,6 +11,7 @@ mod root_usage;
 mod systemd;
 pub(crate) mod terminal;
 mod transfer;
+mod unkept;
 mod usage;
 
 use std::io;

@@ -176,6 +176,9 @@ pub struct RootUsage {
     pub space: DiskSpace,
     /// The largest directories with their bytes, largest first. Empty unless [`DiskSpace::is_filling`].
     pub largest: Vec<(String, u64)>,
+    /// The paths that have files which a restart would erase, and which the guest has not declared disposable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unkept: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

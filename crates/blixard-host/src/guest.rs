@@ -143,6 +143,20 @@ impl Guests {
         }
     }
 
+    /// Measures a guest now. It has no timeout, so that requests cannot pile up in a guest whose disk hangs.
+    pub(crate) async fn measure(&self, vm: &VmId) -> Option<GuestReading> {
+        let usage = Arc::clone(&self.running().get(vm)?.usage);
+        let client = self.handle(vm)?.client.borrow().clone()?;
+        usage.measure(&client).await;
+        usage.latest()
+    }
+
+    /// The paths of a guest's files that a restart would erase. If its agent is slow, they are those of its last report.
+    pub(crate) async fn unkept_files(&self, vm: &VmId) -> Vec<String> {
+        drop(tokio::time::timeout(Duration::from_secs(HEALTH_TIMEOUT_S), self.measure(vm)).await);
+        self.root(vm).map_or_default(|root| root.unkept)
+    }
+
     /// The state of a guest's root file system, once its agent has reported it.
     pub(crate) fn root(&self, vm: &VmId) -> Option<usage::RootState> {
         self.running().get(vm)?.usage.root()

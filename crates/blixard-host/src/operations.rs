@@ -10,6 +10,7 @@ mod link;
 mod moves;
 mod phase;
 mod service;
+mod sizes;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +20,9 @@ use std::time::Duration;
 
 use blixard_api::v1::OperationReport;
 use blixard_convert::encode_json;
-use blixard_core::fencing::assignment::data::{DataOrders, OperationOrder, Step};
+use blixard_core::fencing::assignment::data::{DataOrders, GrowingVolume, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
-use blixard_core::model::data::{OperationPhase, SnapshotKey};
+use blixard_core::model::data::{Image, OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::{Copies, Job};
 use blixard_core::ports::files::VolumeFiles;
 use blixard_core::ports::places::Places;
@@ -32,6 +33,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
 use crate::Host;
+use crate::guest::Guests;
 pub(crate) use inventory::report_import;
 pub use link::MoveLinks;
 pub use moves::Mover;
@@ -54,6 +56,7 @@ pub struct Operations {
     portable: Option<inventory::Portable>,
     places: Option<Arc<dyn Places>>,
     networks: Option<Arc<dyn Networks>>,
+    guests: Guests,
 }
 
 impl Operations {
@@ -76,6 +79,12 @@ impl Operations {
     #[must_use]
     pub fn with_networks(self, networks: Arc<dyn Networks>) -> Self {
         Self { networks: Some(networks), ..self }
+    }
+
+    /// Lets a deployment find the files that it would erase.
+    #[must_use]
+    pub fn with_guests(self, guests: Guests) -> Self {
+        Self { guests, ..self }
     }
 
     #[must_use]
@@ -131,7 +140,9 @@ pub(crate) async fn run(host: Host) {
         tasks: JoinSet::new(),
         vms: BTreeMap::new(),
         deletions: BTreeMap::new(),
-        rbd_deletions: BTreeMap::new(),
+        rbd_deletions: Duties(BTreeMap::new()),
+        growing: Duties(BTreeMap::new()),
+        measured: Duties(BTreeMap::new()),
     };
     runner.tasks.spawn(runner.worker.clone().report_inventory());
     if let Some(places) = runner.worker.host.operations.places() {
@@ -153,7 +164,29 @@ struct Runner {
     tasks: JoinSet<()>,
     vms: BTreeMap<VmId, VmTask>,
     deletions: BTreeMap<(VmId, SnapshotKey), AbortHandle>,
-    rbd_deletions: BTreeMap<String, AbortHandle>,
+    rbd_deletions: Duties<String, (VolumeId, Epoch)>,
+    growing: Duties<VmId, GrowingVolume>,
+    measured: Duties<VolumeId, Image>,
+}
+
+/// One task for each entry of a map in the orders. It ends when its entry changes.
+struct Duties<Key, Order>(BTreeMap<Key, (Order, AbortHandle)>);
+
+impl<Key: Ord + Clone, Order: PartialEq + Clone> Duties<Key, Order> {
+    fn follow<Work: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        orders: &BTreeMap<Key, Order>,
+        tasks: &mut JoinSet<()>,
+        work: impl Fn(Key, Order) -> Work,
+    ) {
+        let changed = self.0.extract_if(.., |key, (order, _)| orders.get(key) != Some(order));
+        changed.for_each(|(_, (_, handle))| handle.abort());
+        for (key, order) in orders {
+            self.0
+                .entry(key.clone())
+                .or_insert_with(|| (order.clone(), tasks.spawn(work(key.clone(), order.clone()))));
+        }
+    }
 }
 
 impl Runner {
@@ -177,12 +210,11 @@ impl Runner {
                 Wanted { keeps_backup: operation.is_some() || orders.backed_up.contains(&vm), operation },
             );
         }
-        let ended = self.rbd_deletions.extract_if(.., |image, _| !orders.deleted_rbd.contains_key(image));
-        ended.for_each(|(_, handle)| handle.abort());
-        for (image, volume) in &orders.deleted_rbd {
-            let deletion = self.worker.clone().delete_rbd(image.clone(), volume.clone());
-            self.rbd_deletions.entry(image.clone()).or_insert_with(|| self.tasks.spawn(deletion));
-        }
+        let Self { worker, tasks, .. } = self;
+        self.rbd_deletions
+            .follow(&orders.deleted_rbd, tasks, |image, volume| worker.clone().delete_rbd(image, volume));
+        self.growing.follow(&orders.growing, tasks, |vm, volume| worker.clone().grow(vm, volume));
+        self.measured.follow(&orders.measured, tasks, |volume, share| worker.clone().measure(volume, share));
         // An operation may be about to create the snapshot's directory.
         let is_free = |vm: &VmId| {
             orders.operations.get(vm).is_none_or(|order| order.phase != OperationPhase::Installing)

@@ -163,6 +163,10 @@ pub struct Definition {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("default" = null))]
     pub backup: Option<Backup>,
+    /// Whether a VM without `backup` is backed up each night, if its tenant has exactly one repository.
+    #[serde(default = "enabled", skip_serializing_if = "Clone::clone")]
+    #[schemars(extend("default" = true))]
+    pub auto_backup: bool,
     /// The VM's former name, in the same tenant. The VM takes over its volumes, snapshots, backups and SSH host key. The
     /// key can be removed once the deployment has succeeded.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -186,6 +190,10 @@ pub const FORMER_STOP_TIMEOUT_MS: u64 = 30_000;
 
 fn some_milliseconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     input::milliseconds(from).map(Some)
+}
+
+const fn enabled() -> bool {
+    true
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

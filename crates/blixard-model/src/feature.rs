@@ -123,6 +123,12 @@ features! {
         LongerStopTimeout: "the default `stopTimeoutMs` of 2 minutes",
         EmptySync: "`gitops sync --start-empty`",
         RollbackOnLargerVolumes: "a rollback after a volume has grown or was added",
+        AutoRollbackData: "the default of `update.rollbackData`, and fetching a generation before its snapshot",
+        AutoBackup: "backups without the key `backup`",
+        GrowingVolumes: "growing the automatic volume as it fills",
+        MeasuredShares: "counting shares by their measured size",
+        UnkeptFiles: "recording that a guest has files that are only in memory",
+        ShortTasks: "recording the volumes of a task that ends before it is seen to run",
     }
 }
 

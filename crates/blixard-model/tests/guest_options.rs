@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 49] = [
+    const OF_THE_MODULE: [&str; 56] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -49,6 +49,13 @@ mod guest_options {
         "state",
         "state/0",
         "state/1",
+        "state/2",
+        "stateLabels",
+        "stateLabels.*",
+        "detectedState",
+        "hasAutomaticVolume",
+        "persistent",
+        "persistent[]",
         "disposable",
         "disposable[]",
         "volumesWithFixedOwners",

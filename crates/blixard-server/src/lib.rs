@@ -29,6 +29,7 @@ pub mod roots;
 mod service;
 mod state_store;
 mod status;
+mod unkept_files;
 mod upload;
 
 use std::sync::Arc;

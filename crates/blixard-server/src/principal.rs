@@ -58,6 +58,7 @@ impl Server {
         by: Option<Principal>,
         command: Command,
     ) -> Result<Outcome, Status> {
+        self.check_unkept_files(request, by, &command).await?;
         Ok(self.proposer().by(by).propose(request, command).await?)
     }
 

@@ -9,6 +9,7 @@
 
 pub(crate) mod backup;
 mod capture;
+pub(crate) mod deferred;
 pub(crate) mod file;
 mod files;
 mod install;
@@ -35,13 +36,15 @@ use blixard_core::fencing::assignment::data::{Export, Step, WorkKey};
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::{FoundVolume, Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::copies::{BackupQuery, Copies, CopyError, ImageReader, Job, RepositoryAccess};
+use blixard_core::ports::copies::{
+    BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,
+};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
-use blixard_core::ports::mirror::Mirrors;
+use blixard_core::ports::mirror::{DiskFiles, Mirrors};
 use blixard_core::ports::pause::Pauses;
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeId, VolumeName};
 
 use crate::DiskVolumes;
 use crate::disk::{blocking, failed, make_dir, names, remove, sync};
@@ -67,6 +70,15 @@ pub struct DiskCopies {
 /// The file of a volume in a work directory or a snapshot.
 fn image_in(dir: &Path, volume: &VolumeName) -> PathBuf {
     dir.join(format!("{volume}.img"))
+}
+
+fn copies_dir(state_dir: &Path, vm: &VmId) -> PathBuf {
+    state_dir.join("copies").join(vm.tenant().as_str()).join(vm.name().as_str())
+}
+
+/// For work that belongs to no operation.
+fn unreported() -> ProgressSink {
+    Arc::new(|_, _| ())
 }
 
 impl DiskCopies {
@@ -113,7 +125,7 @@ impl DiskCopies {
     }
 
     fn dir_of(&self, vm: &VmId) -> PathBuf {
-        self.root().join(vm.tenant().as_str()).join(vm.name().as_str())
+        copies_dir(&self.volumes.state_dir, vm)
     }
 
     fn work_dir(&self, job: &Job) -> PathBuf {
@@ -136,20 +148,35 @@ impl DiskCopies {
         blocking(move || remove(&dir).and_then(|()| make_dir(&root, &dir)).map(|()| dir)).await
     }
 
-    fn exported_dir(&self, job: &Job) -> PathBuf {
+    async fn exported_dir(&self, job: &Job) -> Result<PathBuf, CopyError> {
         match &job.order.step {
             Some(Step::Send(Some(snapshot)) | Step::Offer { snapshot: Some(snapshot), .. }) => {
-                self.snapshot_dir(&job.vm, snapshot)
+                self.settle_snapshot(&job.vm, snapshot, &job.progress).await?;
+                Ok(self.snapshot_dir(&job.vm, snapshot))
             }
-            _ => self.work_dir(job),
+            _ => Ok(self.work_dir(job)),
         }
     }
 
-    async fn copy_images(&self, job: &Job, from: PathBuf) -> Result<(), CopyError> {
+    async fn copy_snapshot(&self, job: &Job, vm: &VmId, snapshot: &SnapshotKey) -> Result<(), CopyError> {
         let work = self.fresh_work_dir(job).await?;
+        let deferred = self.defer_revert(job, &self.snapshot_dir(vm, snapshot)).await?;
+        if deferred.is_empty() {
+            self.settle_snapshot(vm, snapshot, &job.progress).await?;
+        }
+        self.copy_images(job, self.snapshot_dir(vm, snapshot), work, &deferred).await
+    }
+
+    async fn copy_images(
+        &self,
+        job: &Job,
+        from: PathBuf,
+        work: PathBuf,
+        except: &BTreeSet<VolumeName>,
+    ) -> Result<(), CopyError> {
         self.link_shares(job, &from).await?;
         let mut order = job.order.clone();
-        order.volumes.retain(|_, volume| !volume.backing().is_directory());
+        order.volumes.retain(|name, volume| !volume.backing().is_directory() && !except.contains(name));
         let open = move || {
             order
                 .volumes
@@ -175,8 +202,10 @@ impl DiskCopies {
         .await
     }
 
-    /// Fails if a volume's path has other data than the VM has run on, or than it will start with.
-    async fn check_sources(&self, job: &Job) -> Result<(), CopyError> {
+    /// Makes the VM's images current. Fails if a volume's path has other data than the VM has run on, or than it will start
+    /// with.
+    async fn prepare_sources(&self, job: &Job) -> Result<(), CopyError> {
+        self.settle(&job.vm, &job.progress).await?;
         for (name, volume) in job.order.volumes.iter().filter(|(_, volume)| volume.backing().is_in_place()) {
             self.volumes.claim(&job.vm, name, &volume.image, Purpose::Use).await?;
         }
@@ -193,26 +222,23 @@ impl DiskCopies {
     async fn run_step(&self, job: Job) -> Result<PhaseResult, CopyError> {
         match &job.order.step {
             Some(Step::Capture { attached }) => {
-                self.check_sources(&job).await?;
+                self.prepare_sources(&job).await?;
                 self.capture(&job, attached).await?;
             }
             Some(Step::CaptureChanges { attached, upload }) => {
-                self.check_sources(&job).await?;
+                self.prepare_sources(&job).await?;
                 return self.prepare_backup(&job, attached, upload).await.map(|()| PhaseResult::default());
             }
             Some(Step::Rename(rename)) => {
                 return self.rename(&job, rename).await.map(|()| PhaseResult::default());
             }
-            Some(Step::CopySnapshot(snapshot)) => {
-                self.copy_images(&job, self.snapshot_dir(&job.vm, snapshot)).await?;
+            Some(Step::CopySnapshot(snapshot)) => self.copy_snapshot(&job, &job.vm, snapshot).await?,
+            Some(Step::CopyExport(Export { vm, snapshot: Some(snapshot), .. })) => {
+                self.copy_snapshot(&job, vm, snapshot).await?;
             }
-            Some(Step::CopyExport(Export { vm, key, snapshot })) => {
-                let work = || self.dir_of(vm).join("work").join(key.to_string());
-                self.copy_images(
-                    &job,
-                    snapshot.as_ref().map_or_else(work, |name| self.snapshot_dir(vm, name)),
-                )
-                .await?;
+            Some(Step::CopyExport(Export { vm, key, snapshot: None })) => {
+                let from = self.dir_of(vm).join("work").join(key.to_string());
+                self.copy_images(&job, from, self.fresh_work_dir(&job).await?, &BTreeSet::new()).await?;
             }
             Some(Step::Download(id)) => return self.download(&job, id).await,
             Some(Step::Undo(snapshot)) => return self.undo_restore(&job, snapshot).await,
@@ -271,6 +297,7 @@ impl DiskCopies {
             if keeps_backup { Ok(()) } else { remove(&unused.join(backup::CHAIN)) }
         })
         .await?;
+        self.resume_merge(vm).await?;
         if has_mirrors {
             match self.mirrors.remove(self.guest(vm)).await {
                 Ok(()) | Err(HypervisorError::NoSocket) => blocking(move || remove(&marker)).await?,
@@ -328,17 +355,14 @@ impl Copies for DiskCopies {
     }
 
     fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
-        let dir = self.exported_dir(&job);
-        Box::pin(blocking(move || {
-            let volume = job
-                .order
-                .volumes
-                .keys()
-                .next()
-                .ok_or_else(|| failed("read", &dir)(ErrorKind::NotFound.into()))?;
-            Ok(Box::new(file::Reader::new(file::open(&dir, volume)?, image_in(&dir, volume))?)
-                as Box<dyn ImageReader>)
-        }))
+        Box::pin(async move {
+            let dir = self.exported_dir(&job).await?;
+            let volume = job.order.volumes.into_keys().next();
+            let volume = volume.ok_or_else(|| failed("read", &dir)(ErrorKind::NotFound.into()))?;
+            let reader =
+                blocking(move || file::Reader::new(file::open(&dir, &volume)?, image_in(&dir, &volume)));
+            Ok(Box::new(reader.await?) as Box<dyn ImageReader>)
+        })
     }
 
     fn tidy(
@@ -363,8 +387,14 @@ impl Copies for DiskCopies {
                 }
                 Ok(())
             })
-            .await
+            .await?;
+            self.settle_after_update(&vm).await
         })
+    }
+
+    fn grow(&self, volume: VolumeId, image: String, size_mib: u64) -> BoxFuture<'_, Result<(), CopyError>> {
+        let disk = DiskFiles { image, overlay: crate::overlay::name_of(&volume.name) };
+        Box::pin(async move { Ok(self.mirrors.grow(self.guest(&volume.vm), disk, size_mib << 20).await?) })
     }
 
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {

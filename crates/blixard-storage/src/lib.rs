@@ -8,6 +8,7 @@
 //! <state>/vms/<tenant>/<vm>/<volume>.life-<n>      abandoned instance n, set aside for a newer one
 //! <state>/vms/<tenant>/<vm>/<volume>.import        an imported disk, which becomes the image at the next start
 //! <state>/vms/<tenant>/<vm>/<volume>.replaced-<n>  the file that an imported disk replaced
+//! <state>/vms/<tenant>/<vm>/.<volume>.overlay      the writes that the image lacks, during an update
 //! <state>/volumes/<tenant>/<vm>/<volume>.json      register entry: image, kind and instance; root only
 //! <state>/volumes/<tenant>/<vm>/<volume>.origin    recognizes the file or the directory itself
 //! ```
@@ -21,13 +22,14 @@ mod ext4;
 mod format;
 mod image;
 mod import;
+mod overlay;
 mod places;
 mod program;
 mod register;
 mod restic;
 mod tree;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -64,13 +66,28 @@ pub const DATA_DIRECTORIES: [&str; 5] = ["vms", "volumes", places::SHARES, place
 pub struct DiskVolumes {
     state_dir: PathBuf,
     formatter: Formatter,
-    /// One lock for each VM that has running or queued volume operations.
-    locks: Arc<std::sync::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>,
+    locks: VmLocks,
+    /// Held while a VM's [deferred](copies::deferred) copies are made, which does not keep it from starting.
+    settling: VmLocks,
+    started: Arc<std::sync::Mutex<BTreeSet<VmId>>>,
     script: places::Script,
     listed: Arc<ListedPaths>,
     /// Held from the check of an absolute path until it is registered.
     claiming: Arc<Mutex<()>>,
     measuring: Arc<Mutex<()>>,
+}
+
+/// One lock for each VM that has running or queued work.
+#[derive(Debug, Clone, Default)]
+struct VmLocks(Arc<std::sync::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>);
+
+impl VmLocks {
+    fn of(&self, vm: &VmId) -> Arc<Mutex<()>> {
+        // A poisoned lock is safe to use, because a panic cannot leave the map of per-VM locks inconsistent.
+        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(vm.clone()).or_default())
+    }
 }
 
 impl DiskVolumes {
@@ -80,7 +97,9 @@ impl DiskVolumes {
         Self {
             state_dir: state_dir.into(),
             formatter: Formatter::default(),
-            locks: Arc::default(),
+            locks: VmLocks::default(),
+            settling: VmLocks::default(),
+            started: Arc::default(),
             script: places::Script::default(),
             listed: Arc::default(),
             claiming: Arc::default(),
@@ -152,20 +171,13 @@ impl DiskVolumes {
         vms.flat_map(volumes).collect()
     }
 
-    fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {
-        // A poisoned lock is safe to use, because a panic cannot leave the map of per-VM locks inconsistent.
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(locks.entry(vm.clone()).or_default())
-    }
-
     /// Runs `work` on a blocking thread while holding the VM's lock.
     fn with_vm_lock<T: Send + 'static>(
         &self,
         vm: &VmId,
         work: impl FnOnce(&Path) -> Result<T, VolumeError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, VolumeError>> {
-        let lock = self.lock_of(vm);
+        let lock = self.locks.of(vm);
         Box::pin(async move {
             let guard = lock.lock_owned().await;
             let state_dir = self.state_dir.clone();
@@ -194,6 +206,8 @@ impl Volumes for DiskVolumes {
         let formatter = self.formatter.clone();
         Box::pin(async move {
             let owner = account.map(|account| ids(&account)).transpose()?;
+            self.started().insert(vm.clone());
+            self.settle_for_start(&vm, &images).await?;
             let _alone = if images.iter().any(|volume| volume.backing().is_in_place()) {
                 Some(self.claiming.lock().await)
             } else {
@@ -225,6 +239,7 @@ impl Volumes for DiskVolumes {
                     places::check_origin(state_dir, &work.register, volume)?;
                 }
                 let made = work.prepare(&others)?;
+                work.prepare_overlays(state_dir, &others).inspect_err(|_| work.roll_back(&made))?;
                 // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
                 // placement of the VM that the cluster then discards.
                 work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
@@ -246,6 +261,7 @@ impl Volumes for DiskVolumes {
     }
 
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
+        self.started().remove(&vm);
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             for (name, entry) in register.entries() {
@@ -275,6 +291,7 @@ impl Volumes for DiskVolumes {
         instance: Epoch,
     ) -> BoxFuture<'_, Result<(), VolumeError>> {
         Box::pin(async move {
+            self.settle_stopped(&vm, |name, entry| Ok((name, entry.instance) == (&volume, instance))).await?;
             self.script
                 .remove(&places::home(&self.state_dir, &vm).join(share_name(&volume, instance)))
                 .await?;
@@ -348,6 +365,17 @@ impl Work {
             self.register.drop_entry(&name)?;
         }
         Ok(())
+    }
+
+    /// Keeps the guest from writing to the images that serve as snapshots.
+    fn prepare_overlays(&self, state_dir: &Path, images: &[VolumeImage]) -> Result<(), VolumeError> {
+        let is_needed = |wanted: &&VolumeImage| {
+            !copies::deferred::dependents(state_dir, &self.vm, &wanted.name).is_empty()
+        };
+        images
+            .iter()
+            .filter(is_needed)
+            .try_for_each(|wanted| overlay::prepare(&self.vm_dir, wanted, self.owner))
     }
 
     /// A failure does not keep the VM from starting, as on a full disk.

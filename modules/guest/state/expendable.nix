@@ -1,4 +1,4 @@
-# Paths whose contents nobody misses after a restart. Each is a directory or a file.
+# Paths whose contents a restart may erase. Each is a directory or a file.
 {
   # Directories that NixOS modules declare. They are no reason for a volume.
   directories = [

@@ -55,7 +55,7 @@ pub(crate) struct DeployArgs {
     /// Deploy a commit that is older than the deployed one.
     #[arg(long)]
     pub(crate) allow_older: bool,
-    /// Let new volumes start empty although their data may exist, under another name or in a repository that cannot be read.
+    /// Let VMs start without data that may exist: under another name or mount point, in backups, or in a guest's memory.
     #[arg(long)]
     pub(crate) start_empty: bool,
     /// Stop and delete VMs that were removed from this flake. Their volumes are kept.

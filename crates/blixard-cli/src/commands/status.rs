@@ -135,7 +135,10 @@ fn write_text(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
     if let Some(number @ 1..) = status.vms_without_copy {
         out.field(
             "No backup",
-            format!("the data of {} is on one disk only; set `blixard.vm.backup`", count(number, "VM")),
+            format!(
+                "the data of {} is on one disk only; set `blixard.vm.backup`, or wait for its first one",
+                count(number, "VM")
+            ),
         )?;
     }
     out.field("Leader", status.leader.as_deref().unwrap_or("none"))?;

@@ -55,7 +55,7 @@ async fn vm_show_summarizes_spec() {
     Generation:   2
     Resources:    2 vCPUs, 1024 MiB of memory
     Interfaces:   tap vm-web 02:00:00:00:00:02 on br0
-    Volumes:      data (local, 100 MiB)
+    Volumes:      data (local, 100 MiB), state (local, 4096 MiB)
     Health check: must stay up for 3s, then tcp 10.0.0.2:22
     Labels:       app=web
     Epoch:        3

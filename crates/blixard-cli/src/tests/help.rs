@@ -149,8 +149,8 @@ async fn commands_have_examples_in_help() {
               Deploy a commit that is older than the deployed one
 
           --start-empty
-              Let new volumes start empty although their data may exist, under another name or in a
-              repository that cannot be read
+              Let VMs start without data that may exist: under another name or mount point, in backups,
+              or in a guest's memory
 
           --prune
               Stop and delete VMs that were removed from this flake. Their volumes are kept

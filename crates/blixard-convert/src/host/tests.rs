@@ -179,6 +179,7 @@ fn report_round_trips() {
                 root: Some("root".to_owned()),
                 is_recovering: true,
                 redirected_check: Some("/up".to_owned()),
+                has_unkept_files: true,
             }),
         },
         VmReport::Prefetched { generation, last_error: None },

@@ -87,7 +87,9 @@ impl ClusterState {
                 Ok(self.record_running(id, (node, epoch), *generation, health, context))
             }
             VmReport::Diagnosed { generation, diagnosis } => {
-                let found = RunDiagnosis { epoch, generation: *generation, diagnosis: diagnosis.bounded() };
+                let mut found =
+                    RunDiagnosis { epoch, generation: *generation, diagnosis: diagnosis.bounded() };
+                found.diagnosis.has_unkept_files &= self.has(Feature::UnkeptFiles);
                 Ok(self.record_diagnosis(id, found, context))
             }
             VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
@@ -97,6 +99,9 @@ impl ClusterState {
             }
             VmReport::Succeeded { generation } => {
                 vm.reset_failures();
+                if self.has(Feature::ShortTasks) {
+                    self.mark_volumes_created(id, node, *generation);
+                }
                 let why = Unplaced::Succeeded { at: context.at, generation: *generation };
                 Ok(self.end(id, epoch, why, context))
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::codec::HasBacking as _;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use super::ApplyContext;
@@ -10,7 +11,8 @@ use super::task::await_schedule;
 use crate::model::command::{Outcome, VolumeCommand};
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
-    ClusterState, Creation, EventKind, Phase, Run, Unplaced, Volume, VolumeDisposition, managed,
+    ClusterState, Creation, DataChange, EventKind, Feature, Phase, Run, Unplaced, Volume, VolumeDisposition,
+    managed,
 };
 
 impl ClusterState {
@@ -33,6 +35,42 @@ impl ClusterState {
                 record.size_mib = record.size_mib.max(volume.size_mib);
             }
         }
+    }
+
+    /// Grows the record of a volume whose host has found it nearly full at `size_mib`.
+    pub(super) fn grow_filling_volume(
+        &mut self,
+        id: &VmId,
+        node: NodeId,
+        size_mib: u64,
+        context: ApplyContext,
+    ) -> Result<(), DataRejection> {
+        let (volume, record) = self.growing_volume(id).ok_or(DataRejection::Outdated)?;
+        if record.size_mib != size_mib || self.vms.get(id).is_none_or(|vm| vm.run.host() != Some(node)) {
+            return Err(DataRejection::Outdated);
+        }
+        let size_mib = self.next_size_mib(id, record).ok_or(DataRejection::Outdated)?;
+        if let Some(record) = self.volumes.get_mut(id).and_then(|records| records.get_mut(&volume)) {
+            record.size_mib = size_mib;
+        }
+        self.note_data(id, DataChange::Grown { volume, size_mib }, context);
+        Ok(())
+    }
+
+    pub(super) fn record_share_size(
+        &mut self,
+        id: &VolumeId,
+        node: NodeId,
+        size_mib: u64,
+    ) -> Result<(), DataRejection> {
+        /// The size of the largest volume, so that no sum overflows.
+        const SIZE_MAX_MIB: u64 = 1 << 30;
+        let is_supported = self.has(Feature::MeasuredShares);
+        let record = self.volumes.get_mut(&id.vm).and_then(|records| records.get_mut(&id.name));
+        let share =
+            record.filter(|record| is_supported && record.node == node && record.backing().is_directory());
+        share.ok_or(DataRejection::Outdated)?.measured_mib = Some(size_mib.min(SIZE_MAX_MIB));
+        Ok(())
     }
 
     /// Reserves the VM's new volumes for the host of this placement.
@@ -64,6 +102,7 @@ impl ClusterState {
                         rbd,
                         identity: self.new_identity(id),
                         before_import: None,
+                        measured_mib: None,
                     },
                 )
             })

@@ -1,11 +1,53 @@
 //! Gives evaluated VMs the defaults that have changed between releases. A stored generation keeps its values, because an
 //! unchanged flake must restart no VM.
 
-use blixard_model::definition::{FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS};
+use std::sync::Arc;
+
+use blixard_model::definition::{Backup, FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS, Storage};
+use blixard_types::RepositoryName;
 use blixard_types::spec::OnPartition;
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::{ClusterState, Feature};
+
+/// Resolves the defaults for the protection of data. It takes each group as one VM.
+pub fn protect(state: &ClusterState, vms: &mut [ValidatedVm]) {
+    for vm in vms {
+        if state.has(Feature::AutoRollbackData) && vm.definition.rolls_data_back_by_default() {
+            Arc::make_mut(&mut vm.definition).update.auto_rollback_data = true;
+        }
+        if let Some(repository) = default_repository(state, vm) {
+            Arc::make_mut(&mut vm.definition).backup = Some(Backup::to(repository));
+        }
+    }
+}
+
+/// The only repository of the VM's tenant. A VM keeps that one when its tenant gets another.
+fn default_repository(
+    state: &ClusterState,
+    ValidatedVm { vm, definition, spec, .. }: &ValidatedVm,
+) -> Option<RepositoryName> {
+    let is_wanted = state.has(Feature::AutoBackup)
+        && definition.auto_backup
+        && definition.backup.is_none()
+        && definition.storage().iter().any(Storage::is_recorded)
+        && spec.allows_scheduled_backups();
+    let declared = state.data.policy.repositories.get(vm.tenant()).filter(|_| is_wanted)?;
+    let name = if declared.len() == 1 {
+        declared.keys().next()?
+    } else {
+        let former = definition.former_id();
+        let members = former.iter().chain([vm]).flat_map(|name| state.members_of(name));
+        let mut present =
+            members.filter_map(|(id, _)| state.data.protected.get(id)?.settings.backup.as_ref());
+        let is_default = |backup: &&blixard_types::spec::Backup| {
+            let default = Backup::to(backup.to.clone());
+            (&backup.schedule, backup.keep) == (&default.schedule, default.keep)
+        };
+        &present.find(is_default)?.to
+    };
+    declared.contains_key(name).then(|| name.clone())
+}
 
 pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
     for vm in vms {
@@ -34,10 +76,13 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
 #[cfg(test)]
 mod tests {
     use blixard_model::Definition;
+    use blixard_model::codec::{encode_protection, encode_spec};
     use blixard_types::Spec;
+    use blixard_types::spec::Protection;
 
     use super::*;
-    use crate::fixture::{Cluster, SYSTEM, spec, store_path, vm};
+    use crate::fixture::{Cluster, SYSTEM, policy, spec, store_path, vm};
+    use crate::model::data::Protected;
 
     fn deployed_as(state: &ClusterState, runner: &str, stop_timeout_ms: Option<u64>) -> Spec {
         let mut spec =
@@ -60,6 +105,66 @@ mod tests {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
         cluster.deploy("db", "a", spec(100));
         cluster
+    }
+
+    /// What a VM with a volume and these keys gets.
+    fn protection(cluster: &Cluster, keys: &str) -> Protection {
+        let json = format!(
+            r#"{{"schema":1,"resources":{{"vcpus":1,"memoryMib":64}},"volumes":[{{"name":"a","image":"a","sizeMib":8}}]{keys}}}"#
+        );
+        let definition = Definition::parse(&serde_json::from_str(&json).unwrap()).unwrap();
+        let mut vms = [ValidatedVm {
+            vm: vm("db"),
+            drv: store_path("a.drv"),
+            out: store_path("a"),
+            system: SYSTEM.to_owned(),
+            spec: encode_spec(&definition),
+            definition: definition.into(),
+        }];
+        protect(&cluster.state, &mut vms);
+        encode_protection(&vms[0].definition)
+    }
+
+    fn with_repositories(cluster: &mut Cluster, names: &[&str]) {
+        let repository = |name| format!(r#""{name}":{{"url":"/srv/{name}","secret":"restic"}}"#);
+        let all: Vec<_> = names.iter().map(repository).collect();
+        cluster.ok(policy(&format!(r#"{{"backupRepositories":{{"default":{{{}}}}}}}"#, all.join(","))));
+    }
+
+    #[test]
+    fn data_of_a_single_service_is_rolled_back() {
+        let is_automatic = |keys| protection(&cluster(), keys).auto_rollback_data;
+        assert!(is_automatic(""));
+        for keys in [
+            r#","replicas":2"#,
+            r#","kind":"task""#,
+            r#","update":{"rollback":false}"#,
+            r#","update":{"rollbackData":false}"#,
+        ] {
+            assert!(!is_automatic(keys), "{keys}");
+        }
+    }
+
+    #[test]
+    fn only_repository_is_the_default_and_stays_so() {
+        let repository =
+            |cluster: &Cluster, keys| protection(cluster, keys).backup.map(|backup| backup.to.to_string());
+        let mut cluster = cluster();
+        with_repositories(&mut cluster, &["one"]);
+        assert_eq!(repository(&cluster, r#","autoBackup":false"#), None);
+        let settings = protection(&cluster, "");
+        with_repositories(&mut cluster, &["another", "one"]);
+        assert_eq!(repository(&cluster, ""), None);
+        cluster.state.data.protected.insert(vm("db"), Protected { settings, backups: <_>::default() });
+        assert_eq!(repository(&cluster, "").as_deref(), Some("one"));
+    }
+
+    #[test]
+    fn held_cluster_stores_no_default_protection() {
+        let mut cluster = cluster();
+        with_repositories(&mut cluster, &["one"]);
+        cluster.state.machine_version = crate::model::version::StateMachineVersion::V12;
+        assert_eq!(protection(&cluster, ""), Protection::default());
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Finds the scheduled backups that may fail while their VM runs, because QEMU does not copy their volumes.
+//! Finds the scheduled backups that may fail while their VM runs, because QEMU does not copy their volumes, and the updates
+//! that copy volumes while their VM is stopped. Both depend on the file system of the host.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +8,9 @@ use blixard_model::codec::HasBacking;
 use blixard_types::spec::{Hypervisor, VmKind, VolumeKind};
 use blixard_types::{NodeId, VmId};
 
+use crate::deploy::unkept_files::restarts;
 use crate::deploy::validate::ValidatedVm;
-use crate::model::ClusterState;
+use crate::model::{ClusterState, Volume};
 use crate::rules::host::{self, HostRequirement};
 
 /// The volumes of a VM that its host must copy while the guest runs.
@@ -52,6 +54,30 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
     vms.iter().filter_map(live_copy).collect()
 }
 
+/// The large volumes that the default of `update.rollbackData` copies in this deployment, unless their host can clone them.
+pub fn of_updates(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
+    const LARGE_MIB: u64 = 4096;
+    let update_copy = |next: &ValidatedVm| {
+        let is_copied = |volume: &&Volume| {
+            let is_large =
+                volume.backing().size_mib(volume.size_mib).is_none_or(|size_mib| size_mib > LARGE_MIB);
+            is_large && !(next.definition.runner.opens_overlays && volume.backing().is_managed_image())
+        };
+        let volumes = state.volumes_of(&next.vm).map(|(_, volume)| volume).filter(is_copied);
+        let images: Vec<_> = volumes.map(|volume| volume.image.clone()).collect();
+        if images.is_empty() || !next.definition.update.auto_rollback_data || !restarts(state, next) {
+            return None;
+        }
+        Some(LiveCopy {
+            vm: next.vm.clone(),
+            images,
+            lacks_socket: false,
+            hosts: possible_hosts(state, next),
+        })
+    };
+    vms.iter().filter_map(update_copy).collect()
+}
+
 /// The hosts on which a VM may run, with their names.
 pub(super) fn possible_hosts(state: &ClusterState, vm: &ValidatedVm) -> Vec<(NodeId, String)> {
     let pinned = state.volumes_on(state.data_owner(&vm.vm), &vm.spec);
@@ -63,6 +89,19 @@ pub(super) fn possible_hosts(state: &ClusterState, vm: &ValidatedVm) -> Vec<(Nod
 }
 
 impl LiveCopy {
+    pub fn update_warning(&self, obstacles: &Obstacles) -> Option<String> {
+        let has_obstacle = |image: &&String| {
+            self.hosts
+                .iter()
+                .any(|(node, _)| obstacles.get(node).is_some_and(|found| found.contains_key(*image)))
+        };
+        let path = Backing::decode(self.images.iter().find(has_obstacle)?).path();
+        Some(format!(
+            "it is down while {path} is copied, so that a failed update can be reverted; to update without a copy, \
+             set `update.rollbackData = false`"
+        ))
+    }
+
     pub fn warning(&self, obstacles: &Obstacles) -> Option<String> {
         let known = self.hosts.iter().find_map(|(node, name)| {
             let obstacle = self.images.iter().find_map(|image| obstacles.get(node)?.get(image))?;
@@ -88,6 +127,15 @@ impl LiveCopy {
 mod tests {
     use super::*;
     use crate::fixture::vm;
+
+    #[test]
+    fn update_warns_only_if_its_host_cannot_clone() {
+        let hosts = vec![(NodeId(1), "n1".to_owned())];
+        let copy = LiveCopy { vm: vm("db"), images: vec!["data.img".to_owned()], hosts, lacks_socket: false };
+        assert_eq!(copy.update_warning(&[(NodeId(1), [].into())].into()), None);
+        let obstacles = [(NodeId(1), [("data.img".to_owned(), String::new())].into())].into();
+        assert!(copy.update_warning(&obstacles).unwrap().starts_with("it is down while data.img is copied"));
+    }
 
     #[test]
     fn missing_socket_is_a_warning_on_any_host() {

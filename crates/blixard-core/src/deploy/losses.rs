@@ -63,7 +63,7 @@ pub fn take_overs(state: &ClusterState, vms: &BTreeSet<VmId>, flake: FlakeIdenti
 
 fn backup_loss(before: &Backup, after: Option<&Backup>) -> Option<&'static str> {
     match after {
-        None => Some("it is no longer backed up, because `backup` is removed"),
+        None => Some("it is no longer backed up, because `backup` is removed or `autoBackup` is off"),
         Some(after) if before.schedule.is_some() && after.schedule.is_none() => {
             Some("it is backed up only on request, because `backup.schedule` is null")
         }

@@ -23,7 +23,7 @@ pub struct Notes {
     pub empty: Vec<VolumeId>,
     /// The VMs that begin to use a path in place, which may be empty.
     pub adopting: BTreeSet<VmId>,
-    /// The warnings about empty volumes whose data may exist. A deployment with any needs the user's consent.
+    /// The warnings about data that a VM would start without. A deployment with any needs the user's consent.
     pub doubts: Vec<String>,
     unused: Vec<VolumeId>,
 }
@@ -75,7 +75,7 @@ impl Notes {
         self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: true });
     }
 
-    /// Warns that a volume starts empty although its data may exist.
+    /// Warns that a VM starts without data that exists, or may exist.
     pub fn doubt(&mut self, vm: &VmId, text: &str) {
         self.doubts.push(format!("{vm}: {}", one_line(text)));
         self.warn(vm, text);
@@ -190,7 +190,7 @@ impl Notes {
                 .find(|volume| volume.name == wanted.name)
                 .and_then(|volume| volume.mount_point);
             if let Some((from, to)) = mounted.zip(mount_point).filter(|(from, to)| from != to) {
-                self.warn(id, &format!("the mount point of volume {name} changes from {from} to {to}, and its files move with it"));
+                self.doubt(id, &format!("the mount point of volume {name} changes from {from} to {to}, so {from} starts without its files"));
             }
         }
         let unused = state
@@ -238,7 +238,7 @@ impl Notes {
         {
             let uncovered = format!("snapshots and backups do not cover the writable share {source}");
             // With `backup`, the flake has named the share in `omitShares`.
-            if definition.update.rollback_data {
+            if definition.update.rollback_data == Some(true) {
                 self.warn(id, &format!("{uncovered}; mark it as state"));
             } else {
                 self.say(id, &uncovered);
@@ -277,7 +277,7 @@ impl Notes {
                     share.source,
                     id.name()
                 );
-                self.warn(&new.vm, &text);
+                self.doubt(&new.vm, &text);
             }
         }
     }

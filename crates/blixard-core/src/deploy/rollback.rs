@@ -284,7 +284,7 @@ pub fn untouched(state: &ClusterState, rollback: &Deployment) -> BTreeSet<NotRes
         let id = step.renamed.as_ref().map_or(id, |renamed| &renamed.from);
         let Some(vm) = state.vms.get(id) else { continue };
         let workload = state.workload_of(id);
-        if state.volumes.contains_key(id) {
+        if state.volumes.contains_key(id) && !state.data.trials.contains_key(id) {
             left.insert(NotRestored::Data(workload.clone()));
         }
         if vm.generations.range(step.after.next()..).any(|(_, generation)| generation.is_secret_change()) {

@@ -48,6 +48,7 @@ pub(super) fn planned(state: &ClusterState, id: &VmId, spec: &Spec, settings: &S
         // Every flake has these, so its author has not chosen them.
         let mut implied = Settings::default();
         implied.data.has_auto_partition = settings.data.has_auto_partition;
+        implied.rollout.protection.auto_rollback_data = settings.rollout.protection.auto_rollback_data;
         implied.data.mount_points.clone_from(&settings.data.mount_points);
         return compare_definitions((spec, &implied), (spec, settings));
     };

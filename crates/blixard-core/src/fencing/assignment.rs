@@ -279,6 +279,12 @@ impl Index {
         }
         name_contested_hosts(state, owner, &mut spec);
         spec.set_switch_order(state.switch_order(id, vm));
+        spec.set_awaits_snapshot(state.fetches_before_trial(id));
+        if let Some((name, record)) = state.growing_volume(id) {
+            for volume in spec.volumes.iter_mut().filter(|volume| volume.name == name.as_str()) {
+                volume.size_mib = record.size_mib;
+            }
+        }
         let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
         Some(Box::new(RunIntent {
             generation: vm.target,

@@ -141,7 +141,8 @@ impl Assessor {
         self.diagnosis.redirected_check = if may_report { path.map(str::to_owned) } else { None };
     }
 
-    pub fn record_root(&mut self, problem: Option<String>) {
+    pub fn record_root(&mut self, problem: Option<String>, has_unkept_files: bool) {
+        self.diagnosis.has_unkept_files = has_unkept_files;
         // The first description stays, because each change is an entry of the Raft log.
         self.diagnosis.root = problem.map(|new| self.diagnosis.root.take().unwrap_or(new));
     }

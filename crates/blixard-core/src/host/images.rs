@@ -1,5 +1,6 @@
 //! Maps a VM's spec to the disk images that the VM opens on this host.
 
+use blixard_model::codec::SpecLabels as _;
 use blixard_model::codec::storage::host_images;
 use blixard_types::spec::ShareProtocol;
 use blixard_types::spec::{Volume, VolumeKind};
@@ -67,7 +68,8 @@ fn image(
         .shares
         .iter()
         .any(|share| share.protocol == ShareProtocol::NineP && run.spec.volume_of(share) == Some(volume));
-    Ok(VolumeImage { name, image, size_mib, origin, fs_type, label, is_9p })
+    let may_have_overlay = run.spec.runner_facts().opens_overlays;
+    Ok(VolumeImage { name, image, size_mib, origin, fs_type, label, is_9p, may_have_overlay })
 }
 
 /// The paths of a VM's shared volumes and absolute images, which its process may write to in addition to its own directories.

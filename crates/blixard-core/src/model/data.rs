@@ -109,14 +109,14 @@ impl Data {
 
     /// The host and the size in MiB of each snapshot of a VM, and of the copy that its operation is making.
     pub(crate) fn copies_of(&self, vm: &VmId) -> impl Iterator<Item = (NodeId, u64)> {
-        let snapshots = self.snapshots_of(vm).map(|(_, snapshot)| (snapshot.node, snapshot.size_mib()));
+        let snapshots = self.snapshots_of(vm).map(|(_, snapshot)| (snapshot.node, snapshot.counted_mib()));
         snapshots.chain(self.operations.get(vm).and_then(Operation::reservation))
     }
 
     /// Like [`Self::copies_of`], for all VMs.
     pub(crate) fn copies(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let snapshots = self.snapshots.values().flat_map(BTreeMap::values);
-        let snapshots = snapshots.map(|snapshot| (snapshot.node, snapshot.size_mib()));
+        let snapshots = snapshots.map(|snapshot| (snapshot.node, snapshot.counted_mib()));
         snapshots.chain(self.operations.values().filter_map(Operation::reservation))
     }
 

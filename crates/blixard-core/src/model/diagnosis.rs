@@ -24,7 +24,7 @@ pub struct Diagnosis {
     /// Names the units that have failed or are in a crash loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub units: Option<String>,
-    /// Describes the root file system, if it is filling.
+    /// Describes the root file system, if it is filling or has files that a restart would erase.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
     /// Whether a unit has failed while a rollout watches the VM, and has yet to show that it has recovered.
@@ -34,6 +34,9 @@ pub struct Diagnosis {
     /// be all that an application offers. Recorded from state machine version 12.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redirected_check: Option<String>,
+    /// Stored only from state machine version 13.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unkept_files: bool,
 }
 
 impl Diagnosis {
@@ -70,6 +73,7 @@ impl Diagnosis {
             units: self.units.as_ref().map(|text| cut(text, TEXT_MAX_BYTES)),
             root: self.root.as_ref().map(|text| cut(text, TEXT_MAX_BYTES)),
             is_recovering: self.is_recovering,
+            has_unkept_files: self.has_unkept_files,
             redirected_check: self.redirected_check.as_ref().map(|path| cut(path, CAUSE_MAX_BYTES)),
         }
     }

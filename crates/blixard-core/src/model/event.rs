@@ -226,6 +226,11 @@ pub enum DataChange {
     Found {
         volume: VolumeName,
     },
+    /// Only from state machine version 13.
+    Grown {
+        volume: VolumeName,
+        size_mib: u64,
+    },
     Imported {
         volume: VolumeName,
     },

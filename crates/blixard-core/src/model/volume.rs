@@ -56,6 +56,9 @@ pub struct Volume {
     /// The data that the image still holds, while an imported disk waits for the VM's next start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before_import: Option<DataId>,
+    /// The space that the files of a share took when its host last measured them. Set from state machine version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured_mib: Option<u64>,
 }
 
 impl HasBacking for Volume {

@@ -277,9 +277,7 @@ impl MapVm {
             allow_from,
             published: published.collect(),
             group,
-            closed: state.data.trials.contains_key(id)
-                || !signed_in.is_empty()
-                || !details.signed_in.is_empty(),
+            closed: state.is_closed_for_trial(id) || !signed_in.is_empty() || !details.signed_in.is_empty(),
             details,
             served,
             limits: running.into_iter().chain(state.target_spec(vm)).filter_map(OutboundLimit::of).collect(),

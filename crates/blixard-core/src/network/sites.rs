@@ -215,6 +215,7 @@ impl MapProxy {
             trusted: state.ingress.policy.trusted_proxies.clone(),
             key_holders: enabled.map(|(id, _)| *id).filter(|id| state.may_terminate_tls(*id)).collect(),
             on_trial: (state.data.trials.keys())
+                .filter(|id| state.is_closed_for_trial(id))
                 .filter(|id| {
                     state.ingress.http.contains_key(state.workload_of(id))
                         || MapVm::of(state, id).is_some_and(|vm| !vm.details.signed_in.is_empty())

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use blixard_types::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;
@@ -205,6 +205,9 @@ pub trait Copies: Send + Sync + 'static {
 
     /// Succeeds if the snapshot does not exist.
     fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>>;
+
+    /// Enlarges the disk of a running guest, unless it has this size already.
+    fn grow(&self, volume: VolumeId, image: String, size_mib: u64) -> BoxFuture<'_, Result<(), CopyError>>;
 
     /// The VMs that have any files here.
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>>;

@@ -86,6 +86,18 @@ pub struct VolumeReading {
     pub inodes: Option<Inodes>,
 }
 
+impl VolumeReading {
+    /// Whether four fifths of the space or of the inodes are used. A file system that has not taken up the last growth of its
+    /// volume does not count.
+    #[must_use]
+    pub fn outgrows(&self, size_mib: u64) -> bool {
+        let size_bytes = self.used_bytes.saturating_add(self.available_bytes);
+        let is_filling = self.available_bytes < size_bytes / 5
+            || self.inodes.is_some_and(|inodes| inodes.available < inodes.total / 5);
+        is_filling && size_bytes >> 20 > size_mib / 5 * 3
+    }
+}
+
 /// Provides the figures of the guests that have an agent.
 pub trait GuestMeter: Send + Sync + 'static {
     /// The latest reading of each guest that has a recent one. It never waits for a guest.

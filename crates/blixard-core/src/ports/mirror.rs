@@ -90,8 +90,43 @@ pub trait ChangedBlocks: Send + Sync + 'static {
 /// Work that must happen at the instant of a seal, while the guest is paused.
 pub type InPause = BoxFuture<'static, std::io::Result<()>>;
 
+/// The files that a guest may have open for one volume, relative to its VM's directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiskFiles {
+    pub image: String,
+    /// A qcow2 file that takes the guest's writes, while the image stays as it is.
+    pub overlay: String,
+}
+
+/// Changes the disks of a running guest. Each call can be repeated.
+pub trait LiveDisks: Send + Sync + 'static {
+    /// Never shrinks the disk.
+    fn grow(
+        &self,
+        guest: RunningGuest,
+        disk: DiskFiles,
+        size_bytes: u64,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+
+    /// Begins or continues to write the overlay's contents to its image.
+    fn merge(
+        &self,
+        guest: RunningGuest,
+        disk: DiskFiles,
+    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
+
+    /// Ends a merge that is ready: pauses the guest, moves it to the image, runs `remove_overlay`, and resumes it. The guest
+    /// must not write to the image while the overlay exists, so it may stay paused after a failure.
+    fn end_merge(
+        &self,
+        guest: RunningGuest,
+        disk: DiskFiles,
+        remove_overlay: InPause,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+}
+
 /// A guest has at most one set of mirrors. Every call returns within a few seconds.
-pub trait Mirrors: ChangedBlocks {
+pub trait Mirrors: ChangedBlocks + LiveDisks {
     /// Starts one mirror for each target, after removing those of an earlier attempt.
     fn start(
         &self,

@@ -6,7 +6,7 @@ use super::BoxFuture;
 use super::copies::CopyError;
 use super::meter::Space;
 use super::volumes::VolumeError;
-use crate::model::data::Images;
+use crate::model::data::{Image, Images};
 
 /// A share or an image at an absolute path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,9 @@ pub trait Places: Send + Sync + 'static {
 
     /// It does not return while a file server hangs.
     fn usage(&self) -> BoxFuture<'_, Vec<PlaceUsage>>;
+
+    /// The space that the files of a share take, in MiB. It visits each file.
+    fn measure(&self, volume: VolumeId, share: Image) -> BoxFuture<'_, Result<u64, VolumeError>>;
 
     /// Why a volume with this `image`, which need not exist, could not be copied without the mirrors of QEMU while its guest
     /// runs.

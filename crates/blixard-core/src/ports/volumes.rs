@@ -47,6 +47,8 @@ pub struct VolumeImage {
     pub label: Option<String>,
     /// Whether it is a share that the hypervisor itself serves, under its account.
     pub is_9p: bool,
+    /// Whether the runner opens the volume's overlay instead of its image, if that exists.
+    pub may_have_overlay: bool,
 }
 
 impl HasBacking for VolumeImage {

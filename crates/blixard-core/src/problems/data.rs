@@ -5,7 +5,7 @@ use blixard_types::VmId;
 use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, because};
 use crate::deploy::notes::remedy;
 use crate::model::ClusterState;
-use crate::model::data::{BackupStatus, OperationPhase, TrialStage, declares};
+use crate::model::data::{BackupStatus, OperationPhase, SnapshotReason, TrialStage, declares};
 use crate::schedule::backups::{BackupHealth, cluster_health, health_of};
 use crate::schedule::upkeep;
 
@@ -119,6 +119,20 @@ fn volumes(state: &ClusterState, found: &mut Problems) {
                 remedy(old, new)
             );
             add(&old.vm, summary, "volume list");
+        }
+    }
+    // The deletion of a temporary snapshot ends when the overlays are merged, which needs the copy for the other.
+    for (vm, snapshots) in &state.data.snapshots {
+        let is_merging = snapshots.values().any(|snapshot| snapshot.is_temporary && snapshot.deleting);
+        let failed = snapshots
+            .iter()
+            .find(|(_, snapshot)| snapshot.reason == SnapshotReason::Revert && !snapshot.deleting);
+        if let Some((name, _)) = failed.filter(|_| is_merging) {
+            let summary = format!(
+                "has no new backups or updates until its host has copied snapshot {name}; if the disk lacks the room, \
+                 delete that snapshot"
+            );
+            add(vm, summary, &format!("snapshot delete {vm} {name}"));
         }
     }
     for (vm, trial) in &state.data.trials {

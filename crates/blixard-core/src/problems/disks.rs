@@ -92,6 +92,9 @@ fn volumes(view: &ClusterView<'_>, measured: &Measurements, (id, vm): (&VmId, &V
         );
         found.add(Problem::new(Kind::Data, Subject::Vm(id.clone()), summary, "volume list").held(LASTING_MS));
     }
+    if let Some(summary) = share_beyond_quota(view, id) {
+        return found.add(Problem::new(Kind::Volume, Subject::Vm(id.clone()), summary, "tenant list"));
+    }
     let prefix = format!("{id}:");
     let on_host = |place: &&PlaceUsage| {
         let space = place.space?;
@@ -115,6 +118,18 @@ fn volumes(view: &ClusterView<'_>, measured: &Measurements, (id, vm): (&VmId, &V
         }
         _ => found.undecided(Kind::Volume, id),
     }
+}
+
+/// Only a share can grow beyond its tenant's quota.
+fn share_beyond_quota(view: &ClusterView<'_>, id: &VmId) -> Option<String> {
+    let measured = view.state.volumes_of(id).filter_map(|(name, volume)| Some((volume.measured_mib?, name)));
+    let (size_mib, name) = measured.max()?;
+    let quota_mib = view.state.disk_quota_mib(id.tenant())?;
+    (view.state.disk_use_mib(id.tenant()) > quota_mib).then(|| {
+        format!(
+            "has {size_mib} MiB in its share {name}, and its tenant exceeds the disk quota of {quota_mib} MiB"
+        )
+    })
 }
 
 #[cfg(test)]

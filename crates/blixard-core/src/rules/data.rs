@@ -3,11 +3,13 @@
 //! A request becomes the record of its operation here, so that a preview, the leader and `apply` agree.
 
 mod copy;
+mod growth;
 mod mounts;
 mod moves;
 mod obstacle;
 mod rehearsal;
 mod restore;
+mod trial;
 mod undo;
 
 use std::collections::BTreeMap;
@@ -64,6 +66,11 @@ impl ClusterState {
                 if self.volumes.contains_key(id) && self.doubt(id).is_some() {
                     // The backup would count as the newest data.
                     return Err(Refused::Blocked { vm: id.clone() }.into());
+                }
+                let is_unproven =
+                    self.data.trials.get(id).is_some_and(|trial| trial.needed_snapshot().is_some());
+                if is_unproven && self.has(Feature::AutoRollbackData) {
+                    return Err(Refused::OnTrial { vm: id.clone() }.into());
                 }
                 let is_pinned = matches!(request, OperationRequest::PinnedBackup { .. });
                 let kind = OperationKind::Backup { repository, initializes, uploaded: None, is_pinned };
@@ -127,6 +134,7 @@ impl ClusterState {
             stored_as: BTreeMap::new(),
             reader: None,
             is_undo: false,
+            is_temporary: false,
         }
     }
 
@@ -291,12 +299,9 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let (id, tenant) = (&operation.vm, operation.vm.tenant());
         let leaving = self.data.snapshots_of(id).filter(|(_, snapshot)| snapshot.deleting);
-        let freed_mib = freed_mib + leaving.map(|(_, snapshot)| snapshot.size_mib()).sum::<u64>();
-        let declared = self.access.policy.as_ref().and_then(|policy| policy.tenants.get(tenant));
-        if let Some(quota) = declared.and_then(|declared| declared.quota.disk_mib) {
-            let uses = self.use_after(&BTreeMap::new(), |other| other == tenant, true);
-            let wanted =
-                (uses.get(tenant).map_or(0, |used| used.disk_mib) + wanted_mib).saturating_sub(freed_mib);
+        let freed_mib = freed_mib + leaving.map(|(_, snapshot)| snapshot.counted_mib()).sum::<u64>();
+        if let Some(quota) = self.disk_quota_mib(tenant) {
+            let wanted = (self.disk_use_mib(tenant) + wanted_mib).saturating_sub(freed_mib);
             if wanted > quota {
                 let (tenant, resource) = (tenant.clone(), QuotaResource::Disk);
                 return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota }.into());

@@ -35,7 +35,7 @@ impl ClusterState {
         }
         let is_restoring = self.data.operations.get(old).is_some_and(Operation::is_restore);
         let is_in_doubt = self.has_data(old) && self.doubt(old).is_some();
-        if self.data.trials.contains_key(old) || is_restoring || is_in_doubt {
+        if self.is_on_trial(old) || is_restoring || is_in_doubt {
             return Err(RenameObstacle::Unsettled.between(old, new));
         }
         self.check_no_lost_writer(old)?;

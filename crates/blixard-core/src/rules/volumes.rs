@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use blixard_model::Backing;
+use blixard_model::codec::SpecLabels as _;
 use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeId, VolumeName};
 
@@ -86,7 +87,9 @@ impl ClusterState {
             let (size_mib, wanted_mib) = (record?.size_mib, wanted.size_mib);
             (wanted_mib < size_mib).then(|| OversizedVolume { id: named(vm, &name), size_mib, wanted_mib })
         };
-        self.managed_volumes(vm, spec).filter_map(kept).collect()
+        let growing = spec.runner_facts().growing_volume;
+        let fixed = self.managed_volumes(vm, spec).filter(|(name, ..)| growing.as_ref() != Some(name));
+        fixed.filter_map(kept).collect()
     }
 
     fn check_together(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {

@@ -134,6 +134,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
                 | Rejection::Data(
                     DataRejection::Busy { .. }
                     | DataRejection::Changing { .. }
+                    | DataRejection::OnTrial { .. }
                     | DataRejection::Renaming { .. }
                     | DataRejection::NoVolumes { .. }
                     | DataRejection::NotLive { .. },

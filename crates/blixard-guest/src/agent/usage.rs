@@ -6,6 +6,7 @@ use std::{fs, io};
 use blixard_guest::wire::{Disk, DiskSpace, RootUsage, UsageReport};
 
 use super::root_usage::largest_directories;
+use super::unkept;
 
 /// Reads `proc`, `sys` and `dev` below `root`. It blocks while a disk hangs.
 pub(super) fn measure(root: &Path) -> io::Result<UsageReport> {
@@ -28,6 +29,7 @@ fn root_usage(root: &Path, mounts: &str) -> Option<RootUsage> {
     Some(RootUsage {
         space,
         largest: if space.is_filling() { largest_directories(root) } else { Vec::new() },
+        unkept: unkept::disposable().map_or_else(Vec::new, |disposable| unkept::find(root, &disposable)),
     })
 }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use blixard_core::deploy::unkept_files;
 use blixard_core::ports::meter::{GuestReading, Inodes, VolumeReading};
 use blixard_guest::handshake::Client;
 use blixard_guest::stream;
@@ -21,6 +22,8 @@ const AGE_MAX: Duration = Duration::from_secs(35);
 const MEMORY_MAX: u64 = 1 << 44;
 const VOLUME_MAX: u64 = 1 << 50;
 const LOAD_MAX: u32 = 999_999;
+/// An agent reports no more paths.
+const UNKEPT_MAX: usize = 64;
 
 /// The latest reading of one run of a guest.
 pub(super) struct Usage {
@@ -28,30 +31,39 @@ pub(super) struct Usage {
     volumes: Vec<(VolumeName, String)>,
     latest: Mutex<Option<(Instant, GuestReading)>>,
     root: Mutex<Option<RootState>>,
+    request: tokio::sync::Mutex<()>,
 }
 
 /// A root file system that is in memory.
 #[derive(Clone, Default)]
 pub(crate) struct RootState {
     /// Set while it is filling.
-    pub(crate) problem: Option<String>,
+    filling: Option<String>,
+    /// The paths of the files that a restart would erase.
+    pub(crate) unkept: Vec<String>,
 }
 
 impl RootState {
-    /// The problem begins at three quarters and ends at two thirds, so that it does not flap.
-    fn update(&mut self, RootUsage { space, largest }: &RootUsage) {
+    /// It begins to fill at three quarters and ends at two thirds, so that the problem does not flap.
+    fn update(&mut self, RootUsage { space, largest, unkept }: &RootUsage) {
         if space.is_filling() {
             let listed = largest.iter().take(3).filter(|(_, bytes)| bytes >> 20 > 0).map(|(path, bytes)| {
                 format!(", {} has {} MiB", one_line(&path.chars().take(60).collect::<String>()), bytes >> 20)
             });
-            self.problem = Some(format!(
-                "the root file system of {} MiB is over 75 % full{}; it is in memory, so move data to `blixard.vm.state` or a volume",
+            self.filling = Some(format!(
+                "the root file system of {} MiB is over 75 % full{}; it is in memory, so list the directories with data in `blixard.vm.persistent`",
                 space.used_bytes.saturating_add(space.available_bytes) >> 20,
                 listed.collect::<Vec<_>>().concat()
             ));
         } else if space.used_bytes / 2 <= space.available_bytes {
-            self.problem = None;
+            self.filling = None;
         }
+        self.unkept = unkept.iter().take(UNKEPT_MAX).map(|path| super::guest_text(path)).collect();
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        let erased = || unkept_files::describe(&self.unkept).map(|files| format!("a restart erases {files}"));
+        self.filling.clone().or_else(erased)
     }
 }
 
@@ -61,7 +73,12 @@ impl Usage {
         let pairs = volumes.split(' ').filter_map(|pair| pair.split_once('='));
         let volumes =
             pairs.filter_map(|(name, label)| Some((name.parse().ok()?, label.to_owned()))).collect();
-        Self { volumes, latest: Mutex::default(), root: Mutex::default() }
+        Self {
+            volumes,
+            latest: Mutex::default(),
+            root: Mutex::default(),
+            request: tokio::sync::Mutex::default(),
+        }
     }
 
     pub(super) fn latest(&self) -> Option<GuestReading> {
@@ -76,11 +93,17 @@ impl Usage {
     /// Runs until it is dropped. It has no timeout, so that requests cannot pile up in a guest whose disk hangs.
     pub(super) async fn poll(&self, client: &Client) -> ! {
         loop {
-            // An older agent responds with an error.
-            if let Ok(Frame::Control(Control::Usage(report))) = request(client.clone()).await {
-                self.record(&report);
-            }
+            self.measure(client).await;
             sleep(INTERVAL).await;
+        }
+    }
+
+    /// A guest has one such request at a time.
+    pub(super) async fn measure(&self, client: &Client) {
+        let _open = self.request.lock().await;
+        // An older agent responds with an error.
+        if let Ok(Frame::Control(Control::Usage(report))) = request(client.clone()).await {
+            self.record(&report);
         }
     }
 
@@ -149,8 +172,9 @@ mod tests {
                 available_bytes: (100 - used) << 20,
                 ..DiskSpace::default()
             };
-            root.update(&RootUsage { space, largest: vec![("/srv/\u{1b}[2J".to_owned(), 50 << 20)] });
-            root.problem.clone()
+            let largest = vec![("/srv/\u{1b}[2J".to_owned(), 50 << 20)];
+            root.update(&RootUsage { space, largest, unkept: Vec::new() });
+            root.problem()
         });
         assert_eq!(problems.each_ref().map(Option::is_some), [false, true, true, false]);
         let text = problems[1].as_ref().unwrap();

@@ -89,7 +89,12 @@ impl HostDataService for Operations {
     ) -> Result<Response<CheckPathsResponse>, Status> {
         let places = self.places().ok_or_else(not_a_host)?;
         let mut response = CheckPathsResponse::default();
-        let CheckPathsRequest { images, for_start, links, new_volumes } = request.into_inner();
+        let CheckPathsRequest { images, for_start, links, new_volumes, guests } = request.into_inner();
+        let searches = guests.into_iter().map(async |name| {
+            let paths = self.guests.unkept_files(&name.parse().ok()?).await;
+            (!paths.is_empty()).then_some((name, blixard_api::v1::UnkeptFiles { paths }))
+        });
+        response.unkept = futures_util::future::join_all(searches).await.into_iter().flatten().collect();
         for (name, image) in new_volumes {
             let volume =
                 name.parse().map_err(|_| Status::invalid_argument("invalid name in `new_volumes`"))?;

@@ -56,6 +56,10 @@ impl Copies for Recorder {
         Box::pin(async { Ok(()) })
     }
 
+    fn grow(&self, _: blixard_types::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
+        Box::pin(async { Err(CopyError::NoSocket) })
+    }
+
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {
         Box::pin(async { [vm()].into() })
     }
@@ -129,6 +133,7 @@ fn orders(phase: OperationPhase, step: Step) -> DataOrders {
             vm(),
             OperationOrder {
                 replaces: None,
+                defers_copy: false,
                 identities: [].into(),
                 stored_as: [].into(),
                 key: KEY,

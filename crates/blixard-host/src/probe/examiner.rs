@@ -58,7 +58,7 @@ impl Examiner {
             self.assessor.record_connection(address.port(), error, &evidence);
         }
         if let Some(root) = host.guests.root(vm) {
-            self.assessor.record_root(root.problem);
+            self.assessor.record_root(root.problem(), !root.unkept.is_empty());
         }
         self.assessor.record_redirect(self.checks.redirected(), &evidence);
         self.assessor.assess(&evidence)

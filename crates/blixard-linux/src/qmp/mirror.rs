@@ -2,6 +2,7 @@
 //! to the copies.
 
 mod changes;
+mod disks;
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -137,6 +138,14 @@ struct Node {
     drv: String,
     #[serde(default)]
     dirty_bitmaps: Vec<Bitmap>,
+    #[serde(default)]
+    image: ImageInfo,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
+struct ImageInfo {
+    virtual_size: u64,
 }
 
 #[derive(Deserialize)]

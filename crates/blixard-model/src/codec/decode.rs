@@ -67,6 +67,8 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
         ports: ports.collect(),
         replicas: rollout.replicas,
         backup,
+        // Only the deployment acts on this key.
+        auto_backup: true,
         renamed_from: settings.renamed_from.as_ref().map(|former| former.name().to_string()),
         autostart: settings.starts_stopped.then_some(false),
         runner: spec.runner_facts(),
@@ -78,7 +80,8 @@ pub fn decode(spec: &Spec, rollout: &Rollout, settings: &DataSettings) -> Defini
 fn update(spec: &Spec, rollout: &Rollout) -> Update {
     Update {
         rollback: spec.update.rollback,
-        rollback_data: rollout.protection.rollback_data,
+        rollback_data: rollout.protection.rollback_data.then_some(true),
+        auto_rollback_data: rollout.protection.auto_rollback_data,
         max_parallel: rollout.max_parallel,
         canary: rollout.canary,
         promote: rollout.promote,

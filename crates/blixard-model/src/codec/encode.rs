@@ -10,7 +10,7 @@ use blixard_types::{Spec, VolumeName};
 
 use super::labels;
 use super::storage::DIRECTORY_SIZE_MIB;
-use crate::definition::{Auth, Definition, Network, Port, Share, Storage, UpdateStrategy};
+use crate::definition::{Auth, Definition, Network, Port, Share, Storage, Update, UpdateStrategy};
 
 /// The part that hosts receive, and whose digest identifies a generation.
 pub fn encode_spec(definition: &Definition) -> Spec {
@@ -114,7 +114,8 @@ pub fn encode_protection(definition: &Definition) -> Protection {
         schedule: backup.schedule,
         keep: backup.keep,
     });
-    Protection { backup, rollback_data: definition.update.rollback_data }
+    let Update { rollback_data, auto_rollback_data, .. } = definition.update;
+    Protection { backup, rollback_data: rollback_data == Some(true), auto_rollback_data }
 }
 
 /// Omits the ports that have only defaults.

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | guest modules and the evaluator | the [`RunnerFacts`] |
 //! | the codec | `update.strategy = "switch"`, `network.ipv6` and `network.lans` |
-//! | servers | the uses of `deploy --restart`, and a host's [`SwitchOrder`] |
+//! | servers | the uses of `deploy --restart`, a host's [`SwitchOrder`], and its order to stop for a snapshot |
 
 use std::collections::BTreeMap;
 
-use blixard_types::Spec;
 use blixard_types::spec::{LABEL_BOOT, LABEL_LANS};
+use blixard_types::{Spec, VolumeName};
 use serde_json::Value;
 
 use crate::definition::{Definition, IgnoredKey, RunnerFacts, UpdateStrategy};
@@ -23,6 +23,10 @@ const IPV6: &str = "blixard/ipv6";
 const CPU: &str = "blixard/cpu";
 const NO_QMP: &str = "blixard/no-qmp";
 const DECLARED_IN: &str = "blixard/declared-in";
+const OVERLAYS: &str = "blixard/overlays";
+const GROWING_VOLUME: &str = "blixard/growing-volume";
+const DISPOSABLE: &str = "blixard/disposable";
+const AWAITS_SNAPSHOT: &str = "blixard/awaits-snapshot";
 const RESTARTS: &str = "blixard/boot.restarts";
 const BOOT_KEY: &str = "blixard/boot-key";
 const PROVEN: &str = "blixard/switch-proven";
@@ -35,6 +39,7 @@ const REMOVE: &str = "Blixard sets this label itself, so remove it";
 /// Whether a VM's label encodes something. Text output hides such labels, and JSON keeps them.
 pub fn is_reserved(key: &str) -> bool {
     [SWITCH, IPV6, CPU, NO_QMP, DECLARED_IN, BOOT_KEY, PROVEN].contains(&key)
+        || [OVERLAYS, GROWING_VOLUME, DISPOSABLE, AWAITS_SNAPSHOT].contains(&key)
         || key.starts_with(LABEL_LANS)
         || key.starts_with(LABEL_BOOT)
 }
@@ -59,8 +64,9 @@ pub(crate) fn take_reserved(definition: &mut Definition) {
     for (key, value) in definition.labels.extract_if(.., |key, _| is_reserved(key)) {
         let is_fact = match key.as_str() {
             CPU => definition.live_migration && is_cpu_model(&value),
-            NO_QMP => value == TRUE,
-            DECLARED_IN => !value.is_empty(),
+            NO_QMP | OVERLAYS => value == TRUE,
+            DECLARED_IN | DISPOSABLE => !value.is_empty(),
+            GROWING_VOLUME => value.parse::<VolumeName>().is_ok(),
             key => switches && boot_part(key).is_some(),
         };
         if is_fact {
@@ -114,6 +120,11 @@ fn runner_facts(labels: &Labels) -> RunnerFacts {
         portable_cpu: labels.get(CPU).cloned(),
         lacks_qmp: labels.contains_key(NO_QMP),
         declared_in: labels.get(DECLARED_IN).cloned(),
+        opens_overlays: labels.contains_key(OVERLAYS),
+        growing_volume: labels.get(GROWING_VOLUME).and_then(|name| name.parse().ok()),
+        disposable: labels
+            .get(DISPOSABLE)
+            .map_or_default(|paths| paths.split(':').map(str::to_owned).collect()),
         boot_parts: boot_parts.collect(),
     }
 }
@@ -124,11 +135,24 @@ fn flag(key: &str, is_set: bool) -> Option<(String, String)> {
 
 /// The user's labels and the runner's facts.
 pub(super) fn written(definition: &Definition) -> Labels {
-    let RunnerFacts { portable_cpu, lacks_qmp, declared_in, boot_parts } = definition.runner.clone();
+    let RunnerFacts {
+        portable_cpu,
+        lacks_qmp,
+        declared_in,
+        opens_overlays,
+        growing_volume,
+        disposable,
+        boot_parts,
+    } = definition.runner.clone();
     let mut labels = definition.labels.clone();
     labels.extend(portable_cpu.map(|model| (CPU.to_owned(), model)));
     labels.extend(flag(NO_QMP, lacks_qmp));
     labels.extend(declared_in.map(|host| (DECLARED_IN.to_owned(), host)));
+    labels.extend(flag(OVERLAYS, opens_overlays));
+    labels.extend(growing_volume.map(|name| (GROWING_VOLUME.to_owned(), name.to_string())));
+    if !disposable.is_empty() {
+        labels.insert(DISPOSABLE.to_owned(), disposable.join(":"));
+    }
     labels.extend(boot_parts.into_iter().map(|(part, hash)| (format!("{LABEL_BOOT}{part}"), hash)));
     labels
 }
@@ -169,6 +193,12 @@ pub trait SpecLabels {
 
     fn set_switch_order(&mut self, order: Option<SwitchOrder>);
 
+    /// Whether the host must fetch this generation, and then end the VM's placement instead of starting it. Only a host's
+    /// copy of a spec says so.
+    fn awaits_snapshot(&self) -> bool;
+
+    fn set_awaits_snapshot(&mut self, awaits: bool);
+
     fn set_lan_mac(&mut self, lan: &str, mac: String);
 
     /// Removes the labels that do not affect the guest, and lets the cluster choose the MAC address on each LAN.
@@ -205,6 +235,15 @@ impl SpecLabels for Spec {
         if may_switch {
             self.labels.insert(PROVEN.to_owned(), is_proven.to_string());
         }
+    }
+
+    fn awaits_snapshot(&self) -> bool {
+        self.labels.contains_key(AWAITS_SNAPSHOT)
+    }
+
+    fn set_awaits_snapshot(&mut self, awaits: bool) {
+        self.labels.remove(AWAITS_SNAPSHOT);
+        self.labels.extend(flag(AWAITS_SNAPSHOT, awaits));
     }
 
     fn set_lan_mac(&mut self, lan: &str, mac: String) {

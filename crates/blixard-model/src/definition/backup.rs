@@ -33,3 +33,17 @@ pub struct Backup {
     #[schemars(extend("default" = null))]
     pub verify: Option<Schedule>,
 }
+
+impl Backup {
+    /// What `backup.to` alone declares.
+    pub fn to(repository: RepositoryName) -> Self {
+        Self {
+            to: repository,
+            schedule: input::nightly(),
+            keep: Keep::default(),
+            start_empty: false,
+            omit_shares: Vec::new(),
+            verify: None,
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_types::VolumeName;
 use serde::Serialize;
 
 /// The serde form appears in plans, below the key `runner`.
@@ -14,6 +15,15 @@ pub struct RunnerFacts {
     pub lacks_qmp: bool,
     /// The entry of `nixosConfigurations` that has the guest in its `microvm.vms`.
     pub declared_in: Option<String>,
+    /// Whether the runner opens a volume's overlay instead of its image, if that exists.
+    #[serde(skip)]
+    pub opens_overlays: bool,
+    /// The name of the volume that grows as it fills.
+    #[serde(skip)]
+    pub growing_volume: Option<VolumeName>,
+    /// The directories of the guest whose files may be lost.
+    #[serde(skip)]
+    pub disposable: Vec<String>,
     /// A hash of each part that only a boot can change, such as `kernel`. A plan names the changed parts as the reason
     /// for a restart.
     #[serde(skip)]

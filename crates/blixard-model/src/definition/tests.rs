@@ -70,12 +70,16 @@ fn labels_of_released_modules_become_facts() {
     let keys = json!({ "update": { "strategy": "switch" }, "labels": {
         "blixard/no-qmp": "true", "blixard/cpu": "Skylake-Server-v4", "blixard/declared-in": "alpha",
         "blixard/boot.kernel": "0123456789abcdef", "blixard/team": "shop",
+        "blixard/overlays": "true", "blixard/growing-volume": "state", "blixard/disposable": "/a:/b",
     } });
     let definition = parse(&keys);
     let expected = RunnerFacts {
         portable_cpu: Some("Skylake-Server-v4".to_owned()),
         lacks_qmp: true,
         declared_in: Some("alpha".to_owned()),
+        opens_overlays: true,
+        growing_volume: "state".parse().ok(),
+        disposable: vec!["/a".to_owned(), "/b".to_owned()],
         boot_parts: [("kernel".to_owned(), "0123456789abcdef".to_owned())].into(),
     };
     assert_eq!(definition.runner, expected);

@@ -1,10 +1,10 @@
 //! The key `update`.
 
-use blixard_types::spec::{Promote, input};
+use blixard_types::spec::{Promote, VmKind, VolumeKind, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::{Definition, is_default};
 
 /// How a newly deployed generation of the VM replaces the old one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -13,11 +13,16 @@ pub struct Update {
     /// Roll back to the last healthy generation if the new one does not become healthy in time. This applies only to
     /// services, and only if the update has removed no volume, and changed no more than its size.
     pub rollback: bool,
-    /// Takes a snapshot before a new generation starts, and restores it if that generation never becomes healthy. The
-    /// VM is stopped while the snapshot is taken.
+    /// Whether a generation that never becomes healthy is rolled back together with its data. By default that applies to
+    /// a single service with local volumes, in each update that restarts it. With `true`, every update restarts the
+    /// guest, and its snapshot is kept.
     #[serde(skip_serializing_if = "is_default")]
-    #[schemars(extend("default" = false))]
-    pub rollback_data: bool,
+    #[schemars(extend("default" = null))]
+    pub rollback_data: Option<bool>,
+    /// Whether a deployment has applied the default of `rollbackData`. Plans show it, but no flake can set it.
+    #[serde(skip_deserializing, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub auto_rollback_data: bool,
     /// How many replicas may be unavailable at once. Updates, drains and rebalancing share this limit.
     #[serde(skip_serializing_if = "is_one")]
     #[schemars(range(min = 1, max = 1000), extend("default" = 1))]
@@ -54,7 +59,8 @@ impl Default for Update {
     fn default() -> Self {
         Self {
             rollback: true,
-            rollback_data: false,
+            rollback_data: None,
+            auto_rollback_data: false,
             max_parallel: 1,
             canary: 0,
             promote: Promote::Auto,
@@ -62,6 +68,20 @@ impl Default for Update {
             after: Vec::new(),
             strategy: UpdateStrategy::Restart,
         }
+    }
+}
+
+impl Definition {
+    /// Whether the default of `update.rollbackData` applies to the VM.
+    pub fn rolls_data_back_by_default(&self) -> bool {
+        let storage = self.storage();
+        let has = |kind| storage.iter().any(|volume| volume.kind == kind);
+        self.update.rollback_data.is_none()
+            && self.kind == VmKind::Service
+            && self.replicas.is_none()
+            && self.update.rollback
+            && has(VolumeKind::Local)
+            && !has(VolumeKind::Rbd)
     }
 }
 

@@ -272,11 +272,14 @@ fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
         if old.backup != new.backup {
             changes.extend(new.backup.as_ref().map(|backup| format!("{workload}: {}", describe(backup))));
         }
-        if old.rollback_data != new.rollback_data {
-            changes.insert(format!(
-                "{workload}: `update.rollbackData` is {}",
-                if new.rollback_data { "on" } else { "off" }
-            ));
+        // A VM that only gains the default needs no announcement.
+        if old.rollback_data != new.rollback_data || old.auto_rollback_data && !new.has_trials() {
+            let value = match (new.rollback_data, new.auto_rollback_data) {
+                (true, _) => "on",
+                (false, true) => "on for updates that restart the guest",
+                (false, false) => "off",
+            };
+            changes.insert(format!("{workload}: `update.rollbackData` is {value}"));
         }
     }
     changes.into_iter().collect()

@@ -8,7 +8,9 @@ use blixard_convert::encode_repository;
 use blixard_core::backups::ListedBackup;
 use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::deploy::{dry_run, host_paths, live_copies, losses, references, refusals, renames};
+use blixard_core::deploy::{
+    dry_run, host_paths, live_copies, losses, references, refusals, renames, unkept_files,
+};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::data::{Backend, NameSpan};
@@ -75,9 +77,12 @@ impl Resolved {
             let new_paths = if self.order.is_preview { host_paths::of(&then, vms) } else { Vec::new() };
             Ok::<_, Rejection>((found, live_copies::of(&then, vms), new_paths))
         })?;
-        self.warn_of_live_copies(&live_copies, &mut found).await;
+        let update_copies = self.server.state.read(|state| live_copies::of_updates(state, vms));
+        self.warn_of_copies(&live_copies, &update_copies, &mut found).await;
         self.warn_of_new_paths(&new_paths, &mut found).await;
         let data = &mut flake.rollout.data;
+        let ending = self.server.state.read(|state| unkept_files::ending_guests(state, vms, &data.pruned));
+        self.find_unkept_files(&ending, &mut found).await;
         let mut repositories: BTreeMap<_, Vec<&VmId>> = BTreeMap::new();
         for ValidatedVm { vm, definition, .. } in vms {
             let Some(backup) = definition.backup.as_ref().filter(|backup| !backup.start_empty) else {
@@ -140,7 +145,7 @@ impl Resolved {
             };
             let restore = restore_hint(id, Some(self.server.clock.wall().since(newest.taken)));
             if newest.cluster == cluster {
-                found.warn(
+                found.doubt(
                     id,
                     &format!("it {starts} empty, but has backups; to get that data back, {restore}"),
                 );

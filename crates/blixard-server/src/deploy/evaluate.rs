@@ -69,6 +69,7 @@ impl Resolved {
         };
         let Validated { mut vms, missing, configurations, name, on_failure } = found;
         self.count_restarts(&mut vms);
+        self.server.state.read(|state| defaults::protect(state, &mut vms));
         let mut flake = self.flake_of(&vms, configurations, name)?;
         flake.rollout.on_failure = on_failure;
         let ignored: BTreeSet<_> = flake.warnings.iter().map(ToString::to_string).collect();

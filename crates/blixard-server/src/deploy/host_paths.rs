@@ -1,4 +1,5 @@
-//! Asks hosts about their file systems: which paths would fail a start or a backup, and which already have data.
+//! Asks hosts about their file systems: which paths would fail a start or a backup, which already have data, and which files
+//! their guests have only in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use blixard_core::deploy::generated_secrets::NewVolume;
 use blixard_core::deploy::host_paths::NewPaths;
 use blixard_core::deploy::live_copies::{LiveCopy, Obstacles};
 use blixard_core::deploy::notes::Notes;
+use blixard_core::deploy::unkept_files::EndingGuest;
 use blixard_types::{NodeId, VmId};
 use futures_util::StreamExt as _;
 
@@ -97,16 +99,31 @@ impl Resolved {
         Ok(occupied)
     }
 
-    pub(super) async fn warn_of_live_copies(&self, copies: &[LiveCopy], notes: &mut Notes) {
+    pub(super) async fn find_unkept_files(&self, guests: &[EndingGuest], notes: &mut Notes) {
+        let mut requests: BTreeMap<NodeId, CheckPathsRequest> = BTreeMap::new();
+        for guest in guests {
+            requests.entry(guest.host).or_default().guests.push(guest.instance.to_string());
+        }
+        let answers = self.ask_all(requests).await;
+        for guest in guests {
+            let unkept =
+                answers.get(&guest.host).and_then(|answer| answer.unkept.get(&guest.instance.to_string()));
+            if let Some(loss) = unkept.and_then(|unkept| guest.loss(&unkept.paths)) {
+                notes.doubt(&guest.vm, &loss);
+            }
+        }
+    }
+
+    pub(super) async fn warn_of_copies(&self, backups: &[LiveCopy], updates: &[LiveCopy], notes: &mut Notes) {
         let mut questions = Questions::default();
-        for copy in copies {
+        for copy in backups.iter().chain(updates) {
             questions.add(&copy.hosts, &copy.images, &[]);
         }
         let obstacles = self.obstacles(questions, false).await;
-        for copy in copies {
-            if let Some(warning) = copy.warning(&obstacles) {
-                notes.warn(&copy.vm, &warning);
-            }
+        let of_backups = backups.iter().filter_map(|copy| Some((&copy.vm, copy.warning(&obstacles)?)));
+        let of_updates = updates.iter().filter_map(|copy| Some((&copy.vm, copy.update_warning(&obstacles)?)));
+        for (vm, warning) in of_backups.chain(of_updates) {
+            notes.warn(vm, &warning);
         }
     }
 

@@ -77,7 +77,7 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
         DeployError::UncoveredShare(share) => hinted(
             Code::InvalidArgument,
             &format!(
-                "set `state = true` on the share, or list it in `stateShares`; if something else backs it up, set `backup.omitShares = [ {:?} ]`",
+                "set `state = true` on the share, or list it in `stateShares`; if something else backs it up, set `backup.omitShares = [ {:?} ]`; a VM without `backup` can also set `autoBackup = false`",
                 share.tag
             ),
         ),

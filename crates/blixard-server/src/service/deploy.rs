@@ -224,7 +224,8 @@ fn order(
         selection,
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         allows_older: request.allow_older,
-        starts_empty: request.start_empty,
+        // A rehearsal changes no VM.
+        starts_empty: request.start_empty || matches!(effect, Effect::Rehearse),
         prune: request.prune,
         show_trace: request.show_trace,
         uses_cache: !request.no_eval_cache,

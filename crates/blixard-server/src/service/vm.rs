@@ -16,7 +16,7 @@ use blixard_api::v1::{
     ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
 };
 use blixard_convert::{explanation_view, vm_id, vm_view_at};
-use blixard_core::deploy::references;
+use blixard_core::deploy::{generated_secrets, references};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
 use blixard_core::model::{
@@ -165,7 +165,9 @@ impl VmService for VmApi {
         self.server.linearize_unless(stale).await?;
         let deletion_warnings =
             self.server.state.read(|state| references::to_workload(state, &vm)).into_iter().collect();
-        Ok(Response::new(Vm { deletion_warnings, ..self.view(&vm, &caller)? }))
+        let data_secrets = self.server.state.read(|state| generated_secrets::needed_by_data(state, &vm));
+        let data_secrets = data_secrets.iter().map(ToString::to_string).collect();
+        Ok(Response::new(Vm { deletion_warnings, data_secrets, ..self.view(&vm, &caller)? }))
     }
 
     async fn explain(

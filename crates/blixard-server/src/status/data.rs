@@ -30,6 +30,7 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::NoVolumes { .. } => {
             "a volume of the kind `local` has data once its VM has started".to_owned()
         }
+        Refused::OnTrial { vm } => format!("wait until `blixard vm show {vm}` shows that it is healthy"),
         Refused::Changing { vm } => {
             format!("try again when `blixard vm show {vm}` shows that it runs or has stopped")
         }
@@ -60,7 +61,7 @@ fn hint(rejection: &Refused) -> Option<String> {
                 .to_owned()
         }
         Refused::NoSnapshotOf { vm, .. } => format!(
-            "`update.rollbackData` takes a snapshot before each update; to use one from before a rename, run `blixard snapshot restore {vm} NAME`, and roll back without `--with-data`"
+            "`update.rollbackData = true` keeps a snapshot of each update; to use one from before a rename, run `blixard snapshot restore {vm} NAME`, and roll back without `--with-data`"
         ),
         Refused::Replica { .. } => "roll back only the code, without `--with-data`".to_owned(),
         Refused::OtherVolumes { .. } => {

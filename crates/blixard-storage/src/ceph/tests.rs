@@ -65,6 +65,7 @@ async fn attach(keys: &str, fault: &str) -> (String, String, String, bool) {
         fs_type: None,
         label: None,
         is_9p: false,
+        may_have_overlay: false,
     };
     let order = RbdOrder {
         vm: "shop/db".parse().unwrap(),

@@ -14,13 +14,15 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget};
+use blixard_core::ports::volumes::VolumeError;
 use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
+use super::backup::qcow2;
 use super::file::{self, Pair};
-use super::{DiskCopies, image_in, qemu};
+use super::{DiskCopies, deferred, image_in, qemu};
 use crate::disk::{blocking, failed, remove};
 use crate::image::VmDir;
 use crate::places::check_origin;
@@ -38,13 +40,31 @@ pub(super) type Disk = (String, Arc<Pair>);
 
 const CANNOT_CLONE: &str = "clone";
 
-/// Fails unless the register has this instance of the volume.
+/// Fails unless the register has this instance of the volume, and the image has all of its data.
 pub(super) fn open_image(
     state_dir: &Path,
     vm: &VmId,
     name: &VolumeName,
     image: &Image,
 ) -> Result<File, CopyError> {
+    crate::overlay::check_merged(&VmDir::make(state_dir, vm)?, name)?;
+    open_registered(state_dir, vm, name, image)
+}
+
+/// The image, which may have an overlay. `None` if it is missing, or has been replaced.
+pub(super) fn open_own(
+    state_dir: &Path,
+    vm: &VmId,
+    name: &VolumeName,
+    image: &Image,
+) -> Result<Option<File>, CopyError> {
+    match open_registered(state_dir, vm, name, image) {
+        Err(CopyError::Missing { .. } | CopyError::Volume(VolumeError::Lost { .. })) => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+fn open_registered(state_dir: &Path, vm: &VmId, name: &VolumeName, image: &Image) -> Result<File, CopyError> {
     let (vm_dir, register) = (VmDir::make(state_dir, vm)?, Register::read(state_dir, vm)?);
     let is_own =
         register.get(name).is_some_and(|entry| entry.kind == Kind::Local && entry.instance == image.instance);
@@ -63,10 +83,9 @@ impl DiskCopies {
         }
         match self.capture_once(job, attached, true).await {
             // ZFS refuses to clone blocks that it has not written yet.
-            Err(CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk {
-                action: CANNOT_CLONE,
-                ..
-            })) => self.capture_once(job, attached, false).await,
+            Err(CopyError::Volume(VolumeError::Disk { action: CANNOT_CLONE, .. })) => {
+                self.capture_once(job, attached, false).await
+            }
             result => result,
         }
     }
@@ -89,11 +108,18 @@ impl DiskCopies {
         volumes.retain(|name, volume| !job.order.rbd.contains_key(name) && !volume.backing().is_directory());
         let may_clone = may_clone && in_ceph.is_empty();
         let state_dir = self.volumes.state_dir.clone();
+        let defers_copy = job.order.defers_copy;
         let (live, idle, clones) = blocking(move || {
             let (mut live, mut idle, mut allocated, mut clones) = (in_ceph, Vec::new(), 0, may_clone);
             for (name, image) in volumes {
                 let source = open_image(&state_dir, &vm, &name, &image)?;
                 let pair = Pair::new(source, &image_in(&dir, &name))?;
+                let can_defer =
+                    defers_copy && image.backing().is_managed_image() && pair.size <= qcow2::SIZE_MAX;
+                if can_defer && !attached.contains(&name) && !pair.can_clone() {
+                    deferred::defer(&dir, &name, &image)?;
+                    continue;
+                }
                 allocated += pair.allocated;
                 clones = clones && pair.can_clone();
                 if attached.contains(&name) {

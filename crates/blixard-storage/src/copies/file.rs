@@ -111,7 +111,7 @@ pub(crate) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
 }
 
 /// Turns a range into a hole.
-pub(super) fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
+pub(crate) fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
     Ok(rustix::fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)?)
 }
 

@@ -137,6 +137,7 @@ impl DiskCopies {
         let id = match &query.source {
             FilesSource::Backup(id) => id.clone(),
             FilesSource::Snapshot(vm, key) => {
+                self.settle_snapshot(vm, key, &super::unreported()).await?;
                 let image = file::open(&self.snapshot_dir(vm, key), &query.volume)?;
                 return blocking(move || serve(socket, &image, sink).map_err(failed)).await;
             }

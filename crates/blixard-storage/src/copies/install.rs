@@ -15,7 +15,8 @@ use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_types::{VmId, VolumeName};
 
-use super::capture::open_image;
+use super::capture::open_own;
+use super::deferred::{self, is_deferred};
 use super::file::{self, Pair};
 use super::shares::has_share;
 use super::{DiskCopies, image_in};
@@ -41,7 +42,7 @@ pub(super) fn is_other_file_system(error: &VolumeError) -> bool {
     matches!(error, VolumeError::Disk { cause, .. } if cause.kind() == ErrorKind::CrossesDevices)
 }
 
-fn copy(source: File, target: &File, path: &Path) -> Result<(), CopyError> {
+pub(super) fn copy(source: File, target: &File, path: &Path) -> Result<(), CopyError> {
     let pair = Pair::of(source, target.try_clone().map_err(failed("open", path))?, path)?;
     let mut offset = 0;
     while offset < pair.size {
@@ -96,9 +97,15 @@ impl Installation {
         if !marker.exists() {
             volumes
                 .keys()
-                .filter(|name| !has_share(&self.copies, name))
+                .filter(|name| !has_share(&self.copies, name) && !is_deferred(&self.copies, name))
                 .try_for_each(|name| file::open(&self.copies, name).map(drop))?;
             fs::write(&marker, "").map_err(failed("create", &marker)).and_then(|()| sync(&self.copies))?;
+        }
+        for volume in volumes.iter().filter(|(name, _)| is_deferred(&self.copies, name)) {
+            let no_snapshot =
+                || failed("install", &self.copies)(std::io::Error::other("no snapshot keeps the overlay"));
+            let (kept, _) = self.kept.as_ref().ok_or_else(no_snapshot)?;
+            deferred::revert(&self.work.vm_dir, volume, &self.copies, kept)?;
         }
         let images = volumes.iter().map(|(name, image)| VolumeImage {
             name: name.clone(),
@@ -108,6 +115,7 @@ impl Installation {
             fs_type: None,
             label: None,
             is_9p: false,
+            may_have_overlay: false,
         });
         let images: Vec<_> = images.collect();
         self.work.clear_conflicts(&images)?;
@@ -131,7 +139,7 @@ impl Installation {
         let missing = kept
             .volumes
             .iter()
-            .filter(|name| !image_in(dir, name).exists() && !has_share(dir, name))
+            .filter(|name| !image_in(dir, name).exists() && !has_share(dir, name) && !is_deferred(dir, name))
             .cloned()
             .collect();
         Ok(PhaseResult { missing, ..PhaseResult::default() })
@@ -139,6 +147,7 @@ impl Installation {
 
     fn make_room(&self, wanted: &VolumeImage) -> Result<(), CopyError> {
         let vm_dir = &self.work.vm_dir;
+        crate::overlay::check_merged(vm_dir, &wanted.name)?;
         vm_dir.remove_link(&wanted.image)?;
         let Some(old) = vm_dir.open(&wanted.image)? else { return Ok(()) };
         let kept = self.kept.as_ref().filter(|(_, kept)| kept.volumes.contains(&wanted.name));
@@ -181,6 +190,9 @@ impl DiskCopies {
         vm: &VmId,
         kept: Option<&Kept>,
     ) -> Result<PhaseResult, CopyError> {
+        let work = self.work_dir(job);
+        self.volumes.settle_stopped(vm, |name, _| Ok(!is_deferred(&work, name))).await?;
+        let _settling = self.volumes.settling.of(vm).lock_owned().await;
         self.install_rbd(job, kept).await?;
         let (root, copies, mut volumes, id) =
             (self.root(), self.work_dir(job), job.order.volumes.clone(), vm.clone());
@@ -228,8 +240,7 @@ impl DiskCopies {
             let purpose = Purpose::Restore { had_data: kept.is_some() };
             self.volumes.claim(vm, name, &volume.image, purpose).await?.is_recognized
         } else {
-            let found = open_image(&self.volumes.state_dir, vm, name, volume);
-            !matches!(found, Err(CopyError::Missing { .. } | CopyError::Volume(VolumeError::Lost { .. })))
+            !matches!(open_own(&self.volumes.state_dir, vm, name, volume), Ok(None))
         };
         match kept {
             // After the first attempt, the installation itself has replaced the image.

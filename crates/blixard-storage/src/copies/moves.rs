@@ -80,7 +80,9 @@ impl DiskCopies {
             fs_type: None,
             label: None,
             is_9p: false,
+            may_have_overlay: false,
         });
+        self.volumes.settle_stopped(&job.vm, |_, _| Ok(true)).await?;
         let (vm, images): (_, Vec<_>) = (job.vm.clone(), images.collect());
         let reserved = self.volumes.with_vm_lock(&job.vm, move |state_dir| {
             let (vm_dir, register) = (VmDir::make(state_dir, &vm)?, Register::read(state_dir, &vm)?);

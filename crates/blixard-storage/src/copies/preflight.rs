@@ -99,7 +99,7 @@ impl DiskCopies {
             };
             if volume.backing().is_directory() {
                 self.check_share(job, (name, volume), (had_data, has_data), &mut demands).await?;
-            } else {
+            } else if !super::deferred::is_deferred(&self.work_dir(job), name) {
                 self.check_image(job, (name, volume), had_data, &mut demands)?;
             }
         }

@@ -19,10 +19,13 @@ use crate::register::{Entry, Kind, Register};
 
 impl DiskCopies {
     pub(super) async fn rename(&self, job: &Job, rename: &Rename) -> Result<(), CopyError> {
+        for vm in [&rename.from, &job.vm] {
+            self.volumes.settle_stopped(vm, |_, _| Ok(true)).await?;
+        }
         let _source = if rename.from == job.vm {
             None
         } else {
-            Some(self.volumes.lock_of(&rename.from).lock_owned().await)
+            Some(self.volumes.locks.of(&rename.from).lock_owned().await)
         };
         for (name, image) in job.order.volumes.clone() {
             let Some((old, instance)) = rename.volumes.get(&name).cloned() else { continue };

@@ -1,12 +1,16 @@
 //! The copies of a stopped VM, on a real file system. The scenarios run QEMU and restic.
 
+mod deferred;
+
 use std::assert_matches;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
 use blixard_core::model::data::{Image, OperationPhase};
-use blixard_core::ports::mirror::{ChangeTarget, ChangedBlocks, MirrorProgress, MirrorSpeed, MirrorTarget};
+use blixard_core::ports::mirror::{
+    ChangeTarget, ChangedBlocks, DiskFiles, InPause, LiveDisks, MirrorProgress, MirrorSpeed, MirrorTarget,
+};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_core::time::UnixMillis;
 use blixard_fakes::migration::FakeMigrations;
@@ -59,6 +63,29 @@ impl ChangedBlocks for NoHypervisor {
     }
 }
 
+impl LiveDisks for NoHypervisor {
+    fn grow(&self, guest: RunningGuest, _: DiskFiles, _: u64) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        self.remove(guest)
+    }
+
+    fn merge(
+        &self,
+        guest: RunningGuest,
+        _: DiskFiles,
+    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
+        self.progress(guest, 1, MirrorSpeed::Full)
+    }
+
+    fn end_merge(
+        &self,
+        guest: RunningGuest,
+        _: DiskFiles,
+        _: InPause,
+    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
+        self.remove(guest)
+    }
+}
+
 impl Mirrors for NoHypervisor {
     fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> BoxFuture<'_, Result<(), HypervisorError>> {
         self.remove(guest)
@@ -77,7 +104,7 @@ impl Mirrors for NoHypervisor {
         &self,
         guest: RunningGuest,
         _: usize,
-        _: Option<blixard_core::ports::mirror::InPause>,
+        _: Option<InPause>,
     ) -> BoxFuture<'_, Result<(), HypervisorError>> {
         self.remove(guest)
     }
@@ -109,6 +136,7 @@ pub(super) fn job(operation: u64, size_mib: u64, step: Step) -> Job {
         identities: [].into(),
         stored_as: [].into(),
         replaces: None,
+        defers_copy: false,
         key,
         phase: OperationPhase::Copying,
         volumes: VOLUMES.map(image).into(),
@@ -159,6 +187,10 @@ impl Disk {
     }
 
     async fn start(&self, made: Creation) {
+        self.start_runner(made, false).await;
+    }
+
+    async fn start_runner(&self, made: Creation, may_have_overlay: bool) {
         let image = |name: &str| VolumeImage {
             name: name.parse().unwrap(),
             image: format!("disks/{name}.img"),
@@ -167,6 +199,7 @@ impl Disk {
             fs_type: None,
             label: None,
             is_9p: false,
+            may_have_overlay,
         };
         self.copies.volumes.prepare(vm(), None, VOLUMES.map(image).into()).await.unwrap();
     }

@@ -23,6 +23,7 @@ impl DiskCopies {
         job: &Job,
         snapshot: &SnapshotKey,
     ) -> Result<PhaseResult, CopyError> {
+        self.volumes.settle_stopped(&job.vm, |_, _| Ok(true)).await?;
         let kept = self.snapshot_dir(&job.vm, snapshot);
         let mut missing = Vec::new();
         for (name, volume) in &job.order.volumes {

@@ -146,6 +146,9 @@ copy() {
 # Writes only the changed blocks of a file, so that the others stay shared with its snapshots.
 update() { transfer --inplace --no-whole-file "$@"; }
 
+# du fails if a running guest removes a file, but still prints the sum.
+measure() { du --summarize --one-file-system --block-size=1M to 2>/dev/null | cut -f 1 || true; }
+
 # The archive is on standard input.
 extract() {
     tar --extract --directory=to --numeric-owner --preserve-permissions --acls --xattrs --xattrs-include='user.*'

@@ -194,6 +194,15 @@ impl Script {
         self.shell(&words, &share.to_string_lossy(), confined(Some(from), to, None)).await.map(drop)
     }
 
+    pub(crate) async fn size_mib(&self, share: &Path) -> Result<u64, VolumeError> {
+        let path = share.to_string_lossy();
+        let printed = self.shell(&["measure"], &path, confined(None, share, None)).await?;
+        printed
+            .first()
+            .and_then(|line| line.parse().ok())
+            .ok_or_else(|| refused(&path, "its size is unknown"))
+    }
+
     pub(crate) async fn seed(&self, snapshot: &Path) -> Result<(), VolumeError> {
         self.ask(&Request::Seed, snapshot, confined(None, snapshot, None)).await
     }

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::model::data::Images;
+use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::meter::{Inodes, Space};
@@ -181,6 +181,11 @@ impl Places for DiskVolumes {
             };
             tokio::task::spawn_blocking(measure).await.unwrap_or_default()
         })
+    }
+
+    fn measure(&self, volume: VolumeId, share: Image) -> BoxFuture<'_, Result<u64, VolumeError>> {
+        let path = self.share_path(&volume.vm, &volume.name, &share.image, share.instance);
+        Box::pin(async move { self.script.size_mib(&path).await })
     }
 
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>> {

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::parse::{range, rule_broken};
-use super::{Schedule, Spec, SpecError, VmKind, VolumeKind};
+use super::{Hypervisor, Schedule, Spec, SpecError, VmKind, VolumeKind};
 use crate::RepositoryName;
 
 const KEEP_MAX: u64 = 10_000;
@@ -20,6 +20,10 @@ pub struct Protection {
     pub backup: Option<Backup>,
     /// Whether a generation that never becomes healthy is reverted together with the volumes.
     pub rollback_data: bool,
+    /// The same, but only for updates that restart the guest, and without keeping their snapshot. Set only from state
+    /// machine version 13.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub auto_rollback_data: bool,
 }
 
 /// The backups of a VM's local volumes.
@@ -74,11 +78,26 @@ impl Keep {
     }
 }
 
+impl Spec {
+    /// Whether the VM's volumes can be copied without a user who stops it.
+    #[must_use]
+    pub fn allows_scheduled_backups(&self) -> bool {
+        let can_pause = matches!(self.hypervisor, Hypervisor::CloudHypervisor | Hypervisor::Firecracker);
+        self.kind != VmKind::Service || self.copies_while_running() || can_pause
+    }
+}
+
 impl Protection {
     /// Whether the flake uses none of these settings for the VM.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether a new generation is tried on data that can be reverted.
+    #[must_use]
+    pub const fn has_trials(&self) -> bool {
+        self.rollback_data || self.auto_rollback_data
     }
 
     pub(super) fn validate(&self, spec: &Spec, has_replicas: bool) -> Result<(), SpecError> {
@@ -97,11 +116,7 @@ impl Protection {
             }
             if let Some(schedule) = schedule {
                 schedule.check("backup.schedule")?;
-                let can_pause = matches!(
-                    spec.hypervisor,
-                    super::Hypervisor::CloudHypervisor | super::Hypervisor::Firecracker
-                );
-                if spec.kind == VmKind::Service && !spec.copies_while_running() && !can_pause {
+                if !spec.allows_scheduled_backups() {
                     let rule = "only a guest of QEMU, cloud-hypervisor or Firecracker can be backed up while it runs; \
                                 use one of them, or set `backup.schedule` to null";
                     return rule_broken("backup.schedule".to_owned(), &schedule.cron, rule);

@@ -60,6 +60,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
     let network = network(config, node, systemd.clone(), proxy)?;
+    let guests = Guests::new(&config.host.state_dir);
     Ok(Host {
         hello: Hello { node, daemon, boot: facts::boot_id()?, facts },
         name: node_name(config.node.name.clone())?.to_string(),
@@ -70,7 +71,8 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
         hypervisor: Arc::new(Qmp::default()),
         sleep_inhibitor: Arc::new(Logind::new(&systemd)),
-        operations: super::copies::operations(config, &systemd, volumes.clone(), restic, links, ceph.clone()),
+        operations: super::copies::operations(config, &systemd, volumes.clone(), restic, links, ceph.clone())
+            .with_guests(guests.clone()),
         rbd: ceph.map(|ceph| ceph as _),
         units: systemd,
         networks: Arc::new(IpNetworks::new(&config.host.ip_command)),
@@ -82,7 +84,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         closures,
         journal: Arc::new(Journalctl::new("journalctl")),
         probe: Arc::new(NetworkProbe),
-        guests: Guests::new(&config.host.state_dir),
+        guests,
         network,
         clock,
         offload: Offload::Threads,

@@ -169,6 +169,7 @@ mod tests {
         let volume = || Volume {
             identity: None,
             before_import: None,
+            measured_mib: None,
             rbd: None,
             node: FIRST_NODE,
             instance: Epoch(1),

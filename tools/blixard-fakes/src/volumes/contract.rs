@@ -32,7 +32,16 @@ fn image(name: &str, size_mib: u64, origin: ImageOrigin) -> VolumeImage {
     #[expect(clippy::expect_used, reason = "the names are constants in this file")]
     let volume = name.parse().expect("a valid volume name");
     let image = format!("disks/{name}.img");
-    VolumeImage { name: volume, image, size_mib, origin, fs_type: None, label: None, is_9p: false }
+    VolumeImage {
+        name: volume,
+        image,
+        size_mib,
+        origin,
+        fs_type: None,
+        label: None,
+        is_9p: false,
+        may_have_overlay: false,
+    }
 }
 
 /// An image of the ephemeral volume `scratch`.

@@ -87,6 +87,7 @@ impl Copies for Mover {
             fs_type: None,
             label: None,
             is_9p: false,
+            may_have_overlay: false,
         });
         Box::pin(async move {
             self.machine.volumes().prepare(job.vm, None, images.collect()).await?;
@@ -99,6 +100,10 @@ impl Copies for Mover {
             self.machine.resume(&vm);
         }
         Box::pin(ready(Ok(())))
+    }
+
+    fn grow(&self, _: blixard_types::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
+        Box::pin(async { Err(CopyError::NoSocket) })
     }
 
     fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {

@@ -31,7 +31,7 @@ pub(crate) struct SyncArgs {
     /// Take over VMs that were deployed from another flake.
     #[arg(long)]
     take_over: bool,
-    /// Let new volumes start empty although their data may exist.
+    /// Let VMs start without data that may exist.
     #[arg(long)]
     start_empty: bool,
     /// Return once the poll is requested.

@@ -42,6 +42,9 @@ pub(crate) struct ImportVolumeArgs {
     /// Replace the volume's current disk, which is kept in the same directory as `VOLUME.replaced-N`.
     #[arg(long)]
     pub(crate) replace: bool,
+    /// Confirm that the disk was written with the VM's generated secrets, or does not depend on them.
+    #[arg(long)]
+    pub(crate) same_secrets: bool,
 }
 
 /// Derives a volume's name from a file name in the same way as `nameOf` in modules/guest/from-microvm.nix.
@@ -63,6 +66,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
         check_form(args, &volume.image)?;
     }
     let target = target::find(&cluster, &args.volume, args.replace)?;
+    if !args.same_secrets {
+        target::check_secrets(&cluster)?;
+    }
     if let Target::Api(api) = session.target {
         session.channel =
             Box::pin(api.connect_to(&target.node)).await?.ok_or_else(|| unreachable_host(&target.node))?;

@@ -75,7 +75,7 @@ impl ClusterState {
         self.return_to_generation(&operation, context)?;
         if !operation.is_trial {
             let was_in_doubt = self.is_in_doubt(id);
-            self.data.trials.remove(id);
+            self.supersede_trial(id);
             self.end_doubt(id);
             // The end of the restore removes this hold. A return to the earlier data does not.
             if was_in_doubt && self.has(Feature::RestoreChecks) {
@@ -119,6 +119,7 @@ impl ClusterState {
                 rbd: known.map_or_else(|| self.new_rbd_name(id, name, fresh), |record| record.rbd.clone()),
                 identity: operation.identities.get(name).copied().or_else(|| self.new_identity(id)),
                 before_import: None,
+                measured_mib: known.and_then(|record| record.measured_mib),
             };
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         }

@@ -250,6 +250,7 @@ impl ClusterState {
                 rbd: None,
                 identity: None,
                 before_import: None,
+                measured_mib: None,
                 disposition,
             };
             self.abandoned.entry(operation.vm.clone()).or_default().push((name.clone(), copy));

@@ -9,7 +9,7 @@ use crate::model::data::{
     StoredBackup,
 };
 use crate::model::rejection::DataRejection as Refused;
-use crate::model::{ClusterState, DataChange, EventKind, Feature, Restart};
+use crate::model::{ClusterState, DataChange, EventKind, Feature, Restart, Vm};
 
 impl ClusterState {
     pub(super) fn begin_operation(&mut self, operation: Operation, context: ApplyContext) -> Outcome {
@@ -175,11 +175,8 @@ impl ClusterState {
 
     /// Ends the VM's placement, and leaves its desired state as it is. [`Self::held_by`] delays the next placement.
     pub(in crate::apply) fn stop_for_operation(&mut self, id: &VmId, context: ApplyContext) {
-        if self
-            .vms
-            .get(id)
-            .is_some_and(|vm| vm.run.host().is_some() && vm.wanted() && vm.restart == Restart::No)
-        {
+        let runs = |vm: &Vm| vm.run.host().is_some() && vm.wanted() && vm.restart == Restart::No;
+        if self.vms.get(id).is_some_and(runs) && !self.fetches_before_trial(id) {
             // Only a stopped or deleted VM rejects a restart.
             drop(self.restart_vm(id, context));
         }

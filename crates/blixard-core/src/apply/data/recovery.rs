@@ -115,6 +115,7 @@ impl ClusterState {
             rbd: None,
             identity: identity.or_else(|| self.new_identity(id)),
             before_import: None,
+            measured_mib: None,
         };
         if is_only {
             self.data.found.insert((id.clone(), image.instance));

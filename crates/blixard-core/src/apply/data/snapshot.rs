@@ -31,6 +31,7 @@ pub(super) fn snapshot_of(
         by,
         reason,
         deleting: false,
+        is_temporary: operation.is_temporary && reason == SnapshotReason::Update,
     }
 }
 

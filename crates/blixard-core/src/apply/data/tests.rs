@@ -1,5 +1,7 @@
 //! Operations from their request to their end, with the reports of a host.
 
+mod automatic_trial;
+mod growth;
 mod handover;
 mod identity;
 mod model;

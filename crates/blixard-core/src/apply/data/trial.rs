@@ -1,6 +1,6 @@
 //! `update.rollbackData`: a snapshot before a new generation starts, and its restore if that is never healthy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{GenerationNumber, SnapshotName, VmId};
 
@@ -18,8 +18,7 @@ impl ClusterState {
     /// Called when the VM's target changes from `from` to `to`. A trial that is already in progress continues, because
     /// its snapshot has the last data that a healthy generation wrote.
     pub(in crate::apply) fn begin_trial(&mut self, id: &VmId, from: GenerationNumber, to: GenerationNumber) {
-        let is_wanted = self.data.protected.get(id).is_some_and(|protected| protected.settings.rollback_data);
-        if is_wanted && to > from && self.was_healthy(id, from) && !self.was_healthy(id, to) {
+        if self.wants_trial(id, to) && to > from && self.was_healthy(id, from) && !self.was_healthy(id, to) {
             self.data.trials.entry(id.clone()).or_insert(Trial::new(from, TrialStage::Capturing));
         }
     }
@@ -59,7 +58,8 @@ impl ClusterState {
                     && !is_restoring
                     && self.set_trial(id, reverting(name), context)
             }
-            TrialStage::Testing(_) => self.was_healthy(id, target) && self.set_trial(id, None, context),
+            TrialStage::Testing(_) => self.was_healthy(id, target) && self.end_trial(id, context),
+            TrialStage::Capturing if !self.is_on_trial(id) => false,
             TrialStage::Capturing | TrialStage::Reverting(_) => self.run_trial_operation(id, &trial, context),
         }
     }
@@ -72,16 +72,30 @@ impl ClusterState {
         {
             self.hold(id, Hold::UnfinishedUpdate(name), context);
         }
+        self.end_trial(id, context)
+    }
+
+    /// Always returns true.
+    fn end_trial(&mut self, id: &VmId, context: ApplyContext) -> bool {
+        self.discard_snapshots(id, |_, snapshot| snapshot.is_temporary, context);
         self.set_trial(id, None, context)
+    }
+
+    /// Ends a trial because an operator restores other data. Its snapshot may be the last copy of the earlier data.
+    pub(super) fn supersede_trial(&mut self, id: &VmId) {
+        self.data.trials.remove(id);
+        for snapshot in self.data.snapshots.get_mut(id).into_iter().flat_map(BTreeMap::values_mut) {
+            snapshot.is_temporary &= snapshot.deleting;
+        }
     }
 
     /// Keeps a snapshot until a user deletes it. Returns whether it exists.
     fn keep_snapshot(&mut self, id: &VmId, name: &SnapshotName) -> bool {
         let found = self.data.snapshots.get_mut(id).and_then(|all| all.get_mut(name));
-        found
-            .filter(|snapshot| !snapshot.deleting)
-            .map(|snapshot| snapshot.reason = SnapshotReason::Request)
-            .is_some()
+        let Some(snapshot) = found.filter(|snapshot| !snapshot.deleting) else { return false };
+        snapshot.reason = SnapshotReason::Request;
+        snapshot.is_temporary = false;
+        true
     }
 
     /// Always returns true.
@@ -133,13 +147,17 @@ impl ClusterState {
             identities: self.identities_of(id, &volumes),
             volumes,
             generation,
+            is_temporary: self.has_automatic_trials(id),
             ..self.new_operation(id, kind, CopySource::Stopped)
         };
+        if operation.is_temporary {
+            return Ok(operation);
+        }
         let earlier = self
             .data
             .snapshots_of(id)
             .filter(|(_, old)| old.reason == SnapshotReason::Update && !old.deleting);
-        self.check_space(&operation, operation.size_mib(), earlier.map(|(_, old)| old.size_mib()).sum())?;
+        self.check_space(&operation, operation.size_mib(), earlier.map(|(_, old)| old.counted_mib()).sum())?;
         Ok(operation)
     }
 
@@ -157,7 +175,8 @@ impl ClusterState {
             &snapshot.volumes,
             &snapshot.identities,
         )?;
-        Ok(Operation { volumes: self.restored_images(id, snapshot.node, &operation.volumes)?, ..operation })
+        let volumes = self.restored_images(id, snapshot.node, &operation.volumes)?;
+        Ok(Operation { volumes, is_temporary: snapshot.is_temporary, ..operation })
     }
 
     pub(super) fn end_trial_operation(
@@ -192,7 +211,11 @@ impl ClusterState {
         );
         // After a revert, a later deployment may already have set another new generation.
         let goes_on = self.vms.get(id).is_some_and(|vm| vm.target > trial.from);
-        self.set_trial(id, goes_on.then_some(Trial::new(trial.from, TrialStage::Testing(name))), context);
+        if goes_on {
+            self.set_trial(id, Some(Trial::new(trial.from, TrialStage::Testing(name))), context);
+        } else {
+            self.end_trial(id, context);
+        }
     }
 
     /// Without a snapshot, the new generation must not start. Without the restore, the old one must not.
@@ -216,9 +239,12 @@ impl ClusterState {
             }
             return;
         }
+        let opt_out =
+            if self.has_automatic_trials(id) { "; to update without it, set that to `false`" } else { "" };
         self.set_target(id, trial.from, context);
-        let reason =
-            format!("it was not started, because the snapshot for `update.rollbackData` failed: {reason}");
+        let reason = format!(
+            "it was not started, because the snapshot for `update.rollbackData` failed: {reason}{opt_out}"
+        );
         if trial.from.0 == 0 {
             // The data returns to its old name. If it has none, the VM must still not start on it.
             self.fail_open_step(id, reason);

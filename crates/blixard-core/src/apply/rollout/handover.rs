@@ -104,7 +104,7 @@ impl ClusterState {
         handover.has_passed = !handover.has_passed;
         let next = if handover.has_passed {
             let is_wanted =
-                self.data.protected.get(to).is_some_and(|protected| protected.settings.rollback_data);
+                self.data.protected.get(to).is_some_and(|protected| protected.settings.has_trials());
             is_wanted.then_some(Trial::new(GenerationNumber(0), TrialStage::Capturing))
         } else {
             let target = self.vms.get(to).map_or(GenerationNumber(0), |vm| vm.target);

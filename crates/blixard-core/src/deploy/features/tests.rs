@@ -53,6 +53,7 @@ fn deployed(written: &Value) -> Value {
     stored.replicas = rollout.settings.get(vm).and_then(|settings| settings.replicas);
     // The deployment itself acts on these keys.
     stored.generated_secrets.clone_from(&definition.generated_secrets);
+    stored.auto_backup = definition.auto_backup;
     if let Some((stored, written)) = stored.backup.as_mut().zip(definition.backup.as_ref()) {
         stored.omit_shares.clone_from(&written.omit_shares);
     }

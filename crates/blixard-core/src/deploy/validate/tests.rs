@@ -111,7 +111,7 @@ fn each_problem_names_attribute_and_key() {
     ];
     insta::assert_snapshot!(words.join("\n"), @r#"
     microvms.Web: the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    microvms.web: blixard.memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `liveMigration`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`, `agent`, `identity`, `network`, `ports`, `secrets`, `generatedSecrets`, `hostKey`, `schedule`, `timeoutMs`, `arguments`, `isolated`, `replicas`, `backup`, `renamedFrom`, `autostart`
+    microvms.web: blixard.memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `liveMigration`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`, `agent`, `identity`, `network`, `ports`, `secrets`, `generatedSecrets`, `hostKey`, `schedule`, `timeoutMs`, `arguments`, `isolated`, `replicas`, `backup`, `autoBackup`, `renamedFrom`, `autostart`
     microvms.web: blixard.resources.vcpus: 0 is out of range, expected 1 to 1024
     microvms.web: blixard.tenant: the tenant name "../etc" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     microvms.web: the derivation has no `blixard` attribute, so it is not a Blixard VM

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
 
+use blixard_model::codec::{HasBacking as _, SpecLabels as _};
 use blixard_types::spec::{Keep, Volume, VolumeKind};
 use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use crate::model::data::{
     CopySource, Identities, Image, Images, Move, MoveMethod, NameSpan, Operation, OperationKind,
     OperationPhase, Rename, SnapshotKey,
 };
-use crate::model::{ClusterState, VolumeDisposition};
+use crate::model::{ClusterState, Feature, VolumeDisposition};
 use crate::time::UnixMillis;
 
 /// What a host must do with the copies of volumes. It removes the working files of everything that is not listed, but
@@ -27,9 +28,25 @@ pub struct DataOrders {
     pub deleted_rbd: BTreeMap<String, (VolumeId, Epoch)>,
     /// The VMs whose last backup's hashes the host keeps, so that the next one is a delta.
     pub backed_up: BTreeSet<VmId>,
+    /// The volume that grows as it fills, of each VM that runs here with one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub growing: BTreeMap<VmId, GrowingVolume>,
+    /// The shares on this host that count against a quota, and whose sizes it therefore reports.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub measured: BTreeMap<VolumeId, Image>,
     /// Set if the host could not decode the orders. It then leaves everything as it is.
     #[serde(skip)]
     pub is_unreadable: bool,
+}
+
+/// A host reports when this volume is filling, and gives the running guest its size.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct GrowingVolume {
+    pub name: VolumeName,
+    pub size_mib: u64,
+    /// The path of its image. `None` if the guest gets a new size only at its next start.
+    pub live_image: Option<String>,
 }
 
 /// The current phase of an operation.
@@ -54,6 +71,9 @@ pub struct OperationOrder {
     /// data, which becomes a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<BTreeSet<VolumeName>>,
+    /// Whether the VM's next runner opens overlays, so that an image itself can serve as a temporary snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defers_copy: bool,
 }
 
 impl OperationOrder {
@@ -205,6 +225,17 @@ impl DataOrders {
         if has_backups && state.volumes_of(id).any(|(_, volume)| volume.node == host) {
             self.backed_up.insert(id.clone());
         }
+        if state.disk_quota_mib(id.tenant()).is_some() && state.host_has(host, Feature::MeasuredShares) {
+            let is_here = |name: &VolumeName| {
+                state.volumes_of(id).any(|(known, volume)| {
+                    known == name && volume.node == host && volume.backing().is_directory()
+                })
+            };
+            let shares = state.created_images(id, is_here).map_or_default(|(_, shares)| shares);
+            self.measured
+                .extend(shares.into_iter().map(|(name, share)| (VolumeId { vm: id.clone(), name }, share)));
+        }
+        self.growing.extend(growing(state, id, host).map(|volume| (id.clone(), volume)));
         if let Some((operation, moved)) = state.data.pending_move(id) {
             self.operations
                 .extend(move_order(state, operation, moved, host).map(|order| (id.clone(), order)));
@@ -225,10 +256,22 @@ impl DataOrders {
                     stored_as: operation.stored_as.clone(),
                     identities: arriving(state, operation, host),
                     replaces: replaced(state, operation),
+                    defers_copy: state.defers_copy(operation),
                 },
             );
         }
     }
+}
+
+fn growing(state: &ClusterState, id: &VmId, host: NodeId) -> Option<GrowingVolume> {
+    let vm = state.vms.get(id).filter(|vm| vm.run.host() == Some(host))?;
+    if !state.host_has(host, Feature::GrowingVolumes) {
+        return None;
+    }
+    let (name, record) = state.growing_volume(id)?;
+    let spec = state.target_spec(vm)?;
+    let is_live = spec.copies_while_running() && !spec.runner_facts().lacks_qmp && record.rbd.is_none();
+    Some(GrowingVolume { name, size_mib: record.size_mib, live_image: is_live.then(|| record.image.clone()) })
 }
 
 fn replaced(state: &ClusterState, operation: &Operation) -> Option<BTreeSet<VolumeName>> {
@@ -292,6 +335,7 @@ fn move_order(
         stored_as: BTreeMap::new(),
         identities: arriving(state, operation, host),
         replaces: None,
+        defers_copy: false,
         step,
     })
 }

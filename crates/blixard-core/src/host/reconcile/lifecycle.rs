@@ -1,5 +1,6 @@
 //! Plans the next step of one VM from its assignment and its unit: fetch, start, report or stop.
 
+use blixard_model::codec::SpecLabels as _;
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::health::{Health, health, restart};
@@ -47,12 +48,22 @@ pub(super) fn step(
         {
             Step::Do(Action::Activate { epoch })
         }
+        (Intent::Run(run), unit, None) if run.spec.awaits_snapshot() => {
+            let end = || Step::Do(stop(epoch, unit, StopCause::Ended(Ended::requested(epoch))));
+            if unit.is_some_and(|unit| unit.epoch == Some(epoch) && unit.is_up()) {
+                prefetch::then(epoch, run, memory, now, end)
+            } else {
+                end()
+            }
+        }
         (Intent::Run(run), None, None) => absent(epoch, run, memory),
         (Intent::Run(run), Some(unit), None) => match (unit.epoch == Some(epoch), unit.generation) {
             (true, Some(generation)) if generation == run.generation || Some(generation) == run.continues => {
                 present(epoch, run, unit, memory, now)
             }
-            (true, Some(_)) if unit.is_up() => prefetch::replace(epoch, run, unit, memory, now),
+            (true, Some(_)) if unit.is_up() => prefetch::then(epoch, run, memory, now, || {
+                super::switch::or_restart(epoch, run, unit, memory)
+            }),
             _ => Step::Do(stop(epoch, Some(unit), StopCause::Replaced)),
         },
     }

@@ -54,14 +54,14 @@ impl Prefetch {
     }
 }
 
-/// Plans the next step for a VM that still runs an older generation in its current placement. The old generation is
-/// replaced as soon as the new one can start.
-pub(super) fn replace(
+/// Plans the next step for a VM that still runs an older generation in its current placement. That is `replace` as soon as
+/// the new one can start.
+pub(super) fn then(
     epoch: Epoch,
     run: &RunIntent,
-    unit: &ObservedUnit,
     memory: &VmMemory,
     now: BootMillis,
+    replace: impl FnOnce() -> Step,
 ) -> Step {
     let generation = run.generation;
     let begin = |fetch| Step::Do(Action::Prefetch { epoch, wanted: Box::new(run.wanted()), fetch });
@@ -71,7 +71,7 @@ pub(super) fn replace(
         // Wait for the closure prefetch, even a cancelled one, so that a VM never has two at once.
         None => Step::Wait(None),
         Some(_) if !prefetch.is_for(epoch, generation) => begin(false),
-        Some(PrefetchOutcome::Ready) => super::switch::or_restart(epoch, run, unit, memory),
+        Some(PrefetchOutcome::Ready) => replace(),
         Some(PrefetchOutcome::Lacking) => report_then(memory, epoch, preparing(None), || begin(true)),
         Some(PrefetchOutcome::Failed { reason, at }) => {
             report_then(memory, epoch, preparing(Some(reason.clone())), || retry(*at, now, || begin(true)))

@@ -37,7 +37,8 @@ pub struct TenantUse {
     pub vms: u64,
     pub vcpus: u64,
     pub memory_mib: u64,
-    /// Snapshots and local and ephemeral volumes at their full size, including kept and abandoned ones.
+    /// Snapshots and local and ephemeral volumes at their full size, including kept and abandoned ones. Shares that
+    /// hold state count at their measured size.
     pub disk_mib: u64,
 }
 
@@ -133,6 +134,16 @@ impl ClusterState {
         uses
     }
 
+    pub(crate) fn disk_quota_mib(&self, tenant: &TenantName) -> Option<u64> {
+        self.access.policy.as_ref()?.tenants.get(tenant)?.quota.disk_mib
+    }
+
+    pub(crate) fn disk_use_mib(&self, tenant: &TenantName) -> u64 {
+        self.use_after(&BTreeMap::new(), |other| other == tenant, true)
+            .get(tenant)
+            .map_or(0, |used| used.disk_mib)
+    }
+
     /// The use of the selected tenants after the VMs in `defined` are added or replaced. Omits tenants that use nothing.
     pub(crate) fn use_after(
         &self,
@@ -153,8 +164,11 @@ impl ClusterState {
         for id in owners {
             // A move is no reason to exceed a quota.
             let counts = |image: &&Volume| !matches!(image.disposition, VolumeDisposition::Superseded { .. });
-            let images =
-                self.images_of(id).map(|(_, image)| image).filter(counts).map(|image| image.size_mib);
+            let images = self
+                .images_of(id)
+                .map(|(_, image)| image)
+                .filter(counts)
+                .map(|image| image.size_mib.max(image.measured_mib.unwrap_or_default()));
             let copies = self.data.copies_of(id).map(|(_, size_mib)| size_mib);
             uses.entry(id.tenant().clone()).or_default().disk_mib += images.chain(copies).sum::<u64>();
         }

@@ -163,6 +163,16 @@ pub enum DataReport {
     Portable(BTreeSet<String>),
     /// A disk has been imported, and replaces the volume's data at the VM's next start.
     Imported(VolumeId),
+    /// The space that the files of a share take. Sent only from state machine version 13.
+    Measured {
+        volume: VolumeId,
+        size_mib: u64,
+    },
+    /// The guest has nearly filled its growing volume, which has this size. Sent only from state machine version 13.
+    Filling {
+        vm: VmId,
+        size_mib: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -86,6 +86,9 @@ pub struct Operation {
     /// that snapshot. Set only from state machine version 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undo: bool,
+    /// Whether it takes or restores a [temporary](super::Snapshot::is_temporary) snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_temporary: bool,
 }
 
 /// Where the images of a rename come from.
@@ -308,6 +311,9 @@ impl Operation {
     /// The host and the size in MiB of a copy that will be kept, but has no record of its own yet.
     pub(super) fn reservation(&self) -> Option<(NodeId, u64)> {
         let is_kept = matches!(self.kind, OperationKind::Snapshot { .. } | OperationKind::Restore { .. });
-        Some((self.node.filter(|_| is_kept && !self.is_committed())?, self.size_mib()))
+        if !is_kept || self.is_committed() || self.is_temporary {
+            return None;
+        }
+        Some((self.node?, self.size_mib()))
     }
 }

@@ -34,6 +34,9 @@ pub struct Snapshot {
     /// The name that the VM had, if it has been renamed since. The files stay where they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<VmId>,
+    /// Whether it is deleted at the end of its trial. Set only from state machine version 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_temporary: bool,
 }
 
 /// Why a snapshot was taken. A VM keeps only its newest snapshot of each of the last two kinds.
@@ -68,6 +71,11 @@ impl fmt::Display for SnapshotKey {
 impl Snapshot {
     pub fn size_mib(&self) -> u64 {
         self.volumes.values().map(|image| image.size_mib).sum()
+    }
+
+    /// The space that counts against its host and its tenant. An update must not fail for a copy that it rarely makes.
+    pub(crate) fn counted_mib(&self) -> u64 {
+        if self.is_temporary { 0 } else { self.size_mib() }
     }
 
     pub fn key(&self, name: &SnapshotName) -> SnapshotKey {

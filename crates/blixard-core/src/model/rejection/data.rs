@@ -20,6 +20,8 @@ pub enum DataRejection {
     NoVolumes { vm: VmId },
     #[error("VM {vm} is starting or stopping")]
     Changing { vm: VmId },
+    #[error("VM {vm} is not backed up until its update is healthy, because its writes may still be reverted")]
+    OnTrial { vm: VmId },
     #[error(
         "cannot copy the volumes of VM {vm} while it runs: that needs QEMU, or cloud-hypervisor or Firecracker from release 0.4.0, and it uses {hypervisor}"
     )]

@@ -61,7 +61,7 @@ impl ClusterState {
             (spec.is_some_and(|spec| spec.isolated) || self.owner_of(id) != id, Unmovable::Temporary),
             (self.volumes_of(id).any(|(_, volume)| !volume.backing().is_managed_image()), Unmovable::Place),
             (is_placed && vm.is_some_and(|vm| self.is_task(vm)), Unmovable::Task),
-            (self.data.trials.contains_key(id) || self.rollouts.surges.contains_key(id), Unmovable::Updating),
+            (self.is_on_trial(id) || self.rollouts.surges.contains_key(id), Unmovable::Updating),
             (
                 self.volumes_of(id).any(|(_, volume)| is_unused(volume))
                     && vm.is_none_or(|vm| !is_placed || running_epoch(vm).is_some()),

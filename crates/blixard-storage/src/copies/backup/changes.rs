@@ -248,7 +248,7 @@ impl Attempt<'_> {
                 volume.changed_bytes = changed.saturating_sub(size.wrapping_neg() % (64 << 10));
                 if is_first {
                     let file = file::create(&path, 0)?;
-                    qcow2::complete(&file, BLOCK_BYTES, size, "", iter::empty())
+                    qcow2::complete(&file, BLOCK_BYTES, size, None, iter::empty())
                         .map_err(failed("write", &path))?;
                     targets.push(ChangeTarget {
                         image,

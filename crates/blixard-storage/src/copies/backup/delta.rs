@@ -206,6 +206,7 @@ impl Delta {
         let tables = changed.map(|(section, _)| {
             Ok((section, qcow2::read_table(&self.tables, section * BLOCK_BYTES, ENTRIES)?))
         });
+        let below = (!below.is_empty()).then_some(qcow2::BackingFile { name: below, format: "qcow2" });
         qcow2::complete(&self.file, self.end, self.size, below, tables)?;
         let digests = File::create_new(self.digests_path)?;
         digests.write_all_at(self.digests.as_flattened(), 0)?;

@@ -1,4 +1,4 @@
-//! Reads and writes the subset of qcow2 that backups use: version 3, clusters of 4 KiB, and no optional feature.
+//! Reads and writes the subset of qcow2 that backups and overlays use: version 3, clusters of 4 KiB, and no optional feature.
 //!
 //! QEMU's `docs/interop/qcow2.rst` defines the format. The name of a backing file is written, but never read.
 
@@ -10,18 +10,18 @@ use std::os::unix::fs::FileExt as _;
 pub(crate) const BLOCK: usize = 4096;
 pub(crate) const BLOCK_BYTES: u64 = BLOCK as u64;
 /// The entries in one block of a table.
-pub(super) const ENTRIES: usize = BLOCK / 8;
+pub(crate) const ENTRIES: usize = BLOCK / 8;
 /// The part of a disk that one L2 table describes.
 pub(crate) const SECTION: usize = ENTRIES * BLOCK;
 pub(crate) const SECTION_BYTES: u64 = SECTION as u64;
 /// QEMU limits the size of its tables, which with these clusters allows a little less than 8 TiB.
-pub(super) const SIZE_MAX: u64 = 8000 << 30;
+pub(crate) const SIZE_MAX: u64 = 8000 << 30;
 
 const MAGIC: &[u8] = b"QFI\xfb\0\0\0\x03";
 const CLUSTER_BITS: u64 = 12;
 pub(super) const OFFSET: u64 = 0x00ff_ffff_ffff_f000;
 pub(super) const READS_AS_ZERO: u64 = 1;
-pub(super) const UNSHARED: u64 = 1 << 63;
+pub(crate) const UNSHARED: u64 = 1 << 63;
 
 /// A file that may be in a repository.
 pub(crate) trait ReadAt: Send {
@@ -80,7 +80,7 @@ impl<F: ReadAt> Layer<F> {
         Self { file, size, directory: None, cached: (u64::MAX, Vec::new()) }
     }
 
-    pub(super) fn qcow2(file: F) -> io::Result<Self> {
+    pub(crate) fn qcow2(file: F) -> io::Result<Self> {
         let [magic, _, cluster_bits, size, sections, directory, _, _, _, 0] = read_table(&file, 0, 10)?[..]
         else {
             return Err(invalid());
@@ -97,7 +97,7 @@ impl<F: ReadAt> Layer<F> {
         }
     }
 
-    pub(super) const fn sections(&self) -> u64 {
+    pub(crate) const fn sections(&self) -> u64 {
         self.size.div_ceil(SECTION_BYTES)
     }
 
@@ -141,14 +141,22 @@ impl<F: ReadAt> Layer<F> {
     }
 }
 
+/// The file that has the blocks which a qcow2 file lacks.
+#[derive(Clone, Copy)]
+pub(crate) struct BackingFile<'a> {
+    pub(crate) name: &'a str,
+    /// At most 8 bytes.
+    pub(crate) format: &'a str,
+}
+
 /// Completes a file whose data is in the blocks from 1 to the offset `end`. `tables` has the sections with their L2 tables.
 ///
 /// All tables follow the data, so that restic finds the same chunks in two bases.
-pub(super) fn complete(
+pub(crate) fn complete(
     file: &File,
     mut end: u64,
     size: u64,
-    below: &str,
+    below: Option<BackingFile<'_>>,
     tables: impl Iterator<Item = io::Result<(u64, Vec<u64>)>>,
 ) -> io::Result<()> {
     const COUNTS: u64 = BLOCK_BYTES / 2;
@@ -176,11 +184,11 @@ pub(super) fn complete(
         write_table(file, index + number * 8, &[at])?;
     }
     file.set_len(total(counting) * BLOCK_BYTES)?;
-    let name_offset = if below.is_empty() { 0 } else { NAME_OFFSET };
+    let name_offset = if below.is_some() { NAME_OFFSET } else { 0 };
     // Fields of 32 bits share a word. The last one has the width of a count, and the header's length.
     let header = [
         name_offset,
-        (below.len() as u64) << 32 | CLUSTER_BITS,
+        below.map_or(0, |below| below.name.len() as u64) << 32 | CLUSTER_BITS,
         size,
         sections,
         directory,
@@ -193,10 +201,11 @@ pub(super) fn complete(
         4 << 32 | 0x68,
     ];
     file.write_all_at(MAGIC, 0).and_then(|()| write_table(file, 8, &header))?;
-    if !below.is_empty() {
+    if let Some(BackingFile { name, format }) = below {
         // The extension that names the backing file's format.
-        file.write_all_at(b"\xe2\x79\x2a\xca\0\0\0\x05qcow2", 0x68)?;
-        file.write_all_at(below.as_bytes(), NAME_OFFSET)?;
+        write_table(file, 0x68, &[0xe279_2aca << 32 | format.len() as u64])?;
+        file.write_all_at(format.as_bytes(), 0x70)?;
+        file.write_all_at(name.as_bytes(), NAME_OFFSET)?;
     }
     Ok(())
 }

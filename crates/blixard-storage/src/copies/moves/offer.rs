@@ -7,10 +7,8 @@ use std::io::{self, BufReader, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use blixard_core::fencing::assignment::data::OperationOrder;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, ImageReader as _, Job};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
@@ -24,14 +22,14 @@ use crate::copies::{DiskCopies, image_in};
 use crate::disk::{Pulse, cancellable, failed};
 
 pub(super) struct Offer {
-    dir: PathBuf,
-    order: OperationOrder,
+    copies: DiskCopies,
+    job: Job,
     senders: Mutex<JoinSet<()>>,
 }
 
 impl Offer {
     pub(super) fn new(copies: &DiskCopies, job: Job) -> Self {
-        Self { dir: copies.exported_dir(&job), order: job.order, senders: Mutex::default() }
+        Self { copies: copies.clone(), job, senders: Mutex::default() }
     }
 }
 
@@ -43,19 +41,20 @@ impl MoveTarget for Offer {
     fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>> {
         Box::pin(async move {
             let name = match &stream {
-                MoveStream::Offered(name) if self.order.volumes.contains_key(name) => {
-                    self.order.stored_name(name)
+                MoveStream::Offered(name) if self.job.order.volumes.contains_key(name) => {
+                    self.job.order.stored_name(name)
                 }
                 _ => return Err(failure("the export has no such volume")),
             };
-            let image = Reader::new(file::open(&self.dir, name)?, image_in(&self.dir, name))?;
-            let (sender_end, other) = tokio::net::UnixStream::pair().map_err(failed("send", &self.dir))?;
+            let dir = self.copies.exported_dir(&self.job).await?;
+            let image = Reader::new(file::open(&dir, name)?, image_in(&dir, name))?;
+            let (sender_end, other) = tokio::net::UnixStream::pair().map_err(failed("send", &dir))?;
             self.senders.lock().unwrap_or_else(PoisonError::into_inner).spawn(async {
                 if let Err(error) = send(image, BufWriter::new(sender_end)).await {
                     tracing::warn!(%error, "cannot send an image");
                 }
             });
-            other.into_std().map(OwnedFd::from).map_err(failed("send", &self.dir))
+            other.into_std().map(OwnedFd::from).map_err(failed("send", &dir))
         })
     }
 }

@@ -105,7 +105,7 @@ impl SendingHost {
     }
 
     async fn copy(&mut self, progress: &ProgressSink) -> Result<(), CopyError> {
-        self.copies.check_sources(&self.job).await?;
+        self.copies.prepare_sources(&self.job).await?;
         self.open().await?;
         let attached = &part_of(&self.job)?.attached;
         let (mut sizes, mut allocated_bytes) = (BTreeMap::new(), 0);

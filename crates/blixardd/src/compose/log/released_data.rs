@@ -71,6 +71,7 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
         fs_type: None,
         label: None,
         is_9p: false,
+        may_have_overlay: false,
     };
     DiskVolumes::new(data_dir).prepare(vm("db"), None, vec![image]).await
 }

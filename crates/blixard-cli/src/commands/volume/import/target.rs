@@ -22,13 +22,16 @@ pub(super) struct Cluster {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) node: String,
-    /// The volume's size in the spec, if the VM is deployed.
+    /// The volume's size, if the VM is deployed.
     pub(super) size_mib: Option<u64>,
 }
 
 pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Target> {
     let spec = cluster.vm.as_ref().map(|vm| serde_json::from_str::<Spec>(&vm.spec)).transpose()?;
     let size_mib = spec.as_ref().map(|spec| size_in_spec(spec, id)).transpose()?;
+    // The volume may have grown.
+    let recorded = cluster.volumes.iter().filter(|volume| volume.volume == id.to_string());
+    let size_mib = size_mib.map(|declared| recorded.map(|volume| volume.size_mib).fold(declared, u64::max));
     if let Some(vm) = &cluster.vm {
         check_stopped(vm, replace)?;
     }
@@ -47,6 +50,19 @@ pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Ta
         None => only_host(&cluster.nodes, id)?,
     };
     Ok(Target { node, size_mib })
+}
+
+/// Fails if the VM would start on the disk with a generated value that may not have written it.
+pub(super) fn check_secrets(cluster: &Cluster) -> Result {
+    let Some((vm, secret)) = cluster.vm.as_ref().and_then(|vm| Some((&vm.vm, vm.data_secrets.first()?)))
+    else {
+        return Ok(());
+    };
+    let text = format!(
+        "{vm} has the generated secret {secret}, and the disk may have been written with another value"
+    );
+    Err(refused(text, format!("set that value with `blixard secret set {secret}`"))
+        .hint("if the disk is this VM's own, or does not depend on the secret, pass `--same-secrets`"))
 }
 
 fn refused(text: String, hint: impl Into<String>) -> Failure {
@@ -170,6 +186,14 @@ mod tests {
         assert_eq!(with(VolumeState::Made), "n2");
         assert!(with(VolumeState::GivenUp).ends_with("could start on any of n1, n2"));
         assert_eq!(with(VolumeState::Deleting), "error: volume default/db:logs is being deleted");
+    }
+
+    #[test]
+    fn generated_secret_needs_consent() {
+        let mut cluster = deployed(VmStatus::Stopped, VolumeState::Made);
+        assert!(check_secrets(&cluster).is_ok());
+        cluster.vm.as_mut().unwrap().data_secrets = vec!["default/key".to_owned()];
+        assert!(check_secrets(&cluster).is_err());
     }
 
     #[test]

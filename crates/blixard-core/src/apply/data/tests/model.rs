@@ -41,6 +41,8 @@ const RARE_SEEDS: [u64; 10] = [
 
 /// From this seed on, each application keeps its first volume in a share: one a relative share, and the other one in place.
 const SHARE_SEEDS: u64 = 1 << 32;
+/// With this bit, a seed has the default of `update.rollbackData` in place of `true`.
+const AUTOMATIC_SEEDS: u64 = 1 << 31;
 const PLACE: &str = "/tank/app";
 
 fn facts() -> crate::model::NodeFacts {
@@ -61,6 +63,7 @@ struct World {
     cluster_backup: Option<ClusterState>,
     oracle: Oracle,
     random: u64,
+    is_automatic: bool,
     trace: Vec<String>,
 }
 
@@ -89,6 +92,7 @@ impl World {
             cluster_backup: None,
             oracle: Oracle::default(),
             random: seed,
+            is_automatic: seed & AUTOMATIC_SEEDS != 0,
             trace: Vec::new(),
         }
     }
@@ -191,7 +195,8 @@ fn faults(
 #[test]
 fn no_sequence_of_commands_loses_data_or_serves_the_wrong_data() {
     let steps = std::env::var("BLIXARD_MODEL_STEPS").map_or(2000, |steps| steps.parse().unwrap());
-    let seeds = (0..steps / STEPS_PER_SEED).flat_map(|seed| [seed, SHARE_SEEDS + seed]);
+    let seeds =
+        (0..steps / STEPS_PER_SEED).flat_map(|seed| [seed, SHARE_SEEDS + seed, AUTOMATIC_SEEDS + seed]);
     let found = faults(SUPPORTED_VERSIONS.newest, seeds.chain(RARE_SEEDS));
     assert!(found.is_empty(), "{found:#?}");
 }

@@ -15,7 +15,6 @@ fn unhealthy() -> HealthStatus {
 fn on_trial() -> Cluster {
     let mut cluster = cluster();
     cluster.deploy_protected("two", WITH_DATA);
-    assert!(!cluster.vm("db").should_keep_placement());
     cluster.halt("db");
     assert_eq!(cluster.waiting("db").unwrap(), "waiting for snapshot 1");
     cluster.finish(OperationPhase::Copying);

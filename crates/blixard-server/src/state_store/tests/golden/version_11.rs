@@ -21,6 +21,7 @@ fn version_11_log_matches_golden_digests() {
         root: Some("the root file system is full".to_owned()),
         is_recovering: true,
         redirected_check: None,
+        has_unkept_files: false,
     };
     let reports = [
         VmReport::Diagnosed { generation, diagnosis: troubled.into() },

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::codec::SpecLabels as _;
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
 use super::oracle::{self, Content};
@@ -88,7 +89,14 @@ impl World {
         self.host(node).guests.retain(|id, _| grant.assignments.contains_key(id));
         let mut reports = Vec::new();
         for (id, assignment) in &grant.assignments {
-            let news = if let Intent::Run(run) = &assignment.intent {
+            let awaits_snapshot =
+                matches!(&assignment.intent, Intent::Run(run) if run.spec.awaits_snapshot());
+            let news = if awaits_snapshot && self.cluster.at.0.is_multiple_of(3) {
+                // The host is still fetching the generation.
+                Vec::new()
+            } else if let Intent::Run(run) = &assignment.intent
+                && !awaits_snapshot
+            {
                 self.run_guest(node, id, assignment.epoch, run)
             } else {
                 self.host(node).guests.remove(id);

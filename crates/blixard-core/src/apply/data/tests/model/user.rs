@@ -135,7 +135,12 @@ impl World {
         let vms: Vec<_> = self.flake.iter().filter(|app| !app.is_removed).map(App::written).collect();
         let vms: Vec<_> =
             vms.iter().map(|(name, runner, keys)| (*name, runner.as_str(), keys.clone())).collect();
-        let planned = self.cluster.plan_flake(&vms, prunes).ok();
+        let mut planned = self.cluster.plan_flake(&vms, prunes).ok();
+        if let Some((command, _)) = planned.as_mut().filter(|_| self.is_automatic) {
+            for protection in command.rollout.protection.values_mut() {
+                protection.auto_rollback_data = std::mem::take(&mut protection.rollback_data);
+            }
+        }
         let Some((_, empty)) = planned.filter(|(command, _)| self.submit(Command::Deploy(command.clone())))
         else {
             self.flake = self.previous;

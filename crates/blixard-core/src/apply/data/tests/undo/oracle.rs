@@ -125,7 +125,8 @@ impl Oracle {
         for (name, _, keys) in flake {
             let mut definition = parse(keys).unwrap();
             definition.stop_timeout_ms.get_or_insert(blixard_model::definition::FORMER_STOP_TIMEOUT_MS);
-            // Only the deployment acts on this key.
+            // Only the deployment acts on these keys.
+            definition.auto_backup = true;
             if let Some(backup) = &mut definition.backup {
                 backup.omit_shares.clear();
             }

@@ -1,0 +1,112 @@
+//! The default of `update.rollbackData`.
+
+use blixard_model::codec::SpecLabels as _;
+
+use super::*;
+use crate::fencing::assignment::Intent;
+use crate::model::version::StateMachineVersion;
+
+/// Deploys a runner that opens overlays.
+fn update(cluster: &mut Cluster, runner: &str) {
+    let spec = Spec { labels: [("blixard/overlays".to_owned(), "true".to_owned())].into(), ..database() };
+    let Command::Deploy(mut command) = deploy(vec![definition("db", runner, spec)]) else { panic!() };
+    command.rollout.protection.entry(vm("db")).or_default().auto_rollback_data = true;
+    cluster.ok(Command::Deploy(command));
+}
+
+fn capture(cluster: &mut Cluster) {
+    cluster.finish(OperationPhase::Copying);
+    cluster.finish(OperationPhase::Installing);
+}
+
+fn on_trial() -> Cluster {
+    let mut cluster = cluster();
+    update(&mut cluster, "two");
+    cluster.halt("db");
+    capture(&mut cluster);
+    cluster
+}
+
+fn intent(cluster: &Cluster) -> Intent {
+    assignments_of(&cluster.state, NodeId(1)).assignments[&vm("db")].intent.clone()
+}
+
+#[test]
+fn old_generation_serves_while_the_new_one_is_fetched() {
+    let mut cluster = cluster();
+    update(&mut cluster, "two");
+    assert_matches!(intent(&cluster), Intent::Run(run) if run.spec.awaits_snapshot());
+    assert!(!cluster.state.is_closed_for_trial(&vm("db")));
+    cluster.halt("db");
+    assert!(cluster.state.is_closed_for_trial(&vm("db")));
+    assert!(cluster.orders(1).operations[&vm("db")].defers_copy);
+    capture(&mut cluster);
+    cluster.boot("db", 1, HealthStatus::Pending);
+    assert_matches!(intent(&cluster), Intent::Run(run) if !run.spec.awaits_snapshot());
+}
+
+#[test]
+fn host_of_the_last_release_stops_at_once_and_copies() {
+    let mut cluster = cluster();
+    cluster.ok(session(1, 1, NodeFacts { machine_version: StateMachineVersion::V12, ..facts(1024) }));
+    update(&mut cluster, "two");
+    assert_eq!(intent(&cluster), Intent::Stop);
+    cluster.halt("db");
+    assert!(!cluster.orders(1).operations[&vm("db")].defers_copy);
+}
+
+#[test]
+fn snapshot_needs_no_quota_and_goes_with_a_healthy_update() {
+    let mut cluster = cluster();
+    cluster.ok(policy(r#"{"tenants":{"default":{"quota":{"diskMib":120}}}}"#));
+    update(&mut cluster, "two");
+    cluster.halt("db");
+    capture(&mut cluster);
+    assert_eq!(cluster.snapshots(), ["before-update-1"]);
+    assert_eq!(cluster.state.usage(NodeId(1)).disk_mib, 120);
+    cluster.boot("db", 1, HealthStatus::Healthy);
+    assert_eq!(cluster.snapshots(), [""; 0]);
+}
+
+#[test]
+fn failed_update_keeps_only_the_abandoned_data() {
+    let mut cluster = on_trial();
+    cluster.boot("db", 1, HealthStatus::Unhealthy { reason: "no answer".to_owned() });
+    cluster.halt("db");
+    // The runner of generation 1 opens no overlay.
+    assert!(!cluster.orders(1).operations[&vm("db")].defers_copy);
+    capture(&mut cluster);
+    assert_eq!((cluster.vm("db").target.0, cluster.snapshots()), (1, vec!["failed-update-2".to_owned()]));
+}
+
+#[test]
+fn snapshot_stays_if_the_vm_is_deleted_on_trial() {
+    let mut cluster = on_trial();
+    cluster.boot("db", 1, HealthStatus::Pending);
+    cluster.ok(crate::fixture::delete("db"));
+    assert_eq!(cluster.snapshots(), ["before-update-1"]);
+    assert_eq!(cluster.state.usage(NodeId(1)).disk_mib, 240);
+}
+
+#[test]
+fn trial_of_a_stopped_vm_begins_with_its_start() {
+    let mut cluster = cluster();
+    cluster.ok(desired("db", Desired::Stopped));
+    cluster.halt("db");
+    update(&mut cluster, "two");
+    assert!(cluster.state.data.operations.is_empty() && !cluster.state.is_on_trial(&vm("db")));
+    cluster.ok(desired("db", Desired::Running));
+    assert_eq!(cluster.waiting("db").unwrap(), "waiting for snapshot 1");
+}
+
+#[test]
+fn writes_that_may_be_reverted_are_not_backed_up() {
+    let mut cluster = on_trial();
+    cluster.add_repository();
+    cluster.boot("db", 1, HealthStatus::Pending);
+    let backup =
+        begin(OperationRequest::Backup { repository: "offsite".parse().unwrap(), initializes: false });
+    cluster.refuses(backup.clone(), "may still be reverted");
+    cluster.ok(report(1, "db", 2, running(2, HealthStatus::Healthy)));
+    cluster.ok(backup);
+}

@@ -1,0 +1,63 @@
+//! Which updates have a [trial](crate::model::data::Trial), and what a trial in progress prevents.
+
+use blixard_model::codec::SpecLabels as _;
+use blixard_types::{GenerationNumber, VmId};
+
+use crate::model::data::{Operation, OperationPhase, TrialStage};
+use crate::model::{ClusterState, Desired, Feature};
+
+impl ClusterState {
+    /// Whether the VM has the default of `update.rollbackData`.
+    pub(crate) fn has_automatic_trials(&self, id: &VmId) -> bool {
+        self.data.protected.get(id).is_some_and(|protected| protected.settings.auto_rollback_data)
+    }
+
+    /// A guest that switches keeps serving, so a revert would discard its clients' writes.
+    pub(crate) fn wants_trial(&self, id: &VmId, to: GenerationNumber) -> bool {
+        self.data.protected.get(id).is_some_and(|protected| protected.settings.has_trials())
+            && !self
+                .vms
+                .get(id)
+                .is_some_and(|vm| self.has_automatic_trials(id) && self.switches_to(id, vm, to))
+    }
+
+    fn is_capturing(&self, id: &VmId) -> bool {
+        self.data.trials.get(id).is_some_and(|trial| trial.stage == TrialStage::Capturing)
+    }
+
+    fn trial_operation(&self, id: &VmId) -> Option<&Operation> {
+        self.data.operations.get(id).filter(|open| open.is_trial)
+    }
+
+    /// Whether the VM has a trial that has begun. The automatic one of a stopped VM begins with its start, so that the VM can
+    /// be moved or renamed until then.
+    pub(crate) fn is_on_trial(&self, id: &VmId) -> bool {
+        let awaits_start = self.has_automatic_trials(id)
+            && self.is_capturing(id)
+            && self.trial_operation(id).is_none()
+            && self.vms.get(id).is_some_and(|vm| vm.desired == Desired::Stopped);
+        self.data.trials.contains_key(id) && !awaits_start
+    }
+
+    /// Whether the old generation runs until its host has fetched the new one. The host then ends the placement.
+    pub(crate) fn fetches_before_trial(&self, id: &VmId) -> bool {
+        let host = self.vms.get(id).and_then(|vm| vm.run.host());
+        self.is_capturing(id)
+            && self.trial_operation(id).is_some_and(|open| open.phase == OperationPhase::Stopping)
+            && host.is_some_and(|host| self.host_has(host, Feature::AutoRollbackData))
+    }
+
+    /// Whether no client may reach the VM, because a revert would discard its writes.
+    pub(crate) fn is_closed_for_trial(&self, id: &VmId) -> bool {
+        self.data.trials.contains_key(id) && !self.fetches_before_trial(id)
+    }
+
+    /// Whether the host may put overlays on the VM's images, instead of copying them for this operation.
+    pub(crate) fn defers_copy(&self, operation: &Operation) -> bool {
+        let spec = self.vms.get(&operation.vm).and_then(|vm| self.target_spec(vm));
+        // The snapshot of a revert that is repeated is no longer temporary, but its copy may still be deferred.
+        (operation.is_temporary || operation.is_trial && operation.is_restore())
+            && spec.is_some_and(|spec| spec.runner_facts().opens_overlays)
+            && operation.node.is_some_and(|node| self.host_has(node, Feature::AutoRollbackData))
+    }
+}

@@ -1,0 +1,71 @@
+//! Watches the volumes whose size changes without a deployment: growing volumes, and shares.
+
+use std::time::Duration;
+
+use blixard_core::fencing::assignment::data::GrowingVolume;
+use blixard_core::model::command::DataReport;
+use blixard_core::model::data::Image;
+use blixard_types::{VmId, VolumeId, chain};
+use tokio::time::{Instant, sleep};
+
+use super::Worker;
+
+/// The last fifth of a new volume lasts for this long at 400 MB/s.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Each report is an entry of the Raft log, also if the volume has no room to grow.
+const REFUSED_DELAY: Duration = Duration::from_secs(20);
+const SHARE_INTERVAL: Duration = Duration::from_secs(15);
+/// A large share is measured less often, so that this takes at most a hundredth of the time.
+const SHARE_REST_FACTOR: u32 = 100;
+
+impl Worker {
+    /// Reports a share's size whenever that has changed by a twentieth.
+    pub(super) async fn measure(self, volume: VolumeId, share: Image) {
+        let Some(places) = self.host.operations.places() else { return };
+        let mut reported: Option<u64> = None;
+        loop {
+            let begun = Instant::now();
+            let measured = places.measure(volume.clone(), share.clone()).await;
+            let rest = SHARE_INTERVAL.max(begun.elapsed() * SHARE_REST_FACTOR);
+            match measured {
+                Ok(size_mib) if reported.is_none_or(|last| last.abs_diff(size_mib) > last / 20) => {
+                    if self
+                        .try_report(&DataReport::Measured { volume: volume.clone(), size_mib })
+                        .await
+                        .is_ok()
+                    {
+                        reported = Some(size_mib);
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%volume, error = chain(&error), "cannot measure a share"),
+            }
+            sleep(rest).await;
+        }
+    }
+
+    /// Reports the volume when it is nearly full, and gives the running guest the size that the cluster has granted.
+    pub(super) async fn grow(self, vm: VmId, volume: GrowingVolume) {
+        let GrowingVolume { name, size_mib, mut live_image } = volume;
+        loop {
+            if let Some(reading) = self.host.guests.measure(&vm).await {
+                if let Some(image) = live_image.clone() {
+                    let volume = VolumeId { vm: vm.clone(), name: name.clone() };
+                    match self.copies.grow(volume, image, size_mib).await {
+                        Ok(()) => live_image = None,
+                        Err(error) => {
+                            tracing::warn!(%vm, volume = %name, error = chain(&error), "cannot grow a volume yet");
+                            sleep(REFUSED_DELAY).await;
+                        }
+                    }
+                }
+                if reading.volumes.get(&name).is_some_and(|space| space.outgrows(size_mib)) {
+                    drop(self.try_report(&DataReport::Filling { vm: vm.clone(), size_mib }).await);
+                    // An accepted report changes the order.
+                    sleep(REFUSED_DELAY).await;
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+}
