@@ -47,6 +47,8 @@ import ./guests.nix inputs {
               "ntfy.example.test"
             ];
             services.blixard.ingress.enable = true;
+            # The volumes and their snapshots count at their full size, but are nearly empty.
+            services.blixard.settings.host.disk_mib = 100 * 1024;
             environment.systemPackages = [
               pkgs.age
               pkgs.git

@@ -51,7 +51,8 @@ with subtest("code and data are rolled back together"):
     assert in_guest("cat /srv/*/note /etc/version") == ["in-the-backup", "in-the-backup", "one"]
 
 with subtest("a service's home and a persistent directory are kept with their owners"):
-    assert in_guest("cat /opt/notes/note /home/note; stat -c %U /opt/notes") == ["in-the-backup", "in-the-backup", "notes"]
+    found = in_guest("cat /opt/notes/note /home/note; stat -c %U /opt/notes")
+    assert found == ["in-the-backup", "in-the-backup", "notes"]
 
 with subtest("a renamed VM and volume keep their data, snapshots and backups"):
     use("renamed")
@@ -74,6 +75,7 @@ with subtest("a VM waits for a replaced image until that is accepted"):
     machine.succeed("blixard backup pin ledger $(blixard backup list ledger -q | tail -n 1) | grep 'is pinned'")
 
 with subtest("data of another implicit state version stops the boot"):
-    in_guest("test -s /var/lib/nixos/blixard-state-version && echo 24.11 >/var/lib/nixos/blixard-state-version", "ledger")
+    record = "/var/lib/nixos/blixard-state-version"
+    in_guest(f"test -s {record} && echo 24.11 >{record}", "ledger")
     machine.succeed("blixard vm restart --no-wait ledger")
     machine.wait_until_succeeds("""blixard vm logs ledger | grep -F 'system.stateVersion = "24.11";'""", timeout=900)

@@ -39,7 +39,7 @@ mod process;
 pub mod release;
 pub mod runners;
 pub mod scenario;
-mod steps;
+pub mod steps;
 pub mod tap_guest;
 pub mod test_cluster;
 pub mod wait;

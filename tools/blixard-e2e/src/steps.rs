@@ -11,7 +11,7 @@ pub(crate) fn install_library(host: &Host) -> anyhow::Result<()> {
 
 /// Copies a directory of the repository to /root, and runs its `steps.sh` with these words.
 #[expect(clippy::print_stdout, reason = "figures go to the scenario's log")]
-pub(crate) fn run(host: &Host, dir: &str, words: &str) -> anyhow::Result<()> {
+pub fn run(host: &Host, dir: &str, words: &str) -> anyhow::Result<()> {
     install_library(host)?;
     for entry in std::fs::read_dir(Workspace::here()?.root().join(dir))? {
         let entry = entry?;

@@ -11,6 +11,7 @@ mod rehearsal;
 mod reinstalled_host;
 mod restic_locks;
 mod safe_defaults;
+mod safe_updates;
 pub(super) mod servers;
 mod snapshots;
 mod volume_copy;
@@ -27,6 +28,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     snapshots::WITH_REFLINKS,
     backups::SCENARIO,
     safe_defaults::SCENARIO,
+    safe_updates::SCENARIO,
     backup_chain::SCENARIO,
     file_restore::SCENARIO,
     volume_copy::SCENARIO,

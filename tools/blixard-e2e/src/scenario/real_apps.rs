@@ -7,7 +7,7 @@ use crate::{conda, harness};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "real_apps",
-    shows: "Gitea and ntfy keep their data through an update, a restart and a restore, and a broken setting is rolled back",
+    shows: "with no storage setting, Gitea and ntfy keep their data through a full volume, a failed migration, an update, a restart and a restore on a new cluster",
     tier: Tier::Long,
     area: Area::Nix,
     needs: Needs::Blixard,
@@ -15,7 +15,18 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 /// The functions of the script.
-const STEPS: [&str; 6] = ["deploy", "add_data", "update", "restart", "restore", "roll_back"];
+const STEPS: [&str; 10] = [
+    "deploy",
+    "add_data",
+    "find_unkept_files",
+    "grow",
+    "fail_migration",
+    "restore_on_new_cluster",
+    "update",
+    "restart",
+    "restore",
+    "roll_back",
+];
 const SCRIPT: &str = "/root/steps.sh";
 /// A step boots emulated NixOS guests up to twice.
 const STEP_LIMIT: Duration = Duration::from_mins(30);
