@@ -27,6 +27,7 @@ mod outcome;
 mod raft_bytes;
 mod raft_vs_etcd;
 mod rollout;
+mod safe_update;
 mod schedule;
 mod servers;
 mod start_storm;
@@ -75,6 +76,7 @@ const ALL: &[Bench] = &[
     rollout::BENCH,
     observability::BENCH,
     backup::BENCH,
+    safe_update::BENCH,
     moves::BENCH,
     ingress::BENCH,
     gitops::BENCH,
