@@ -13,13 +13,23 @@ use crate::model::{ClusterState, Feature};
 /// Resolves the defaults for the protection of data. It takes each group as one VM.
 pub fn protect(state: &ClusterState, vms: &mut [ValidatedVm]) {
     for vm in vms {
-        if state.has(Feature::AutoRollbackData) && vm.definition.rolls_data_back_by_default() {
+        if state.has(Feature::AutoRollbackData)
+            && vm.definition.rolls_data_back_by_default()
+            && !stays_without_trials(state, vm)
+        {
             Arc::make_mut(&mut vm.definition).update.auto_rollback_data = true;
         }
         if let Some(repository) = default_repository(state, vm) {
             Arc::make_mut(&mut vm.definition).backup = Some(Backup::to(repository));
         }
     }
+}
+
+/// Whether the runner is deployed already, without trials. The same code migrates no data, so its flake stays unchanged.
+fn stays_without_trials(state: &ClusterState, vm: &ValidatedVm) -> bool {
+    let target = state.vms.get(&vm.vm).and_then(|present| present.target_generation());
+    target.is_some_and(|target| target.closure.root == vm.out)
+        && !state.data.protected.get(&vm.vm).is_some_and(|protected| protected.settings.has_trials())
 }
 
 /// The only repository of the VM's tenant. A VM keeps that one when its tenant gets another.
@@ -116,7 +126,7 @@ mod tests {
         let mut vms = [ValidatedVm {
             vm: vm("db"),
             drv: store_path("a.drv"),
-            out: store_path("a"),
+            out: store_path("b"),
             system: SYSTEM.to_owned(),
             spec: encode_spec(&definition),
             definition: definition.into(),
@@ -143,6 +153,16 @@ mod tests {
         ] {
             assert!(!is_automatic(keys), "{keys}");
         }
+    }
+
+    #[test]
+    fn deployed_runner_keeps_its_kind_of_rollback() {
+        let mut cluster = cluster();
+        let settings = protection(&cluster, "");
+        cluster.deploy("db", "b", spec(100));
+        assert!(!protection(&cluster, "").auto_rollback_data);
+        cluster.state.data.protected.insert(vm("db"), Protected { settings, backups: <_>::default() });
+        assert!(protection(&cluster, "").auto_rollback_data);
     }
 
     #[test]
