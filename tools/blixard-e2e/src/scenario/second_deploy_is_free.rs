@@ -238,14 +238,22 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
 /// Garbage collection runs at the worst moment: after the evaluation, when the daemon first queries the runners.
 fn derivations_are_collected_before_their_build(host: &Host, flake: &str) -> anyhow::Result<()> {
     let collects = "case \"$*\" in *-microvm-*) mkdir /run/blixard/collected && nix-store --gc ;; esac >/dev/null 2>&1\nexec";
-    host.write("/usr/local/bin/collecting", recording("nix-store").replace("exec", collects), 0o755)?;
-    host.run_ok(&["mv", "/usr/local/bin/collecting", "/usr/local/bin/recorded-nix-store"])?;
+    replace_wrapper(host, "nix-store", collects)?;
+    // A background check evaluates the VM too, and would recreate its derivation before the deployment does.
+    replace_wrapper(host, "nix", "chrt -p $$ | grep -q IDLE && exec sleep infinity\nexec")?;
     host.write(&format!("{flake}/changed.nix"), "[ 2 3 ]\n", 0o644)?;
     let changed = deploy(host, flake).context("with garbage collection between evaluation and build")?;
     ensure!(changed.evaluations() > VMS, "expected a second evaluation: {:#?}", changed.calls);
     let after = running(host)?;
     ensure!(after.get("default/sleeper-3").is_some_and(|vm| vm.generations.len() == 2), "{after:?}");
-    Ok(())
+    replace_wrapper(host, "nix", "exec")
+}
+
+/// Replaces the wrapper of `program` atomically. `launch` takes the place of its `exec`.
+fn replace_wrapper(host: &Host, program: &str, launch: &str) -> anyhow::Result<()> {
+    host.write("/usr/local/bin/next-wrapper", recording(program).replace("exec", launch), 0o755)?;
+    host.run_ok(&["mv", "/usr/local/bin/next-wrapper", &format!("/usr/local/bin/recorded-{program}")])
+        .map(drop)
 }
 
 fn deploy(host: &Host, flake: &str) -> anyhow::Result<Deployed> {
