@@ -162,7 +162,9 @@ impl ClusterState {
                 self.record_import(node, volume, context);
                 Ok(())
             }
-            DataReport::Measured { volume, size_mib } => Ok(self.record_share_size(volume, node, *size_mib)?),
+            DataReport::Measured { volume, size_mib } => {
+                Ok(self.record_share_size(volume, node, *size_mib, context)?)
+            }
             DataReport::Filling { vm, size_mib } => {
                 Ok(self.grow_filling_volume(vm, node, *size_mib, context)?)
             }

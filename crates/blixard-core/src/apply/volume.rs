@@ -11,8 +11,8 @@ use super::task::await_schedule;
 use crate::model::command::{Outcome, VolumeCommand};
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
-    ClusterState, Creation, DataChange, EventKind, Feature, Phase, Run, Unplaced, Volume, VolumeDisposition,
-    managed,
+    ClusterState, Creation, DataChange, Desired, EventKind, Feature, Phase, Run, Unplaced, Volume,
+    VolumeDisposition, managed,
 };
 
 impl ClusterState {
@@ -57,11 +57,13 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Stops the VM if its share has grown beyond the tenant's quota, because a directory has no size that would refuse a write.
     pub(super) fn record_share_size(
         &mut self,
         id: &VolumeId,
         node: NodeId,
         size_mib: u64,
+        context: ApplyContext,
     ) -> Result<(), DataRejection> {
         /// The size of the largest volume, so that no sum overflows.
         const SIZE_MAX_MIB: u64 = 1 << 30;
@@ -69,7 +71,24 @@ impl ClusterState {
         let record = self.volumes.get_mut(&id.vm).and_then(|records| records.get_mut(&id.name));
         let share =
             record.filter(|record| is_supported && record.node == node && record.backing().is_directory());
-        share.ok_or(DataRejection::Outdated)?.measured_mib = Some(size_mib.min(SIZE_MAX_MIB));
+        let size_mib = size_mib.min(SIZE_MAX_MIB);
+        let before = share.ok_or(DataRejection::Outdated)?.measured_mib.replace(size_mib);
+        let tenant = id.vm.tenant();
+        let exceeded = self.disk_quota_mib(tenant).filter(|quota_mib| self.disk_use_mib(tenant) > *quota_mib);
+        let is_started = self.vms.get(&id.vm).is_some_and(|vm| vm.desired == Desired::Running);
+        // A restarted daemon reports any difference, and a running one only a twentieth.
+        let has_grown = before.is_some_and(|before| size_mib > before + before / 20);
+        if let Some(quota_mib) = exceeded
+            && is_started
+            && has_grown
+        {
+            let text = format!(
+                "stopped, because its share {} has grown to {size_mib} MiB, and its tenant's disk quota is {quota_mib} MiB",
+                id.name
+            );
+            self.note_data(&id.vm, DataChange::Warning { text }, context);
+            drop(self.set_desired(&id.vm, Desired::Stopped, context));
+        }
         Ok(())
     }
 

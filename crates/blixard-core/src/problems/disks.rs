@@ -127,7 +127,8 @@ fn share_beyond_quota(view: &ClusterView<'_>, id: &VmId) -> Option<String> {
     let quota_mib = view.state.disk_quota_mib(id.tenant())?;
     (view.state.disk_use_mib(id.tenant()) > quota_mib).then(|| {
         format!(
-            "has {size_mib} MiB in its share {name}, and its tenant exceeds the disk quota of {quota_mib} MiB"
+            "has {size_mib} MiB in its share {name}, and its tenant exceeds the disk quota of {quota_mib} MiB; it is stopped \
+             whenever the share grows, so raise `diskMib`, or start it and delete files"
         )
     })
 }

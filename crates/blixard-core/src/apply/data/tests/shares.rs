@@ -105,6 +105,23 @@ fn with_state() -> Cluster {
 }
 
 #[test]
+fn share_that_grows_beyond_the_quota_stops_its_vm() {
+    let desired_after = |sizes: &[u64]| {
+        let mut cluster = with_state();
+        cluster.ok(policy(r#"{"tenants":{"default":{"quota":{"diskMib":50}}}}"#));
+        for &size_mib in sizes {
+            let report = DataReport::Measured { volume: "db:a".parse().unwrap(), size_mib };
+            cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+        }
+        cluster.vm("db").desired
+    };
+    assert_eq!(desired_after(&[1, 51]), Desired::Stopped);
+    for sizes in [&[1, 50][..], &[200], &[200, 201], &[200, 100]] {
+        assert_eq!(desired_after(sizes), Desired::Running, "{sizes:?}");
+    }
+}
+
+#[test]
 fn state_share_stays_on_its_host_and_has_one_writer() {
     let mut cluster = with_state();
     let request = MoveRequest { to: NodeId(2), live: None, is_drain: false };
