@@ -71,11 +71,21 @@ impl Changes {
     /// One indented line per difference. A flake chooses the names in them, so they are sanitized.
     pub(crate) fn lines(&self) -> Vec<String> {
         let spec = self.spec_changes.iter().map(|SpecChange { key, before, after, restarts }| {
-            format!("{key}: {before} -> {after}{}", if *restarts { "" } else { " (no restart)" })
+            let effect = if *restarts { "" } else { " (no restart)" };
+            format!("{key}: {} -> {}{effect}", readable(before), readable(after))
         });
         let lines = spec.chain(self.closure.iter().flat_map(Closure::lines));
         lines.map(|line| format!("  {}", one_line(&line))).collect()
     }
+}
+
+/// Writes an object as the attribute set that a flake would have. Plain values and their lists stay JSON.
+fn readable(value: &Value) -> String {
+    let Value::Object(object) = value else { return value.to_string() };
+    let attributes = object.iter().filter(|(_, value)| !value.is_null());
+    let attributes: Vec<_> =
+        attributes.map(|(name, value)| format!("{name} = {};", readable(value))).collect();
+    format!("{{ {} }}", attributes.join(" "))
 }
 
 impl From<v1::ClosureDiff> for Closure {
