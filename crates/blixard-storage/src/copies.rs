@@ -159,6 +159,7 @@ impl DiskCopies {
     }
 
     async fn copy_snapshot(&self, job: &Job, vm: &VmId, snapshot: &SnapshotKey) -> Result<(), CopyError> {
+        deferred::release_space(&self.snapshot_dir(vm, snapshot))?;
         let work = self.fresh_work_dir(job).await?;
         let deferred = self.defer_revert(job, &self.snapshot_dir(vm, snapshot)).await?;
         if deferred.is_empty() {

@@ -2,6 +2,7 @@
 
 use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::{DataRejection as Refused, RenameObstacle, Unmovable};
+use blixard_types::VmId;
 use tonic::{Code, Status};
 
 pub(super) fn rejection(rejection: &Refused) -> Status {
@@ -29,6 +30,9 @@ fn hint(rejection: &Refused) -> Option<String> {
         }
         Refused::NoVolumes { .. } => {
             "a volume of the kind `local` has data once its VM has started".to_owned()
+        }
+        Refused::Unreverted { vm, .. } => {
+            format!("`blixard vm start {vm}` restores it, and names the cause if that fails")
         }
         Refused::OnTrial { vm } => format!("wait until `blixard vm show {vm}` shows that it is healthy"),
         Refused::Changing { vm } => {
@@ -87,19 +91,7 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::AlreadyThere { .. } => "name another host, or leave `--to` out".to_owned(),
         Refused::Target { node, .. } => format!("run `blixard node show {node}`, or leave `--to` out"),
         Refused::NoLiveMove { .. } => "move it with `--restart`".to_owned(),
-        Refused::Unmovable { vm, reason } => match reason {
-            Unmovable::Never => "change that option, and deploy the VM".to_owned(),
-            Unmovable::Task => format!("wait for it, or end it with `blixard task cancel {vm}`"),
-            Unmovable::Updating => "try again after `blixard deployment wait`".to_owned(),
-            Unmovable::Nowhere => "the scheduler chooses its host when it starts".to_owned(),
-            Unmovable::Volume => {
-                "run `blixard volume list`; start the VM once, or delete that volume".to_owned()
-            }
-            Unmovable::Place => {
-                format!("stop it, back it up, and run `blixard backup restore {vm} --node NODE`")
-            }
-            Unmovable::Temporary => return None,
-        },
+        Refused::Unmovable { vm, reason } => move_hint(vm, *reason)?,
         Refused::UnknownOperation { .. } => "run `blixard operation list` to see the operations".to_owned(),
         Refused::Committed { operation } => format!("wait for it with `blixard operation wait {operation}`"),
         Refused::Renaming { vm } => format!(
@@ -119,6 +111,20 @@ fn hint(rejection: &Refused) -> Option<String> {
         Refused::SameVm { .. } => "to return to a snapshot, use `blixard snapshot restore`".to_owned(),
         Refused::NoCommonVolume { .. } => "give the volumes the same names in both VMs".to_owned(),
         Refused::Ended { .. } | Refused::Outdated => return None,
+    })
+}
+
+fn move_hint(vm: &VmId, reason: Unmovable) -> Option<String> {
+    Some(match reason {
+        Unmovable::Never => "change that option, and deploy the VM".to_owned(),
+        Unmovable::Task => format!("wait for it, or end it with `blixard task cancel {vm}`"),
+        Unmovable::Updating => "try again after `blixard deployment wait`".to_owned(),
+        Unmovable::Nowhere => "the scheduler chooses its host when it starts".to_owned(),
+        Unmovable::Volume => "run `blixard volume list`; start the VM once, or delete that volume".to_owned(),
+        Unmovable::Place => {
+            format!("stop it, back it up, and run `blixard backup restore {vm} --node NODE`")
+        }
+        Unmovable::Temporary => return None,
     })
 }
 

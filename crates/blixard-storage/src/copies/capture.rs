@@ -118,6 +118,7 @@ impl DiskCopies {
                     defers_copy && image.backing().is_managed_image() && pair.size <= qcow2::SIZE_MAX;
                 if can_defer && !attached.contains(&name) && !pair.can_clone() {
                     deferred::defer(&dir, &name, &image)?;
+                    deferred::reserve_space(&dir);
                     continue;
                 }
                 allocated += pair.allocated;

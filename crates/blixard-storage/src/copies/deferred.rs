@@ -6,6 +6,7 @@
 //! ```text
 //! <snapshot>/<volume>.deferred    the note
 //! <snapshot>/<volume>.qcow2       the writes of a generation that has failed
+//! <snapshot>/reserve              space for the files of a revert, in case that generation fills the disk
 //! ```
 //! To *settle* a volume is to make the deferred copies, and then to merge its overlay. Everything but an update does that
 //! before it uses an image or a snapshot. After a successful update no note is left, so nothing is copied.
@@ -21,6 +22,7 @@ use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::mirror::DiskFiles;
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::{VmId, VolumeName, chain};
+use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
 use super::backup::qcow2;
@@ -35,6 +37,9 @@ use crate::{DiskVolumes, overlay};
 
 /// A file in a VM's directory of copies that exists while a merge may have paused its guest.
 const MERGING: &str = "merging";
+const RESERVE: &str = "reserve";
+/// A revert needs a few directories and notes, and the old generation an overlay for its boot.
+const RESERVE_BYTES: u64 = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -65,6 +70,19 @@ fn write_note(dir: &Path, name: &VolumeName, volume: &Image, is_temporary: bool)
 pub(super) fn defer(work: &Path, name: &VolumeName, volume: &Image) -> Result<(), CopyError> {
     remove(&image_in(work, name))?;
     write_note(work, name, volume, true)
+}
+
+/// Sets space aside in a snapshot's directory. An update does not depend on it, and some file systems cannot allocate.
+pub(super) fn reserve_space(dir: &Path) {
+    let allocate = |file| Ok(fallocate(file, FallocateFlags::empty(), 0, RESERVE_BYTES)?);
+    if let Err(error) = File::create(dir.join(RESERVE)).and_then(allocate) {
+        tracing::debug!(%error, "cannot reserve space for a revert");
+    }
+}
+
+/// Frees the space that [`reserve_space`] has set aside.
+pub(super) fn release_space(dir: &Path) -> Result<(), CopyError> {
+    remove(&dir.join(RESERVE))
 }
 
 /// Installs the deferred copy in `work`, which is the image itself. The overlay becomes a part of the snapshot `kept`.
@@ -127,6 +145,7 @@ async fn copy_now(
     let (note, writes, image) = (note_in(dir, name), writes_in(dir, name), image_in(dir, name));
     let unreadable = || CopyError::Missing { volume: name.clone(), path: dir.display().to_string() };
     let Note { volume, .. } = read_json(&note).ok_or_else(unreadable)?;
+    release_space(dir)?;
     // A snapshot is lost with its volume's image, which must not prevent a restore from a backup.
     if let Some(source) = open_own(state_dir, vm, name, &volume)?.filter(|_| !image.exists()) {
         let partial = dir.join(format!("{name}.partial"));

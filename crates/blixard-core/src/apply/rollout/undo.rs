@@ -197,6 +197,7 @@ impl ClusterState {
             return Err(if exists { Rejection::BeingDeleted { vm } } else { Rejection::UnknownVm { vm } });
         };
         self.check_no_open_rename(first)?;
+        self.check_reverted(first)?;
         // After an earlier rollback, the generation before the latest deployment is not the next lower one.
         let step = self.latest_step(first).filter(|(_, record, _)| record.kind == DeploymentKind::Deploy);
         let step = step.map(|(_, _, step)| step).filter(|step| step.after == vm.target);

@@ -22,6 +22,8 @@ pub enum DataRejection {
     Changing { vm: VmId },
     #[error("VM {vm} is not backed up until its update is healthy, because its writes may still be reverted")]
     OnTrial { vm: VmId },
+    #[error("VM {vm} still has the data of a failed update, because snapshot {name} was not restored")]
+    Unreverted { vm: VmId, name: SnapshotName },
     #[error(
         "cannot copy the volumes of VM {vm} while it runs: that needs QEMU, or cloud-hypervisor or Firecracker from release 0.4.0, and it uses {hypervisor}"
     )]

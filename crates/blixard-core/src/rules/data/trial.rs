@@ -4,6 +4,7 @@ use blixard_model::codec::SpecLabels as _;
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::data::{Operation, OperationPhase, TrialStage};
+use crate::model::rejection::DataRejection;
 use crate::model::{ClusterState, Desired, Feature};
 
 impl ClusterState {
@@ -37,6 +38,16 @@ impl ClusterState {
             && self.trial_operation(id).is_none()
             && self.vms.get(id).is_some_and(|vm| vm.desired == Desired::Stopped);
         self.data.trials.contains_key(id) && !awaits_start
+    }
+
+    /// The rollback of a stopped VM would succeed, although its data may stay that of the failed generation.
+    pub(crate) fn check_reverted(&self, id: &VmId) -> Result<(), DataRejection> {
+        match self.data.trials.get(id).map(|trial| &trial.stage) {
+            Some(TrialStage::Unreverted(name, _)) if self.has(Feature::AutoRollbackData) => {
+                Err(DataRejection::Unreverted { vm: id.clone(), name: name.clone() })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the old generation runs until its host has fetched the new one. The host then ends the placement.

@@ -78,6 +78,11 @@ fn old_generation_does_not_start_without_its_restore() {
     cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
     assert_eq!(cluster.vm("db").desired, Desired::Stopped);
     cluster.halt("db");
+    let rollback = crate::model::command::RolloutCommand::RollbackVm {
+        vm: vm("db"),
+        generation: Some(GenerationNumber(1)),
+    };
+    cluster.refuses(Command::Rollout(rollback), "still has the data of a failed update");
     cluster.deploy_protected("three", WITH_DATA);
     assert!(cluster.operation().is_restore());
     assert_eq!(cluster.snapshots(), ["before-update-1"]);
