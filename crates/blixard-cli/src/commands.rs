@@ -393,6 +393,7 @@ async fn run_formatted(
                 input_is_terminal: environment.input_is_terminal,
                 can_ask: environment.input_is_terminal && environment.err_terminal.is_some(),
                 out,
+                out_file: environment.out_file.as_deref(),
                 reporter,
                 interrupt: std::mem::replace(&mut environment.interrupt, Box::pin(std::future::pending())),
             };

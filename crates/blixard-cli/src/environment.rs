@@ -28,6 +28,8 @@ pub(crate) struct Environment<'a> {
     pub(crate) out: &'a mut dyn Write,
     /// Standard error, for progress, warnings and errors.
     pub(crate) err: &'a mut dyn Write,
+    /// The file to which standard output is redirected.
+    pub(crate) out_file: Option<PathBuf>,
     pub(crate) out_terminal: Option<Terminal>,
     pub(crate) err_terminal: Option<Terminal>,
     /// Returns milliseconds since the Unix epoch.

@@ -55,6 +55,7 @@ fn main() -> ExitCode {
         input_is_terminal: io::stdin().is_terminal(),
         out: &mut out,
         err: &mut err,
+        out_file: std::fs::canonicalize("/dev/stdout").ok().filter(|path| path.is_file()),
         out_terminal: terminal(&io::stdout(), || columns(io::stdout()), || rows(io::stdout())),
         err_terminal: terminal(&io::stderr(), || columns(io::stderr()), || rows(io::stderr())),
         now_ms,

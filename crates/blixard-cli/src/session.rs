@@ -36,6 +36,8 @@ pub(crate) struct Session<'a> {
     /// Whether a user sees standard error and can answer a question.
     pub(crate) can_ask: bool,
     pub(crate) out: &'a mut Out<'a>,
+    /// The file to which `out` is redirected.
+    pub(crate) out_file: Option<&'a std::path::Path>,
     pub(crate) reporter: Reporter<'a>,
     pub(crate) interrupt: Interrupt,
 }

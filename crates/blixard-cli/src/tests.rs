@@ -108,6 +108,7 @@ fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environmen
         input_is_terminal: false,
         out,
         err,
+        out_file: None,
         out_terminal: None,
         err_terminal: None,
         now_ms: || NOW_MS,

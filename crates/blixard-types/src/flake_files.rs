@@ -7,11 +7,17 @@ const TOOL_DIRECTORIES: [&str; 6] = [".git", ".jj", ".hg", ".sl", ".pijul", ".di
 /// Logs, and the temporary files of editors.
 const TEMPORARY_SUFFIXES: [&str; 6] = [".log", ".swp", ".swx", ".swo", "~", "#"];
 
+/// Whether a directory of this name has a tool's own state, which is never a source.
+#[must_use]
+pub fn is_tool_directory(name: &OsStr) -> bool {
+    TOOL_DIRECTORIES.iter().any(|directory| name == *directory)
+}
+
 /// Whether a file or directory of this name changes without an edit of the flake.
 #[must_use]
 pub fn is_transient(name: &OsStr) -> bool {
-    let name = name.to_string_lossy();
-    TOOL_DIRECTORIES.contains(&&*name)
-        || name.starts_with(".#")
-        || TEMPORARY_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+    let text = name.to_string_lossy();
+    is_tool_directory(name)
+        || text.starts_with(".#")
+        || TEMPORARY_SUFFIXES.iter().any(|suffix| text.ends_with(suffix))
 }

@@ -89,6 +89,11 @@ pub(super) fn run(
         ContextCommand::List => return list(global, access, out),
         ContextCommand::Add { name, url, token_file } => {
             let token = token_file.as_deref().map(|path| read_token(path, input)).transpose()?;
+            if token.is_some() {
+                crate::flake::check_outside_flakes(file.0.as_deref(), "a token").map_err(|failure| {
+                    failure.hint("set XDG_CONFIG_HOME, or pass the token in BLIXARD_TOKEN")
+                })?;
+            }
             let url = token.as_ref().map(token_url).or_else(|| url.as_ref().map(SshUrl::to_string));
             let url = url.unwrap_or_default();
             file.update(|contexts| add(contexts, name, &url, token.as_ref()))?;

@@ -83,6 +83,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: ApiTokenCommand) -> 
 }
 
 async fn create(session: &mut Session<'_>, args: CreateTokenArgs) -> Result {
+    crate::flake::check_outside_flakes(session.out_file, "a token")?;
     let request = CreateApiTokenRequest {
         user: args.user,
         ttl_ms: millis(args.expires),

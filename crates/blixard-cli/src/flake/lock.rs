@@ -4,7 +4,7 @@ use blixard_types::{Sha256Hash, StorePath};
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::nix::LockError;
+use super::error::LockError;
 
 #[derive(Debug)]
 pub(crate) struct LockFile {

@@ -1,13 +1,11 @@
 //! Runs the Nix command line, as the calling user, to lock a flake and read its sources.
 
 use std::ffi::OsStr;
-use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use blixard_api::v1::FlakeSource;
-use blixard_types::{HashError, Sha256Hash, StorePath, StorePathError};
-use blixard_view::lines;
+use blixard_types::{Sha256Hash, StorePath};
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::Value;
@@ -15,8 +13,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 use super::deadline;
+use super::error::{LockError, in_original, is_daemon_denied};
 use super::input::{Input, entries_without_hash, fetch_expression, inputs};
 use super::lock::LockFile;
+use super::plain_directory::{CleanCopy, PlainDirectory};
 use super::source::Metadata;
 use super::tree::{in_tree, tree_of};
 use crate::context::TOKEN_VARIABLE;
@@ -68,6 +68,9 @@ pub(crate) struct LockedFlake {
     references: Vec<String>,
     /// The Nix commands, set to use the store that contains the flake's source.
     pub(crate) nix: Nix,
+    /// The directory that `references` name, if that is a copy.
+    #[expect(dead_code, reason = "dropping it deletes the directory")]
+    copy: Option<CleanCopy>,
 }
 
 impl LockedFlake {
@@ -102,107 +105,6 @@ fn reports_incomplete_lock(stderr: &str) -> bool {
     stderr.contains("not writing modified lock file")
 }
 
-/// A failure to lock a flake or to read one of its sources.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LockError {
-    #[error("cannot start `{program}`")]
-    Start { program: &'static str, source: io::Error },
-    #[error("`{command}` failed\n{}", indented(stderr))]
-    Failed { command: String, stderr: String },
-    #[error("Nix cannot fetch it on this machine either\n{}", indented(stderr))]
-    Fetch { stderr: String },
-    #[error("cannot parse the output of `{command}`")]
-    Json { command: &'static str, source: serde_json::Error },
-    #[error("cannot read the output of `{command}`")]
-    Read { command: String, source: io::Error },
-    #[error("Nix returned an invalid store path for the flake")]
-    Path(#[source] StorePathError),
-    #[error("Nix returned an invalid hash for the flake")]
-    Hash(#[source] HashError),
-    #[error("Nix stored an input of the flake at {found} instead of {wanted}")]
-    Moved { found: String, wanted: StorePath },
-    #[error("the flake changed while it was being read")]
-    Changed,
-    #[error("cannot serialize the lock file")]
-    Lock(#[source] serde_json::Error),
-}
-
-impl From<LockError> for Failure {
-    fn from(error: LockError) -> Self {
-        let hint = match &error {
-            LockError::Start { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                Some("`blixard deploy` needs Nix; install it or add it to PATH")
-            }
-            LockError::Failed { stderr, .. } => hint_for(stderr),
-            LockError::Fetch { stderr } if stderr.contains("mismatch") => Some(
-                "the input has changed since it was locked; `nix flake update INPUT` locks its new content",
-            ),
-            LockError::Fetch { .. } => Some(
-                "check the input's URL and your credentials (SSH key, netrc, `access-tokens`), or replace it with `--override-input`",
-            ),
-            LockError::Moved { .. } => Some("run `nix flake update` to lock the inputs again"),
-            LockError::Changed => Some("nothing was uploaded; deploy again"),
-            _ => None,
-        };
-        Self::new(ErrorKind::Flake, error).optional_hint(hint)
-    }
-}
-
-/// Hints for common Nix errors.
-fn hint_for(stderr: &str) -> Option<&'static str> {
-    let has = |text: &str| stderr.contains(text);
-    if reports_daemon_denied(stderr) {
-        return Some("this user may not use the Nix daemon; on Debian, add it to the group `nix-users`");
-    }
-    if has("getting status of ") {
-        return Some("check that the path exists, is readable and contains a flake.nix");
-    }
-    if has("' is unsupported") || has("is not a valid URL") || has("in the flake registries") {
-        return Some(
-            "a flake reference is a path (`./NAME`, including the `./`), `github:OWNER/REPOSITORY` or \
-             `git+ssh://…`",
-        );
-    }
-    if has("flake.nix' does not exist")
-        || has("is not tracked by Git")
-        || has("not find a flake.nix")
-        || has("not part of a flake")
-    {
-        return Some(
-            "check that flake.nix exists; in a git repository it must be tracked: `git add flake.nix`",
-        );
-    }
-    if has("not owned by current user") {
-        return Some(
-            "run it as the owner of the repository, or trust it: `git config --global --add safe.directory PATH`",
-        );
-    }
-    if has("cannot connect to socket") {
-        return Some("check that the Nix daemon is running: `systemctl status nix-daemon.socket`");
-    }
-    None
-}
-
-/// Indents Nix's output and removes its `error:` prefixes, so that it reads as part of our error.
-fn indented(stderr: &str) -> String {
-    let lines = lines(stderr).map(|line| match line.strip_prefix("error: ") {
-        Some(words) => format!("  {words}"),
-        None => format!("  {line}"),
-    });
-    lines.collect::<Vec<_>>().join("\n").trim_end().to_owned()
-}
-
-/// Whether this user may not connect to the Nix daemon, which is the only writer of the system store.
-fn is_daemon_denied(error: &LockError) -> bool {
-    matches!(error, LockError::Failed { stderr, .. } if reports_daemon_denied(stderr))
-}
-
-/// Whether Nix's error output says that access to nix-daemon's socket was denied. Nix 2.26 has the path in single
-/// quotes, 2.34 in double ones.
-fn reports_daemon_denied(stderr: &str) -> bool {
-    stderr.replace('"', "'").contains("daemon-socket/socket': Permission denied")
-}
-
 impl Nix {
     pub(crate) const fn in_path() -> Self {
         Self { dir: None, store: None, has_lazy_trees: false, deadline: None, working_directory: None }
@@ -225,6 +127,26 @@ impl Nix {
     /// Locks a flake without writing a lock file. Falls back to a private store if the user cannot use the system
     /// store.
     pub(crate) fn lock(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
+        // The lock file names an input's directory, so no copy can take its place.
+        let inputs = options.overrides.iter().skip(1).step_by(2);
+        inputs.filter_map(|input| PlainDirectory::of(input)).try_for_each(|input| input.check_whole())?;
+        let Some(copy) = self.clean_copy(flake)? else { return self.lock_whole(flake, options) };
+        let mut locked =
+            self.lock_whole(&copy.reference(), options).map_err(|error| in_original(error, &copy))?;
+        locked.source.id = copy.original_id(&locked.source.id);
+        locked.source.last_modified = Some(copy.last_modified);
+        Ok(LockedFlake { warnings: copy.in_original(&locked.warnings), copy: Some(copy), ..locked })
+    }
+
+    fn clean_copy(&self, flake: &str) -> Result<Option<CleanCopy>, LockError> {
+        // Only Git trees are locked from another directory.
+        match PlainDirectory::of(flake) {
+            Some(directory) if self.working_directory.is_none() => directory.without_ignored(),
+            _ => Ok(None),
+        }
+    }
+
+    fn lock_whole(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
         match (self.lock_in_store(flake, options), private_store()) {
             (Err(error), Some(store)) if is_daemon_denied(&error) && self.store.is_none() => {
                 Self { store: Some(store), ..self.clone() }.lock_in_store(flake, options)
@@ -250,7 +172,15 @@ impl Nix {
             // Nix hides the revision if it evaluates with a lock file that is not the one of that revision.
             (source.rev, source.rev_count) = (None, None);
         }
-        Ok(LockedFlake { source, lock, inputs, warnings: metadata_output.stderr, references, nix })
+        Ok(LockedFlake {
+            source,
+            lock,
+            inputs,
+            warnings: metadata_output.stderr,
+            references,
+            nix,
+            copy: None,
+        })
     }
 
     fn metadata(&self, flake: &str, options: LockOptions<'_>) -> Result<Output, LockError> {
@@ -330,7 +260,9 @@ impl Nix {
 
     /// Evaluates the output `blixard.cluster` of a flake. Returns it as JSON, and the warnings of Nix.
     pub(crate) fn policy(&self, flake: &str) -> Result<(String, String)> {
-        let attribute = format!("{flake}#blixard.cluster");
+        let copy = self.clean_copy(flake)?;
+        let reference = copy.as_ref().map_or_else(|| flake.to_owned(), CleanCopy::reference);
+        let attribute = format!("{reference}#blixard.cluster");
         let words = ["eval", "--json", "--no-write-lock-file", &attribute];
         let printed = match (self.run("nix", &words), private_store()) {
             (Err(error), Some(store)) if is_daemon_denied(&error) => {
@@ -344,7 +276,7 @@ impl Nix {
                 Failure::new(ErrorKind::Flake, format!("the flake {flake} has no output `blixard.cluster`"))
                     .hint("declare it in flake.nix, as in `blixard.cluster.users.alice.admin = true;`"),
             ),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(copy.iter().fold(error, in_original).into()),
         }
     }
 

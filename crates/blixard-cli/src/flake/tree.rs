@@ -73,7 +73,7 @@ pub(super) fn in_tree(text: &str, tree: &Path) -> String {
 }
 
 /// Decodes percent-encoding.
-fn decoded(path: &str) -> Option<String> {
+pub(super) fn decoded(path: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.bytes();
     while let Some(byte) = rest.next() {

@@ -53,6 +53,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
         return Err(Failure::usage("cannot write a backup to a terminal, or together with JSON output")
             .hint("pass a file name, or redirect standard output and leave out `--json`"));
     }
+    crate::flake::check_outside_flakes(if is_stream { session.out_file } else { Some(&file) }, "a backup")?;
     let request = call(CreateBackupRequest { recipients });
     let stream = session.backups().create_backup(request).await.map_err(hint_at_role)?.into_inner();
     let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {

@@ -67,6 +67,7 @@ async fn create(
     roles: &[RoleArg],
     node: Option<NodeName>,
 ) -> Result {
+    crate::flake::check_outside_flakes(session.out_file, "a token")?;
     let role = |role: &RoleArg| match role {
         RoleArg::Server => Role::Server.into(),
         RoleArg::Host => Role::Host.into(),

@@ -65,6 +65,10 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     if is_piped && session.out.terminal.is_some() {
         return Err(Failure::usage("standard output is a terminal").hint("redirect it, or name a file"));
     }
+    crate::flake::check_outside_flakes(
+        if is_piped { session.out_file } else { Some(&args.file) },
+        "a volume",
+    )?;
     let file = (!is_piped).then(|| create(args)).transpose()?;
     let snapshot = args.snapshot.as_ref().map_or_default(ToString::to_string);
     let request = ExportVolumeRequest { volume: args.volume.to_string(), snapshot };
