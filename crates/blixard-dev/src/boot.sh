@@ -60,7 +60,7 @@ inside() {
     pivot_root . .machine
     # Guests may have left symlinks in the root file system, so the targets are resolved only now.
     while (($#)); do
-        mkdir -p "$3"
+        [[ -e $3 ]] || mkdir -p "$3"
         [[ $1 == private ]] || mount --rbind -o "$1=recursive" "/.machine$2" "$3"
         shift 3
     done

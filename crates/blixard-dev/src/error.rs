@@ -39,6 +39,10 @@ pub(crate) enum Error {
     Network(String),
     #[error("no port from {0} upwards is free on 127.0.0.1")]
     NoFreePort(u16),
+    #[error(
+        "the guest would get your whole home directory, with your keys and the start-up files of your shell"
+    )]
+    SharesHome,
     #[error("VM {0} did not start")]
     Guest(String),
     #[error("cannot {action} {}: {cause}", path.display())]
@@ -76,6 +80,7 @@ impl Error {
             Self::NotRunning => "start `nix run .#dev` in another terminal",
             Self::NoSuchNode => "`nix run .#dev -- --list` shows the nodes, and `--reset NODE` deletes one",
             Self::Unconfirmed { .. } => "run again with `--confirm`",
+            Self::SharesHome => "change to a project's directory, or to an empty one",
             Self::Policy => "run `blixard cluster apply` for a real cluster",
             Self::Node { .. } => {
                 "the node needs Linux 5.12 or newer; if the log shows that its state is damaged, `nix run .#dev -- --reset --confirm` deletes that, with all volumes"

@@ -18,6 +18,7 @@ mod node;
 mod nodes;
 mod ports;
 mod program;
+mod protected;
 mod sandbox;
 mod sources;
 mod store;

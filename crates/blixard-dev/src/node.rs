@@ -18,6 +18,7 @@ use crate::container::{Container, Layout, Mount, Source};
 use crate::error::{Error, Result, print_status};
 use crate::needs::{Access, Listing, Paths};
 use crate::ports::Network;
+use crate::protected::Protected;
 use crate::store::{self, Roots};
 use crate::{home, machine, program};
 
@@ -165,7 +166,15 @@ impl Node {
         ];
         let images = self.paths.images.iter().map(|path| (&**path, Source::Private));
         let all = fixed.into_iter().chain(images).chain(shares);
-        all.map(|(target, source)| Mount { target: target.into(), source }).collect()
+        let mut mounts: Vec<_> =
+            all.map(|(target, source)| Mount { target: target.into(), source }).collect();
+        if let Some(work) = work {
+            mounts.extend(Protected::find(work).read_only().map(|path| Mount {
+                target: Path::new(WORK).join(&path),
+                source: Source::ReadOnly(work.join(path)),
+            }));
+        }
+        mounts
     }
 
     /// Writes the daemon's configuration to a file of the runtime directory.

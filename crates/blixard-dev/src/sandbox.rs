@@ -8,6 +8,7 @@ use crate::error::{Error, Result};
 use crate::home::Home;
 use crate::node::{Deployment, Node, Site, Template};
 use crate::program::{self, Interrupts};
+use crate::protected::Protected;
 
 const INTERRUPTED: u8 = 130;
 /// A login shell sets the environment that the guest's configuration declares.
@@ -24,6 +25,13 @@ pub(crate) async fn run(
 ) -> Result<u8> {
     let mut interrupts = Interrupts::catch()?;
     let work = std::env::current_dir().map_err(Error::file("find", Path::new(".")))?;
+    if std::env::home_dir()
+        .and_then(|home| home.canonicalize().ok())
+        .is_some_and(|home| home.starts_with(&work))
+    {
+        return Err(Error::SharesHome);
+    }
+    let protected = Protected::find(&work);
     let scratch = home.scratch()?;
     let path = scratch.directory.path().to_owned();
     let site = Site {
@@ -39,6 +47,7 @@ pub(crate) async fn run(
         () = interrupts.next() => Ok(INTERRUPTED),
     };
     node.kill().await;
+    protected.disarm_new()?;
     result
 }
 
@@ -86,6 +95,18 @@ mod tests {
         let boot = machine.calls("setsid").pop().unwrap();
         assert!(boot.contains(&format!("{} memory ", machine.text("state/root"))), "{boot}");
         assert!(boot.ends_with(&format!(" rw {} /mnt/work", machine.text("flake"))), "{boot}");
+    }
+
+    #[tokio::test]
+    async fn git_directory_is_mounted_read_only_over_the_share() {
+        let machine = Machine::new();
+        std::fs::create_dir(machine.path("flake/.git")).unwrap();
+        run_make(&machine).await.unwrap();
+        let boot = machine.calls("setsid").pop().unwrap();
+        assert!(
+            boot.ends_with(&format!(" /mnt/work ro {} /mnt/work/.git", machine.text("flake/.git"))),
+            "{boot}"
+        );
     }
 
     #[tokio::test]
