@@ -40,9 +40,9 @@ pub(crate) struct RecoverArguments {
     /// Confirm that this node is powered off, so that its VMs may start here and it is removed. Can be repeated
     #[arg(long, value_name = "NAME")]
     node_off: Vec<NodeName>,
-    /// Revoke all API tokens, because some may have been revoked after the recovered state
+    /// Keep the API tokens valid, although some may have been revoked after the recovered state
     #[arg(long)]
-    revoke_tokens: bool,
+    keep_tokens: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
             Ok(runtime.block_on(crate::compose::no_vms(config))?)
         };
         let options =
-            RestoreOptions { file, identity, off, confirm, revoke_tokens: arguments.revoke_tokens, now };
+            RestoreOptions { file, identity, off, confirm, revoke_tokens: !arguments.keep_tokens, now };
         return Ok(restore(config, &options, no_leftovers)?);
     }
     let data_dir = &config.storage.data_dir;
@@ -100,7 +100,7 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
     let decide = || {
         let mut recovery = state_store
             .read(|state| recovery::plan(state, node, now)?.with_nodes_off(state, &arguments.node_off))?;
-        recovery.tokens.revoke = arguments.revoke_tokens;
+        recovery.tokens.revoke = !arguments.keep_tokens;
         let encode = |command| {
             encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at: now, by: None, command })
         };

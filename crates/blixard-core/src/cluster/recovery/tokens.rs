@@ -1,4 +1,4 @@
-//! The API tokens that a recovery makes valid. The recovered state cannot know of later revocations.
+//! The API tokens that a recovery revokes. The recovered state cannot know of later revocations.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ impl RecoveredTokens {
         let valid = state.access.tokens.iter().filter(|(_, token)| now < token.expires);
         let mut tokens: Vec<_> = valid.map(|(hash, token)| (*hash, token.clone())).collect();
         tokens.sort_by_key(|(_, token)| token.created);
-        Self { tokens, revoke: false }
+        Self { tokens, revoke: true }
     }
 
     pub(super) fn commands(&self) -> impl Iterator<Item = Command> {
@@ -31,10 +31,14 @@ impl RecoveredTokens {
         revoked.map(|&(hash, _)| Command::Access(AccessCommand::RevokeToken { hash }))
     }
 
-    /// The step that revokes a token after the recovery.
+    /// The step that follows the recovery.
     pub(super) fn next_step(&self) -> Option<String> {
-        let step = "blixard token revoke ID  # for each listed API token that must not be valid";
-        (!self.revoke && !self.tokens.is_empty()).then(|| step.to_owned())
+        let step = if self.revoke {
+            "blixard token create USER  # for each listed API token that is still needed"
+        } else {
+            "blixard token revoke ID  # for each listed API token that must not be valid"
+        };
+        (!self.tokens.is_empty()).then(|| step.to_owned())
     }
 }
 
@@ -45,12 +49,9 @@ impl fmt::Display for RecoveredTokens {
         }
         let tokens = count(self.tokens.len(), "API token");
         if self.revoke {
-            writeln!(out, "{tokens} will be revoked:")?;
+            writeln!(out, "{tokens} will be revoked, unless you pass --keep-tokens:")?;
         } else {
-            writeln!(
-                out,
-                "{tokens} will be valid, even if revoked since. To revoke all, pass --revoke-tokens:"
-            )?;
+            writeln!(out, "{tokens} will be valid, even if revoked since:")?;
         }
         self.tokens.iter().try_for_each(|(hash, ApiToken { user, note, .. })| {
             writeln!(out, "{}", format!("  {}  {user}  {note}", token_id(*hash)).trim_end())
@@ -68,14 +69,14 @@ mod tests {
     use crate::model::access::UserName;
 
     /// Recovers a cluster with one valid and one expired token.
-    fn recover(revoke: bool) -> (Recovery, Cluster) {
+    fn recover(keeps_tokens: bool) -> (Recovery, Cluster) {
         let mut cluster = Cluster::with_hosts(&[(1, 4096)]);
         for (byte, ttl_ms) in [(0xaa, 5000), (0xbb, 1000)] {
             let (hash, user, note) = (Sha256Hash([byte; 32]), UserName::ADMIN, "laptop".to_owned());
             cluster.ok(Command::Access(AccessCommand::CreateToken { hash, user, ttl_ms, note }));
         }
         let mut recovery = plan(&cluster.state, NodeId(1), UnixMillis(1000)).unwrap();
-        recovery.tokens.revoke = revoke;
+        recovery.tokens.revoke &= !keeps_tokens;
         for command in recovery.commands() {
             cluster.ok(command);
         }
@@ -83,18 +84,22 @@ mod tests {
     }
 
     #[test]
-    fn valid_tokens_are_listed_and_kept() {
-        let (recovery, cluster) = recover(false);
-        assert!(recovery.to_string().contains("pass --revoke-tokens:\n  aaaaaaaaaaaa  admin  laptop\n"));
+    fn valid_tokens_are_kept_on_request() {
+        let (recovery, cluster) = recover(true);
+        assert!(recovery.to_string().contains("revoked since:\n  aaaaaaaaaaaa  admin  laptop\n"));
         assert!(!recovery.to_string().contains("bbbb"), "the expired token is listed");
         assert!(recovery.next_steps().iter().any(|step| step.starts_with("blixard token revoke")));
         assert_eq!(cluster.state.access.tokens.len(), 2);
     }
 
     #[test]
-    fn valid_tokens_are_revoked_on_request() {
-        let (recovery, cluster) = recover(true);
-        assert!(recovery.to_string().contains("1 API token will be revoked:\n  aaaaaaaaaaaa"));
+    fn valid_tokens_are_revoked() {
+        let (recovery, cluster) = recover(false);
+        assert!(
+            recovery
+                .to_string()
+                .contains("1 API token will be revoked, unless you pass --keep-tokens:\n  aaaaaaaaaaaa")
+        );
         assert_eq!(cluster.state.access.tokens.into_keys().collect::<Vec<_>>(), [Sha256Hash([0xbb; 32])]);
     }
 }

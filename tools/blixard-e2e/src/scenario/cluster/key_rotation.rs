@@ -67,9 +67,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     back_up(second, fresh, "/root/after.backup")?;
 
     [first, second, third].into_iter().try_for_each(Host::kill)?;
-    restore(fresh, &binaries, &["/root/before.backup"], &old_token, &host_key)?;
+    restore(fresh, &binaries, &["/root/before.backup", "--keep-tokens"], &old_token, &host_key)?;
     old_token.check_accepted(fresh)?;
-    restore(fresh, &binaries, &["/root/after.backup", "--revoke-tokens"], &new_token, &host_key)?;
+    restore(fresh, &binaries, &["/root/after.backup"], &new_token, &host_key)?;
     // This error shows that the restored server has the new TLS key.
     new_token.await_refusal(fresh, "the token was revoked")
 }
