@@ -110,7 +110,7 @@ with subtest("an impure deployment is refused, and a failed evaluation has a tra
     assert "while calling the 'throw' builtin" in machine.fail("blixard deploy /root/broken --show-trace 2>&1")
 
 with subtest("only root can back up the node, and a restore needs a stopped daemon"):
-    assert query("cluster backup /root/backup")["vms"] == 2
+    assert query("cluster backup /root/backup --unencrypted")["vms"] == 2
     assert machine.succeed("stat -c %a /root/backup").strip() == "600"
     assert machine.execute("setpriv --reuid=nobody --regid=blixard --clear-groups blixard cluster backup /tmp/backup")[0] == 4
     assert "blixardd is running" in machine.fail("blixardd recover --from /root/backup 2>&1")

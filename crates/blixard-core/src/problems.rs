@@ -5,6 +5,7 @@
 mod data;
 mod deployments;
 mod disks;
+mod keys;
 mod nodes;
 #[cfg(test)]
 mod tests;
@@ -139,6 +140,7 @@ pub fn derive(view: &ClusterView<'_>, measured: &Measurements) -> Problems {
     nodes::find(view, &mut found);
     nodes::host_networks(view, measured, &mut found);
     nodes::clocks(view, measured, &mut found);
+    keys::find(view, measured, &mut found);
     disks::find(view, measured, &mut found);
     deployments::find(view, &mut found);
     data::find(view, &mut found);

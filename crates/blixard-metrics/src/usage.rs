@@ -42,6 +42,7 @@ pub struct UsageMonitor {
     directories: Vec<String>,
     places: OnceLock<Arc<dyn Places>>,
     network: OnceLock<Arc<dyn NetworkHealth>>,
+    has_refused_backup: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     units: Arc<MeteredUnits>,
     clock: Arc<dyn Clock>,
     latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
@@ -56,6 +57,7 @@ impl UsageMonitor {
             directories: Vec::new(),
             places: OnceLock::new(),
             network: OnceLock::new(),
+            has_refused_backup: OnceLock::new(),
             units,
             clock,
             latest,
@@ -101,6 +103,11 @@ impl UsageMonitor {
     /// Adds the problems of a host's network.
     pub fn add_network(&self, network: Arc<dyn NetworkHealth>) {
         self.network.get_or_init(|| network);
+    }
+
+    /// Adds whether a server has refused its last backup.
+    pub fn add_backups(&self, is_refused: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.has_refused_backup.get_or_init(|| is_refused);
     }
 
     /// Adds the figures that a host's guests report.
@@ -149,6 +156,7 @@ impl UsageMonitor {
             disks: self.disks().await,
             places: self.places().await,
             network_problems: self.network.get().map_or_default(|network| network.lasting_problems()),
+            has_refused_backup: self.has_refused_backup.get().is_some_and(|is_refused| is_refused()),
             ..Interval { from: &from, to: &to }.response()
         };
         *latest = Some((to, response.clone()));

@@ -122,6 +122,7 @@ impl Monitor {
                 volumes: volumes.collect(),
                 places: places.collect(),
                 network_problems: usage.network_problems,
+                has_refused_backup: usage.has_refused_backup,
                 clock_ahead_ms,
             },
         ))

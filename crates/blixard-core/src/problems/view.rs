@@ -43,6 +43,8 @@ pub struct NodeMeasurement {
     pub volumes: Vec<Space>,
     pub places: Vec<PlaceUsage>,
     pub network_problems: Vec<String>,
+    /// Whether the node has refused a backup of the cluster without encryption, and has made none since.
+    pub has_refused_backup: bool,
     /// How far the node's clock is ahead of this server's. It may be too low by the measurement's age.
     pub clock_ahead_ms: Option<i64>,
 }

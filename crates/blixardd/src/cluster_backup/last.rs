@@ -1,4 +1,4 @@
-//! The time of this server's last backup, which is stored so that the backup age survives a restart.
+//! The time of this server's last backup, and whether it has refused one since. Both survive a restart.
 
 use std::path::{Path, PathBuf};
 
@@ -27,9 +27,25 @@ impl LastBackup {
 
     /// A failure is only logged, because a full disk must not prevent a backup.
     pub(super) fn record(&self, of: Option<Identity>, created: UnixMillis) {
+        drop(std::fs::remove_file(self.refusal()));
         if let Err(error) = file::write(&self.0, &OnDisk { version: VERSION, of, created }) {
             tracing::warn!(%error, file = %self.0.display(), "cannot record the time of the backup");
         }
+    }
+
+    fn refusal(&self) -> PathBuf {
+        self.0.with_extension("refused")
+    }
+
+    /// Notes that a backup was not made, because it would not have been encrypted.
+    pub(super) fn record_refusal(&self) {
+        if let Err(error) = std::fs::write(self.refusal(), "") {
+            tracing::warn!(%error, "cannot record that a backup was refused");
+        }
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        self.refusal().exists()
     }
 
     /// A backup from before this node joined its cluster, or from before a recovery, does not count.
@@ -44,6 +60,16 @@ mod tests {
     use blixard_types::{ClusterId, Incarnation};
 
     use super::*;
+
+    #[test]
+    fn refusal_lasts_until_the_next_backup() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let last = LastBackup::below(data_dir.path());
+        last.record_refusal();
+        assert!(last.is_refused());
+        last.record(None, UnixMillis(7));
+        assert!(!last.is_refused());
+    }
 
     #[test]
     fn backup_time_is_kept_for_its_own_cluster() {

@@ -57,7 +57,19 @@ impl BackupService for BackupApi {
 
     async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Chunks>, Status> {
         check_root(request.extensions())?;
-        let (created, summary, file) = self.make(request.into_inner().recipients).await?;
+        let CreateBackupRequest { recipients, unencrypted } = request.into_inner();
+        if recipients.is_empty() && !unencrypted {
+            let last_backup = self.last_backup.clone();
+            tokio::task::spawn_blocking(move || last_backup.record_refusal())
+                .await
+                .map_err(|error| internal(&error))?;
+            let status = Status::invalid_argument("the backup would not be encrypted");
+            return Err(with_hint(
+                status,
+                "pass `--recipient` with a public key from `age-keygen`, or `--unencrypted`",
+            ));
+        }
+        let (created, summary, file) = self.make(recipients).await?;
         let (identity, last_backup) =
             (self.server.state.read(|state| state.identity), self.last_backup.clone());
         tokio::task::spawn_blocking(move || last_backup.record(identity, created))

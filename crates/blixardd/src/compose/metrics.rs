@@ -88,6 +88,8 @@ impl<'a> NodeMetrics<'a> {
         hosts: Arc<dyn blixard_server::ConsoleAccess>,
     ) -> Gate {
         let last_backup = LastBackup::below(&self.config.storage.data_dir);
+        let checked = last_backup.clone();
+        self.usage.add_backups(Box::new(move || checked.is_refused()));
         self.sources.local.push(Arc::new(ServerSource { server: server.clone(), last_backup }));
         let monitor = blixard_server::Monitor::new(server.clone(), hosts);
         let vm_labels = self.config.metrics.vm_labels.clone();

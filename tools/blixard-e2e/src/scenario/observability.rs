@@ -181,7 +181,7 @@ fn top_shows_load(nodes: &Nodes<'_>) -> anyhow::Result<()> {
 }
 
 fn backup_time_survives_restart(server: &Host) -> anyhow::Result<()> {
-    server.shell("blixard cluster backup /root/backup; systemctl restart blixardd")?;
+    server.shell("blixard cluster backup /root/backup --unencrypted; systemctl restart blixardd")?;
     let scrape = format!("curl -fsS --oauth2-bearer {TOKEN} localhost:{METRICS_PORT}/metrics");
     server
         .await_success(&format!("{scrape} | grep '^blixard_backup_last_timestamp_seconds.* [1-9]'"))

@@ -169,7 +169,7 @@ reserves_cluster_for_admins() {
   allowed boss node uncordon n2
   if [[ $way == token || $(hostname) == n1 ]]; then
     denied deployer cluster backup /tmp/refused
-    allowed boss cluster backup "/tmp/backup-$way"
+    allowed boss cluster backup "/tmp/backup-$way" --unencrypted
     allowed boss cluster rotate-ca
   else
     # A host's socket does not forward backups.
@@ -199,7 +199,7 @@ filters_audit() {
 trusts_root_on_server() {
   allowed root whoami; prints admin
   allowed root vm list; prints checkout posts
-  allowed root cluster backup /root/backup
+  allowed root cluster backup /root/backup --unencrypted
   allowed onsite vm list; prints checkout
 }
 

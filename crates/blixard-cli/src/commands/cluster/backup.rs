@@ -18,8 +18,8 @@ use crate::session::{Session, call};
 
 const EXAMPLES: &str = "\
 Examples:
-  blixard cluster backup /root/blixard.backup
-  blixard cluster backup /mnt/blixard.backup.age --recipient age1...";
+  blixard cluster backup /mnt/blixard.backup --recipient age1...
+  blixard cluster backup - --unencrypted | restic backup --stdin";
 
 /// Write a backup of the running cluster to a file.
 ///
@@ -34,6 +34,9 @@ pub(crate) struct BackupArgs {
     /// Encrypt the backup to this age public key. Can be repeated.
     #[arg(long = "recipient", value_name = "KEY")]
     pub(crate) recipients: Vec<String>,
+    /// Do not encrypt the backup. The file then reveals the cluster's keys and secrets.
+    #[arg(long, conflicts_with = "recipients")]
+    pub(crate) unencrypted: bool,
 }
 
 /// Only servers have the service.
@@ -46,7 +49,7 @@ fn hint_at_role(status: tonic::Status) -> Failure {
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
-    let BackupArgs { file, recipients } = args;
+    let BackupArgs { file, recipients, unencrypted } = args;
     let encrypted = !recipients.is_empty();
     let is_stream = file.as_os_str() == "-";
     if is_stream && (session.out.terminal.is_some() || session.format == Format::Json) {
@@ -54,7 +57,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
             .hint("pass a file name, or redirect standard output and leave out `--json`"));
     }
     crate::flake::check_outside_flakes(if is_stream { session.out_file } else { Some(&file) }, "a backup")?;
-    let request = call(CreateBackupRequest { recipients });
+    // Without a user who sees the error, the server refuses, and reports that as a problem.
+    if !encrypted && !unencrypted && session.can_ask {
+        return Err(Failure::usage("the backup would not be encrypted")
+            .hint("pass `--recipient` with a public key from `age-keygen`, or `--unencrypted`"));
+    }
+    let request = call(CreateBackupRequest { recipients, unencrypted });
     let stream = session.backups().create_backup(request).await.map_err(hint_at_role)?.into_inner();
     let BackupSummary { revision, nodes, vms, size: bytes } = if is_stream {
         // Unlike other output, a backup that ends at a closed pipe is a failure.

@@ -143,7 +143,7 @@ fn restarted_vm_gets_same_credentials(host: &Host, host_key: &str) -> anyhow::Re
 }
 
 fn back_up(server: &Host, target: &Host, file: &str) -> anyhow::Result<()> {
-    server.run_ok(&["blixard", "cluster", "backup", file])?;
+    server.run_ok(&["blixard", "cluster", "backup", file, "--unencrypted"])?;
     target.write(file, std::fs::read(server.see(file)?)?, 0o600)
 }
 

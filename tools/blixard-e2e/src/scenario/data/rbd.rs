@@ -229,7 +229,7 @@ fn recovery(context: &mut Context) -> anyhow::Result<()> {
     let [client, ..] = &hosts;
     let settings = json!({ "kind": "rbd", "sizeMib": 16, "pause": "0.5" });
     deploy(client, &settings)?;
-    client.shell("blixard cluster backup /root/backup; blixard vm restart ledger")?;
+    client.shell("blixard cluster backup /root/backup --unencrypted; blixard vm restart ledger")?;
     let [old, new] = find(&hosts, "ledger")?;
     let acked = old.next_acked()?;
     client.shell("systemctl stop blixardd")?;

@@ -72,7 +72,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     check_no_plaintext(spare)?;
     spare.shell("! ls /var/lib/blixard/pki/cluster-*.key")?;
 
-    witness.run_ok(&["blixard", "cluster", "backup", BACKUP])?;
+    witness.run_ok(&["blixard", "cluster", "backup", BACKUP, "--unencrypted"])?;
     fresh.write(BACKUP, std::fs::read(witness.see(BACKUP)?)?, 0o600)?;
     builder.run_ok(&["blixard", "vm", "delete", VAULT.name])?;
     spare.await_success(&format!("test -z \"$(ls -A {SECRETS_DIR})\""))?;

@@ -36,7 +36,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     join(host, &binaries, server, Kind::Host)?;
     let members = [server.clone(), host.clone()];
     runners::deploy_on(server, &members, host, &[database("db")])?;
-    server.run_ok(&["blixard", "cluster", "backup", BACKUP])?;
+    server.run_ok(&["blixard", "cluster", "backup", BACKUP, "--unencrypted"])?;
     fresh.write(BACKUP, std::fs::read(server.see(BACKUP)?)?, 0o600)?;
     runners::deploy_on(server, &members, host, &[database("db"), database("later")])?;
     server.kill()?;

@@ -324,7 +324,10 @@ fn admin(objects: &Objects) -> Vec<Case> {
                 addresses: vec![super::ADDRESS.to_owned()],
             },
         ),
-        admin("BackupService/CreateBackup", &()),
+        admin(
+            "BackupService/CreateBackup",
+            &v1::CreateBackupRequest { recipients: Vec::new(), unencrypted: true },
+        ),
         admin("ClusterService/Init", &()).failing(FailedPrecondition),
         admin("ClusterService/CreateToken", &()).failing(FailedPrecondition),
         admin("ClusterService/ListTokens", &()),
