@@ -129,6 +129,7 @@ features! {
         MeasuredShares: "counting shares by their measured size",
         UnkeptFiles: "recording that a guest has files that are only in memory",
         ShortTasks: "recording the volumes of a task that ends before it is seen to run",
+        RotationOnRemoval: "rotating the keys that a removed server has",
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod digest_check;
 pub mod duties;
 pub(crate) mod gitops;
+mod key_rotation;
 pub mod leases;
 pub(crate) mod members;
 pub(crate) mod notifications;

@@ -96,7 +96,7 @@ async fn unreachable_server_is_shown_with_reason() {
 
 #[tokio::test]
 async fn unfinished_removal_fails_with_reason() {
-    let removed = RemoveNodeResponse { gone: true, waiting_on: String::new(), was_server: false };
+    let removed = RemoveNodeResponse { gone: true, ..RemoveNodeResponse::default() };
     let daemon = Daemon::start(Script { removed, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node remove n3").await, @"
     n3: removed
@@ -105,7 +105,7 @@ async fn unfinished_removal_fails_with_reason() {
     --- exit 0
     ");
     let waiting_on = "too few of the other servers answer".to_owned();
-    let removed = RemoveNodeResponse { gone: false, waiting_on, was_server: false };
+    let removed = RemoveNodeResponse { waiting_on, ..RemoveNodeResponse::default() };
     let daemon = Daemon::start(Script { removed, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node remove n3").await, @"
     n3: leaving

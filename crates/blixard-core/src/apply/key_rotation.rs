@@ -37,6 +37,7 @@ impl ClusterState {
         }
         self.secrets.first_key.get_or_insert(old);
         self.secrets.key = Some(key);
+        self.registry.cluster_key_exposed = false;
         Ok(context.changed())
     }
 
@@ -70,6 +71,7 @@ impl ClusterState {
         if self.secrets.api_key.replace(key) == Some(key) {
             return Ok(Outcome::Unchanged);
         }
+        self.registry.api_key_exposed = false;
         let tokens = std::mem::take(&mut self.access.tokens);
         for user in tokens.values().map(|token| token.user).collect::<BTreeSet<_>>() {
             self.note(context, EventKind::ApiTokenRevoked { user });

@@ -104,6 +104,10 @@ impl ClusterState {
     pub(super) fn leave_rotation(&mut self, node: NodeId, was_server: bool, context: ApplyContext) {
         if was_server {
             self.expose_authority();
+            if self.registry.authority_exposed && self.has(Feature::RotationOnRemoval) {
+                self.registry.cluster_key_exposed = true;
+                self.registry.api_key_exposed = true;
+            }
         }
         let Some(rotation) = &mut self.registry.rotation else { return };
         let was_certified = rotation.nodes.remove(&node).is_some_and(|node| node.serial.is_some());

@@ -46,6 +46,11 @@ pub struct Registry {
     /// Whether a former server has the key of the certificate authority. Set only from state machine version 10.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub authority_exposed: bool,
+    /// Whether a removed server has the cluster key. Set only from state machine version 13, like the next.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_key_exposed: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub api_key_exposed: bool,
 }
 
 /// A stored join token, which allows one machine to join the cluster.

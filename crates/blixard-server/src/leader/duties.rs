@@ -13,7 +13,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{certificates, digest_check, gitops, members, notifications, retention, upkeep, verifications};
+use super::{
+    certificates, digest_check, gitops, key_rotation, members, notifications, retention, upkeep,
+    verifications,
+};
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::{Server, status};
@@ -89,6 +92,7 @@ pub fn all(DutyPorts { builds, hosts, acme, webhook, keep_generations }: DutyPor
     all.extend([
         Duty { helps_upgrade: true, ..Duty::new("members", members::run) },
         Duty::new("digest-check", digest_check::run),
+        key_rotation::duty(),
         retention::duty(keep_generations),
         upkeep::duty(Arc::clone(&hosts)),
         verifications::duty(Arc::clone(&hosts)),

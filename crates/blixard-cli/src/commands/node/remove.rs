@@ -46,10 +46,14 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result 
         ));
     }
     let response = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
-    if response.was_server {
+    if response.keys_rotated {
+        session.reporter.line(format_args!(
+            "rotated the keys that {} had; create a new backup, and replace the values of secrets if its disk is not safe",
+            args.node
+        ));
+    } else if response.was_server {
         session.reporter.warning(format_args!(
-            "{} still has the cluster's keys; after the removal, run `blixard cluster rotate-ca` as root on \
-             a server, and then `rotate-key` and `rotate-api-key`",
+            "not all keys that {} has are rotated yet; `blixard status` on another server shows what is left",
             args.node
         ));
     }

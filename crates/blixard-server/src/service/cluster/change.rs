@@ -30,6 +30,8 @@ use crate::{keyring, status};
 /// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
 const REVOKED: &str = "CertificateRevoked";
 
+/// A rotation of the keys takes seconds, unless a node is down.
+const ROTATION_WAIT_MS: u64 = 20_000;
 /// Delay before querying the remaining servers again while a node is being removed.
 const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -149,7 +151,19 @@ impl ClusterApi {
                 _ => refusal,
             }
         })?;
-        Ok(RemoveNodeResponse { was_server, ..self.wait_for_removal(request, node).await? })
+        let wait_ms = request.wait_ms.min(ROTATION_WAIT_MS);
+        let mut removal = self.wait_for_removal(request, node).await?;
+        if was_server && removal.gone && node != self.server.node {
+            // The rotation revokes join tokens, so the caller should create its next one afterwards.
+            self.server.wait(wait_ms, |state| !state.registry.cluster_key_exposed).await?;
+            let is_exposed = |state: &ClusterState| {
+                state.registry.authority_exposed
+                    || state.registry.cluster_key_exposed
+                    || state.registry.api_key_exposed
+            };
+            removal.keys_rotated = !self.server.state.read(is_exposed);
+        }
+        Ok(RemoveNodeResponse { was_server, ..removal })
     }
 
     /// Waits until the node is removed or the timeout expires.

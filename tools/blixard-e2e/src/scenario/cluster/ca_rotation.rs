@@ -22,6 +22,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const CA_CERTIFICATE: &str = "/var/lib/blixard/pki/ca.crt";
+/// Leaves out the keys that a server's removal has rotated too.
+const LIST_FILES: &str = "cd /var/lib/blixard/pki && GLOBIGNORE='cluster-*.key' && echo *";
 
 /// Shell conditions for when to kill the leader. Right after the start of a rotation, only the leader has the new CA key.
 const AFTER_START: &str = "true";
@@ -56,8 +58,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     await_voters(first, 3)?;
     await_new_authority(first, &old_authority)?;
 
-    let warning = first.shell(&format!("blixard node remove {} 2>&1", removed.name()))?;
-    ensure!(warning.contains("blixard cluster rotate-ca"), "{warning}");
+    let old_authority = authority(first)?;
+    let printed = first.shell(&format!("blixard node remove {} 2>&1", removed.name()))?;
+    ensure!(printed.contains("rotated the keys that") && authority(first)? != old_authority, "{printed}");
     removed.run_ok(&["systemctl", "stop", "blixardd"])?;
     token(first, &[])?;
     let daemons = daemon_pids(&[first, second, host])?;
@@ -98,7 +101,7 @@ fn rotation_survives_killed_leader(servers: &[Host], moment: &str) -> anyhow::Re
     let (successor, _) = leadership_after(servers, term)?;
     await_new_authority(successor, &old_authority)?;
     await_voters(leader, 3)?;
-    let stored = |server: &Host| server.shell("cd /var/lib/blixard/pki && echo * && sha256sum ca.crt ca.key");
+    let stored = |server: &Host| server.shell(&format!("{LIST_FILES} && sha256sum ca.crt ca.key"));
     let expected = stored(leader)?;
     ensure!(expected.starts_with("ca.crt ca.key node.pem\n"), "{expected}");
     for server in servers {
@@ -135,7 +138,7 @@ fn daemon_pids(nodes: &[&Host]) -> anyhow::Result<Vec<String>> {
 }
 
 fn only_new_keys_are_stored(servers: &[&Host], host: &Host, removed: &Host) -> anyhow::Result<()> {
-    let files = |node: &Host| node.shell("cd /var/lib/blixard/pki && echo *");
+    let files = |node: &Host| node.shell(LIST_FILES);
     let key = |node: &Host| node.shell("sha256sum /var/lib/blixard/pki/ca.key");
     ensure!(files(host)?.trim() == "ca.crt node.pem", "{}", files(host)?);
     for server in servers {

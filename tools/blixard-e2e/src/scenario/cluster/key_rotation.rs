@@ -102,13 +102,8 @@ fn rotation_survives_crashes(running: &[Host], stopped: &Host) -> anyhow::Result
 /// The removed server's daemon keeps running.
 fn rotate_after_removal(server: &Host, removed: &Host) -> anyhow::Result<()> {
     server.run_ok(&["blixard", "node", "remove", removed.name()])?;
-    for command in ["rotate-key", "rotate-api-key"] {
-        let refused = server.run(&["blixard", "cluster", command])?.refused()?;
-        ensure!(refused.contains("run `blixard cluster rotate-ca` first"), "{refused}");
-    }
-    server.run_ok(&["blixard", "cluster", "rotate-ca"])?;
-    let rotated = server.run_ok(&["blixard", "cluster", "rotate-key"])?;
-    ensure!(rotated.ends_with(&format!("re-encrypted secrets: {}\n", LARGE_SECRETS + 1)), "{rotated}");
+    // The cluster has a token, so only the API's key is left to an admin.
+    server.await_success("blixard status | grep \"a removed server has the API's key\"")?;
     Ok(())
 }
 
