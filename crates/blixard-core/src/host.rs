@@ -3,6 +3,7 @@
 
 pub mod assessment;
 pub mod attach;
+pub mod console_tail;
 pub mod convergence;
 pub mod failure;
 pub mod images;

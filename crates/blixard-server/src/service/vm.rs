@@ -61,12 +61,21 @@ impl VmApi {
         ))
     }
 
-    fn view(&self, id: &VmId, caller: &Caller) -> Result<Vm, Status> {
+    async fn view(&self, id: &VmId, caller: &Caller) -> Result<Vm, Status> {
         let now = self.server.clock.wall();
-        self.server.state.read(|state| {
+        let view = self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             let waiting = scheduler::waiting_on(state, id, now);
-            Ok(redacted(state, caller, id, vm_view_at(state, id, vm, waiting.as_ref(), Some(now))?))
+            Ok::<_, Status>(redacted(
+                state,
+                caller,
+                id,
+                vm_view_at(state, id, vm, waiting.as_ref(), Some(now))?,
+            ))
+        })?;
+        Ok(Vm {
+            reason: self.server.with_console(self.consoles.as_ref(), id.tenant(), view.reason).await,
+            ..view
         })
     }
 }
@@ -167,7 +176,7 @@ impl VmService for VmApi {
             self.server.state.read(|state| references::to_workload(state, &vm)).into_iter().collect();
         let data_secrets = self.server.state.read(|state| generated_secrets::needed_by_data(state, &vm));
         let data_secrets = data_secrets.iter().map(ToString::to_string).collect();
-        Ok(Response::new(Vm { deletion_warnings, data_secrets, ..self.view(&vm, &caller)? }))
+        Ok(Response::new(Vm { deletion_warnings, data_secrets, ..self.view(&vm, &caller).await? }))
     }
 
     async fn explain(
@@ -203,7 +212,7 @@ impl VmService for VmApi {
         self.server
             .wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(|vm| settled(vm, desired)))
             .await?;
-        self.view(&vm, &caller).map(Response::new)
+        self.view(&vm, &caller).await.map(Response::new)
     }
 
     async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
@@ -221,7 +230,7 @@ impl VmService for VmApi {
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
         let kill_reason = self.server.state.read(|state| kill_since(state, &vm, requested));
-        Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller)? }))
+        Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller).await? }))
     }
 
     async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {

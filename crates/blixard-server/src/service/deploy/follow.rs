@@ -15,6 +15,7 @@ use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
 use blixard_core::time::{BootMillis, UnixMillis};
 use blixard_types::VmId;
+use futures_util::StreamExt as _;
 use tonic::Status;
 
 use super::events::{Events, emit, emit_messages, emit_unlisted, send};
@@ -34,6 +35,9 @@ const RESULT_TIMEOUT_MS: u64 = 5000;
 /// How often a deployment's timeouts are checked while the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// For how many failed VMs the console lines are fetched together.
+const CONSOLES_AT_ONCE: usize = 16;
+
 /// When each VM of a deployment started waiting, for the deployment's timeouts.
 #[derive(Default)]
 struct Waiting {
@@ -52,7 +56,7 @@ pub(crate) async fn follow(
 ) -> Result<(), Status> {
     let hosts = UnresponsiveHosts::default();
     let followed = async {
-        let good = until_final(server, vms, &hosts, events).await?;
+        let good = until_final(server, access, vms, &hosts, events).await?;
         emit_unlisted(events, server.state.read(|state| kept_after_failure(state, vms))).await;
         emit_messages(events, server.state.read(|state| remaining_differences(state, grants, vms))).await;
         if good {
@@ -83,6 +87,7 @@ async fn emit_addresses(server: &Server, vms: &[DeployedVm], events: &Events) {
 /// Returns whether every VM has succeeded.
 async fn until_final(
     server: &Server,
+    access: &dyn ConsoleAccess,
     vms: &[DeployedVm],
     hosts: &UnresponsiveHosts,
     events: &Events,
@@ -96,11 +101,16 @@ async fn until_final(
         let now = Now { wall: server.clock.wall(), boot: server.clock.boot() };
         let (stages, is_due) = current(server, vms, now, hosts, &mut since);
         emit_messages(events, new_rollbacks(server, vms, &mut rolled_back)).await;
+        let mut changed = Vec::new();
         for (vm, _, event) in &stages {
             if sent.get(vm) != Some(event) {
-                send(events, event.clone()).await;
+                changed.push(with_console(server, access, vm, event.clone()));
                 sent.insert(vm.clone(), event.clone());
             }
+        }
+        let mut changed = futures_util::stream::iter(changed).buffered(CONSOLES_AT_ONCE);
+        while let Some(event) = changed.next().await {
+            send(events, event).await;
         }
         let is_final = stages.iter().all(|(_, stage, _)| stage.is_final());
         final_since = final_since.or(Some(now.boot)).filter(|_| is_final);
@@ -112,6 +122,18 @@ async fn until_final(
             return Err(Status::unavailable("this server has stopped"));
         }
     }
+}
+
+async fn with_console(
+    server: &Server,
+    access: &dyn ConsoleAccess,
+    vm: &VmId,
+    mut event: DeployEvent,
+) -> DeployEvent {
+    if let Some(Event::Stage(reached)) = &mut event.event {
+        reached.detail = server.with_console(access, vm.tenant(), std::mem::take(&mut reached.detail)).await;
+    }
+    event
 }
 
 /// Returns a message for each VM that is being rolled back and is not in `announced` yet, and adds the VM to that set.

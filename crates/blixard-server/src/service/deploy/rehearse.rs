@@ -42,6 +42,8 @@ impl Call {
                 emit(events, Event::Rehearsal(operation)).await;
                 operation = server.next_progress(caller, guard.operation, |_| false).await?;
             }
+            operation.reason =
+                server.with_console(resolved.hosts.as_ref(), definition.vm.tenant(), operation.reason).await;
             // A host attaches the console only to an exit, and `blixard logs` no longer finds the VM.
             if operation.status() == OperationStatus::Failed
                 && split_console(&operation.reason).1.is_none()
