@@ -27,7 +27,7 @@ let
     if [ ! -e $lock ] || flock --nonblock --shared $lock true; then exit; fi
 
     for units in blixardd.service 'blixard-vm-*-run.service' 'blixard-vm-*' \
-      blixard-{lease,dns,ingress,wireguard}'*' 'blixard*.slice'; do
+      blixard-{lease,dns,guard,ingress,wireguard}'*' 'blixard*.slice'; do
       # These are ordered after this stop, and would wait for it.
       systemctl stop --job-mode=ignore-dependencies "$units"
     done

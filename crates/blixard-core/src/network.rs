@@ -4,6 +4,7 @@ pub mod details;
 pub mod guard;
 pub mod haproxy;
 pub mod ipv6;
+pub mod kept_table;
 pub mod map;
 pub mod names;
 pub mod peers;

@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a command whose arguments contain no spaces, with pipes. Dropping the child kills it.
 #[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
-pub(crate) fn spawn(line: &str) -> Result<Child, HostNetworkError> {
+fn spawn(line: &str) -> Result<Child, HostNetworkError> {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
     let mut command = tokio::process::Command::new(program);

@@ -14,7 +14,7 @@ use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
 use blixard_core::network::ports::PortTable;
-use blixard_core::network::{probes, rules};
+use blixard_core::network::{guard, probes, rules};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
@@ -27,7 +27,6 @@ use tokio::time::Instant;
 use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
-use crate::guard::Guard;
 use crate::probe::{ClusterProbes, Forwarding, ForwardingProbe, PeerProbe, TrafficProbe};
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
@@ -35,6 +34,7 @@ use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 /// While only the VMs of other hosts change, the links are checked this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const DNS_UNIT: &str = "blixard-dns.service";
+const GUARD_UNIT: &str = "blixard-guard.service";
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the names of other hosts are looked up again.
 const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
@@ -74,7 +74,6 @@ struct Applied {
     map: Option<NetworkMap>,
     firewall: Firewall,
     ipv6: Firewall,
-    guard: Guard,
     probe: ForwardingProbe,
     traffic_probe: TrafficProbe,
     peer_probe: PeerProbe,
@@ -190,7 +189,12 @@ impl LinuxNetwork {
             applied.ipv6.apply("ip6 blixard", script).await?;
             forwards = self.forward_ipv6().await;
         }
-        applied.guard.ensure().await;
+        if !is_checked {
+            let guard = self.services.ensure(NetworkService::of_table(GUARD_UNIT, &guard::table())).await;
+            guard.map_err(|error| {
+                HostNetworkError(format!("cannot guard against a flush of the rules: {}", chain(&error)))
+            })?;
+        }
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
         let known = applied.problems();
         if !is_checked {
@@ -272,7 +276,9 @@ impl LinuxNetwork {
 
     async fn deactivate(&self, applied: &mut Applied) -> Result<(), HostNetworkError> {
         if tokio::fs::try_exists(MAP_FILE).await.unwrap_or(false) {
-            self.services.remove(DNS_UNIT).await.map_err(|error| HostNetworkError(chain(&error)))?;
+            for unit in [DNS_UNIT, GUARD_UNIT] {
+                self.services.remove(unit).await.map_err(|error| HostNetworkError(chain(&error)))?;
+            }
             applied.tunnel.remove(self.services.as_ref()).await?;
             routes::remove().await;
             run("nft -f -", &(probes::removal() + rules::REMOVE)).await?;

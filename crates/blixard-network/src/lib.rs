@@ -8,7 +8,6 @@ mod command;
 mod conntrack;
 pub mod dns;
 mod firewall;
-mod guard;
 mod host;
 mod inspect;
 mod interfaces;

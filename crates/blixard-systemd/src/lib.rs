@@ -24,6 +24,7 @@ mod settings;
 mod shutdown;
 mod start;
 mod stop;
+mod table_unit;
 mod tap_unit;
 mod unit_path;
 mod virtiofs_unit;

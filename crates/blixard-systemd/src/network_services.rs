@@ -9,7 +9,7 @@ use crate::hardening::{Allowed, baseline, unprivileged};
 use crate::manager::Systemd;
 use crate::settings::{PATH, Setting};
 use crate::tap_unit::{ENV, NET_ADMIN};
-use crate::{start, stop};
+use crate::{start, stop, table_unit};
 
 const ACTION: &str = "start";
 /// The variable in which a service records its description.
@@ -49,11 +49,12 @@ fn marker(service: &NetworkService) -> String {
     format!("{ENV_DESCRIPTION}={}", service.description)
 }
 
-fn hardening(kind: ServiceKind) -> Vec<Setting> {
+fn hardening(kind: &ServiceKind) -> Vec<Setting> {
     let capabilities = match kind {
         ServiceKind::Settings => return baseline(&["ProtectKernelTunables"]),
         // `ProtectClock` implies a list of allowed devices, which lacks /dev/net/tun.
         ServiceKind::Tunnel => return baseline(&["ProtectClock"]),
+        ServiceKind::Table(_) => return baseline(&[]),
         ServiceKind::Unprivileged => 0,
         ServiceKind::Proxy { .. } => NET_BIND_SERVICE,
     };
@@ -69,9 +70,9 @@ fn settings(service: &NetworkService) -> Vec<Setting> {
         ("Environment", vec![format!("PATH={PATH}"), marker(service)].into()),
         ("CollectMode", "inactive-or-failed".into()),
     ];
-    all.extend(hardening(service.kind));
+    all.extend(hardening(&service.kind));
     let restart: [Setting; 2] = [("Restart", "always".into()), ("Type", "exec".into())];
-    match service.kind {
+    match &service.kind {
         ServiceKind::Unprivileged => all.extend(restart.into_iter().chain([
             ("DynamicUser", true.into()),
             ("PrivateDevices", true.into()),
@@ -80,7 +81,7 @@ fn settings(service: &NetworkService) -> Vec<Setting> {
         ])),
         ServiceKind::Proxy { files } => all.extend(restart.into_iter().chain([
             ("DynamicUser", true.into()),
-            ("BindReadOnlyPaths", vec![(files, FILES_DIR, false, 0_u64)].into()),
+            ("BindReadOnlyPaths", vec![(*files, FILES_DIR, false, 0_u64)].into()),
             ("RuntimeDirectory", vec![SOCKET_DIR.trim_start_matches("/run/")].into()),
             ("RuntimeDirectoryMode", 0o700_u32.into()),
             ("InaccessiblePaths", vec!["-/run/dbus", "-/nix/var/nix/daemon-socket"].into()),
@@ -100,6 +101,7 @@ fn settings(service: &NetworkService) -> Vec<Setting> {
             ("RuntimeDirectory", vec!["wireguard"].into()),
             ("RuntimeDirectoryPreserve", "yes".into()),
         ])),
+        ServiceKind::Table(name) => all.extend(table_unit::lifecycle(name)),
         ServiceKind::Settings => {
             all.extend([("Type", "oneshot".into()), ("CapabilityBoundingSet", NET_ADMIN.into())]);
         }

@@ -49,7 +49,7 @@ pub(crate) fn companion(unit: &TransientUnit) -> Option<Companion> {
     is_needed(unit).then(|| Companion { name: unit.name.net_unit(), settings: settings(unit) })
 }
 
-fn commands(lines: &[Vec<String>], flags: &[&'static str]) -> Value<'static> {
+pub(crate) fn commands(lines: &[Vec<String>], flags: &[&'static str]) -> Value<'static> {
     let command = |line: &Vec<String>| {
         let argv: Vec<String> = std::iter::once(ENV.to_owned()).chain(line.iter().cloned()).collect();
         (ENV, argv, flags.to_vec())

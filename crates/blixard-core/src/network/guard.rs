@@ -1,8 +1,9 @@
 //! The table that covers the time from a flush of the host's rules to their repair.
 //!
-//! A process owns it, so the kernel lets no other program change or remove it. Its NAT chain keeps the kernel translating
+//! A unit keeps it, so no flush removes it, also while the daemon is stopped. Its NAT chain keeps the kernel translating
 //! open connections. Its filters drop each new connection of a guest that the host's other tables have not seen.
 
+use super::kept_table::KeptTable;
 use super::plan::{LINK_PREFIX, TUNNEL_LINK};
 
 /// The priority that marks a packet between two chains of one hook. Other programs use the packet's mark, and a guest can
@@ -23,18 +24,16 @@ pub(super) fn marking_chain() -> String {
     format!("chain mark_seen {{ {}}}\n", on_links(&format!("meta priority set {SEEN}")))
 }
 
-/// The command for an interactive `nft`, which takes one line. The table lasts as long as that process.
 #[must_use]
-pub fn table() -> String {
+pub fn table() -> KeptTable {
     let filter =
         |hook| format!("chain {hook} {{ type filter hook {hook} priority -9; ct state new jump links; }}");
     let parts = [
-        "flags owner".to_owned(),
         "chain keep_translating { type nat hook prerouting priority -99; }".to_owned(),
         format!("chain require_seen {{ meta priority {SEEN} meta priority set none accept; drop; }}"),
         format!("chain links {{ {}}}", on_links("goto require_seen")),
         filter("input"),
         filter("forward"),
     ];
-    format!("table inet blixard_guard {{ {}; }}\n", parts.join("; "))
+    KeptTable::new("blixard_guard", &parts)
 }

@@ -5,6 +5,7 @@ use blixard_types::NodeName;
 use super::BoxFuture;
 use super::units::UnitError;
 use crate::model::NodeReport;
+use crate::network::kept_table::KeptTable;
 use crate::network::map::NetworkMap;
 
 /// Why a host's network cannot be configured. The text includes the fix, if one is known.
@@ -58,7 +59,7 @@ pub trait NetworkHealth: Send + Sync + 'static {
 }
 
 /// What a network service may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceKind {
     /// Runs indefinitely as a temporary user without privileges.
     Unprivileged,
@@ -68,6 +69,8 @@ pub enum ServiceKind {
     Proxy { files: &'static str },
     /// Runs once, and may change the kernel's network settings.
     Settings,
+    /// Keeps the [`KeptTable`] of this name. It has started once the table is loaded.
+    Table(String),
 }
 
 /// A transient systemd service that outlives the daemon.
@@ -79,6 +82,20 @@ pub struct NetworkService {
     /// The program, as a path or a name in the system's `PATH`, and its arguments.
     pub argv: Vec<String>,
     pub kind: ServiceKind,
+}
+
+impl NetworkService {
+    /// The unit `name`, which keeps a table. It replaces one that keeps other rules.
+    #[must_use]
+    pub fn of_table(name: &'static str, table: &KeptTable) -> Self {
+        let digest = blixard_types::Sha256Hash::of(table.body.as_bytes()).to_string();
+        Self {
+            name,
+            description: format!("Blixard nftables table {} ({digest:.19})", table.name),
+            argv: table.argv(),
+            kind: ServiceKind::Table(table.name.clone()),
+        }
+    }
 }
 
 /// Starts and stops network services.

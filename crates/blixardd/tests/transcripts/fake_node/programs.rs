@@ -70,6 +70,10 @@ pub(super) struct Processes(Mutex<BTreeMap<&'static str, JoinSet<()>>>);
 impl NetworkServices for Processes {
     fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>> {
         Box::pin(async move {
+            // Only systemd would end all processes of such a service, and remove its table.
+            if matches!(service.kind, ServiceKind::Table(_)) {
+                return Ok(());
+            }
             let mut command = Command::new(&service.argv[0]);
             command.args(&service.argv[1..]).kill_on_drop(true);
             if service.kind == ServiceKind::Settings {
