@@ -32,6 +32,20 @@ let
       [ "-i ${bridge} -o ${bridge}" ];
   onBridge = lib.concatMapStrings (match: " ${lib.escapeShellArg match}") bridgeMatches;
 
+  isOn =
+    value:
+    lib.elem value [
+      true
+      1
+      "1"
+      "yes"
+    ];
+  isRouter = lib.any isOn [
+    (config.boot.kernel.sysctl."net.ipv4.conf.all.forwarding" or null)
+    (config.boot.kernel.sysctl."net.ipv4.ip_forward" or null)
+    (config.systemd.network.config.networkConfig.IPv4Forwarding or null)
+  ];
+
   programs = [
     pkgs.nftables
     # For `sysctl`.
@@ -51,7 +65,8 @@ in
     systemd.services.blixardd.path = programs;
 
     # The daemon turns forwarding on, but a switch would restore the default of NixOS, which is set with `mkDefault`.
-    boot.kernel.sysctl."net.ipv4.conf.all.forwarding" = lib.mkOverride 900 true;
+    boot.kernel.sysctl."net.ipv4.conf.all.forwarding" = lib.mkOverride 900 null;
+    services.blixard.settings.network.forward_all = lib.mkDefault isRouter;
 
     # The reverse-path filter needs no exception: each VM's address is routed through the link that its packets arrive on.
     networking.firewall = lib.mkMerge [

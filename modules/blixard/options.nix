@@ -269,6 +269,7 @@ in
             lan = key (types.strMatching "[^/: ]{1,15}") "Host interface for VMs with `network.mode = \"lan\"`, such as `eno1`. If null, this host cannot run them.";
             lans = key (types.attrsOf (types.strMatching "[^/: ]{1,15}")) "The host's interface for each LAN that VMs name in `network.lans`, such as `{ iot = \"vlan30\"; }`.";
             restricted_ports = key (types.listOf (types.ints.between 1 65535)) "Ports that this host's firewall closes or limits on purpose, such as `[ 5432 ]`. The host does not test or report them.";
+            forward_all = key types.bool "Whether this host routes between its other networks. By default it does if its configuration turns IPv4 forwarding on. Otherwise it forwards only the traffic of the cluster network, and connections with NAT.";
           };
           ingress = table {
             enable = key types.bool "Whether this host serves the VMs' domains. `services.blixard.ingress` sets it.";

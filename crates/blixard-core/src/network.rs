@@ -1,6 +1,7 @@
 //! The cluster network: the map that servers derive from the state, and the configuration that a host derives from it.
 
 pub mod details;
+pub mod forwarding;
 pub mod guard;
 pub mod haproxy;
 pub mod ipv6;

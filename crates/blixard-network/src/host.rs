@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
+use blixard_core::network::forwarding::Family;
 use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK, Underlay};
+use blixard_core::network::plan::{LINK_PREFIX, Underlay};
 use blixard_core::network::ports::PortTable;
 use blixard_core::network::{guard, probes, rules};
 use blixard_core::ports::BoxFuture;
@@ -21,12 +22,13 @@ use blixard_core::ports::host_network::{
 };
 use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::{NodeAddress, NodeId, NodeName, chain};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::Instant;
 
 use crate::command::run;
 use crate::conntrack::Flows;
 use crate::firewall::Firewall;
+use crate::forwarding::KernelForwarding;
 use crate::probe::{ClusterProbes, Forwarding, ForwardingProbe, PeerProbe, TrafficProbe};
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
@@ -59,6 +61,8 @@ pub struct NetworkSettings {
     pub proxy: Option<SocketAddrV4>,
     /// The ports that the host's firewall limits on purpose, and that are not probed.
     pub restricted_ports: BTreeSet<u16>,
+    /// Whether the host is a router. If unset, it is one if it forwards before Blixard needs that.
+    pub forward_all: Option<bool>,
 }
 
 /// Configures a host's network with `ip`, `nft`, `ss` and `wg`.
@@ -66,6 +70,8 @@ pub struct LinuxNetwork {
     settings: NetworkSettings,
     services: Arc<dyn NetworkServices>,
     applied: Mutex<Applied>,
+    /// Set once the setting `forward_all` is in force.
+    follows_setting: OnceCell<()>,
 }
 
 /// What this daemon has applied, so that an unchanged part is skipped.
@@ -136,7 +142,11 @@ fn failures(steps: impl IntoIterator<Item = Result<(), HostNetworkError>>) -> Ve
 impl LinuxNetwork {
     #[must_use]
     pub fn new(settings: NetworkSettings, services: Arc<dyn NetworkServices>) -> Self {
-        Self { settings, services, applied: Mutex::default() }
+        Self { settings, services, applied: Mutex::default(), follows_setting: OnceCell::new() }
+    }
+
+    fn forwarding(&self) -> KernelForwarding<'_> {
+        KernelForwarding { services: self.services.as_ref(), forward_all: self.settings.forward_all }
     }
 
     async fn activate(
@@ -180,14 +190,11 @@ impl LinuxNetwork {
             // Flows that began without the rules are not translated.
             applied.flows = Flows::default();
         }
-        if !tokio::fs::read("/proc/sys/net/ipv4/ip_forward").await.is_ok_and(|value| value.starts_with(b"1"))
-        {
-            set_kernel_parameter(self.services.as_ref(), "net.ipv4.ip_forward=1").await?;
-        }
+        self.forwarding().turn_on(Family::Ipv4).await?;
         let mut forwards = Ok(());
         if let Some(script) = ipv6::table(map, node, &underlay) {
             applied.ipv6.apply("ip6 blixard", script).await?;
-            forwards = self.forward_ipv6().await;
+            forwards = self.forwarding().turn_on(Family::Ipv6).await;
         }
         if !is_checked {
             let guard = self.services.ensure(NetworkService::of_table(GUARD_UNIT, &guard::table())).await;
@@ -220,7 +227,7 @@ impl LinuxNetwork {
         applied.checked_at = Some(Instant::now());
         applied.probe.ensure(range).await;
         let routes = routes::apply(map, self.settings.node, range, applied.probe.has_links()).await;
-        let routes = routes.and(self.forward_on_links().await);
+        let routes = routes.and(self.forwarding().turn_on_for_links().await);
         applied.test_firewall(&self.settings).await;
         applied.is_tunnel_silent = applied.peer_probe.is_silent(map, self.settings.node);
         let dns = match self.services.ensure(self.dns_service(range)).await {
@@ -233,20 +240,6 @@ impl LinuxNetwork {
         [routes, dns]
     }
 
-    /// A new link inherits the default, which another program may have turned off.
-    async fn forward_on_links(&self) -> Result<(), HostNetworkError> {
-        if interfaces::forwards("default") {
-            return Ok(());
-        }
-        for link in interfaces::read()?.into_keys() {
-            if (link.starts_with(LINK_PREFIX) || link == TUNNEL_LINK) && !interfaces::forwards(&link) {
-                set_kernel_parameter(self.services.as_ref(), &format!("net/ipv4/conf/{link}/forwarding=1"))
-                    .await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Sends new probes, and waits for their result.
     async fn await_firewall_test(&self) {
         self.applied.lock().await.traffic_probe.hurry();
@@ -256,22 +249,6 @@ impl LinuxNetwork {
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
-    }
-
-    async fn forward_ipv6(&self) -> Result<(), HostNetworkError> {
-        const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
-        let is_on =
-            |key: &str| std::fs::read(format!("{SETTINGS}/{key}")).is_ok_and(|value| value.starts_with(b"1"));
-        if is_on("all/forwarding") {
-            return Ok(());
-        }
-        // With the value 1, forwarding would remove the default routes that routers have advertised.
-        let links = std::fs::read_dir(SETTINGS).into_iter().flatten().flatten();
-        let keys = links.map(|link| format!("{}/accept_ra", link.file_name().display()));
-        for key in keys.filter(|key| !key.starts_with(LINK_PREFIX) && is_on(key)) {
-            set_kernel_parameter(self.services.as_ref(), &format!("net/ipv6/conf/{key}=2")).await?;
-        }
-        set_kernel_parameter(self.services.as_ref(), "net.ipv6.conf.all.forwarding=1").await
     }
 
     async fn deactivate(&self, applied: &mut Applied) -> Result<(), HostNetworkError> {
@@ -354,6 +331,9 @@ impl HostNetwork for LinuxNetwork {
     fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
         Box::pin(async move {
             let mut applied = self.applied.lock().await;
+            self.follows_setting
+                .get_or_try_init(|| async { self.forwarding().follow_setting().await })
+                .await?;
             if let Some(range) = map.active_range() {
                 return self.activate(&mut applied, map, range).await;
             }
@@ -433,19 +413,4 @@ pub(crate) fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Hos
         file.commit()
     };
     write().map_err(|cause| HostNetworkError(format!("cannot write {}: {cause}", path.display())))
-}
-
-/// The daemon's sandbox makes `/proc/sys` read-only, so a unit does this.
-pub(crate) async fn set_kernel_parameter(
-    services: &dyn NetworkServices,
-    assignment: &str,
-) -> Result<(), HostNetworkError> {
-    let service = NetworkService {
-        name: "blixard-sysctl.service",
-        description: format!("Set {assignment} for the Blixard cluster network"),
-        argv: ["sysctl", "-q", "-w", assignment].map(str::to_owned).into(),
-        kind: ServiceKind::Settings,
-    };
-    let failed = |error| HostNetworkError(format!("cannot set {assignment}: {}", chain(&error)));
-    services.ensure(service).await.map_err(failed)
 }

@@ -8,6 +8,7 @@ mod command;
 mod conntrack;
 pub mod dns;
 mod firewall;
+mod forwarding;
 mod host;
 mod inspect;
 mod interfaces;

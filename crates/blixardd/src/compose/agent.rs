@@ -102,6 +102,7 @@ fn network(
         node,
         port: config.network.port,
         restricted_ports: config.network.restricted_ports.clone(),
+        forward_all: config.network.forward_all,
         key_file: config.storage.data_dir.join("wireguard.key"),
         peers: config.cluster.peers.clone(),
         program: std::env::current_exe()?,

@@ -20,6 +20,8 @@ pub(crate) struct Network {
     pub(crate) lans: BTreeMap<String, String>,
     /// The ports that the host's firewall limits on purpose.
     pub(crate) restricted_ports: BTreeSet<u16>,
+    /// Whether the host also forwards traffic that concerns no guest.
+    pub(crate) forward_all: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -34,7 +36,13 @@ pub(crate) struct Ingress {
 
 impl Default for Network {
     fn default() -> Self {
-        Self { port: TUNNEL_PORT, lan: None, lans: BTreeMap::new(), restricted_ports: BTreeSet::new() }
+        Self {
+            port: TUNNEL_PORT,
+            lan: None,
+            lans: BTreeMap::new(),
+            restricted_ports: BTreeSet::new(),
+            forward_all: None,
+        }
     }
 }
 

@@ -45,6 +45,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.host.shared_directories = [("/srv/media".to_owned(), SharedDirectory::default())].into();
     expected.network.lans = [("iot".to_owned(), "vlan30".to_owned())].into();
     expected.network.restricted_ports = [5432].into();
+    expected.network.forward_all = Some(true);
     expected.host.image_directories = ["/var/lib/microvms".to_owned()].into();
     expected.host.devices = ["0000:01:00.0".to_owned()].into();
     expected.host.virtiofsd_command = Some("/usr/libexec/virtiofsd".into());
@@ -79,7 +80,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 83);
+    assert_eq!(keys, 84);
 }
 
 #[test]

@@ -206,6 +206,7 @@ fn network(node: NodeId, state_dir: &Path) -> ClusterNetwork {
         node,
         port: 7441,
         restricted_ports: [].into(),
+        forward_all: None,
         key_file,
         peers: [].into(),
         program: DAEMON.into(),
