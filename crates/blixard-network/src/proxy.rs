@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use blixard_core::model::{PROXY_PORTS, ProxyReport, cut_reason};
 use blixard_core::network::haproxy::{
@@ -21,9 +22,12 @@ use blixard_core::ports::ingress::{AccessLog, Bundle, Proxy, Responses};
 use blixard_launcher::find;
 use blixard_types::{Domain, Sha256Hash, chain};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use self::socket::Worker;
 
+/// A replaced worker accepts one more request on an idle connection, which can open a WebSocket.
+const LAST_REQUEST_WITHIN: Duration = Duration::from_secs(30);
 const NOT_INSTALLED: &str = "HAProxy is not installed: install the package haproxy, in version 2.8 or newer";
 const NOT_RUNNING: &str = "HAProxy does not start: stop any other program that listens on its ports, and see \
                            `journalctl -u blixard-ingress`";
@@ -47,6 +51,10 @@ struct Applied {
     refused: BTreeMap<Domain, (Sha256Hash, String)>,
     /// The process that has this health of its servers.
     health: Option<(u32, BTreeMap<String, bool>)>,
+    /// The configuration that was loaded last.
+    loaded: Option<ProxyConfig>,
+    /// When each backend got a guard that the replaced workers lack.
+    guarded_at: BTreeMap<String, Instant>,
 }
 
 impl HaProxy {
@@ -94,6 +102,7 @@ impl HaProxy {
             applied.refuse_certificate(&reason)?;
             config = applied.config(map, self.settings);
         }
+        applied.enforce_guards(&config).await?;
         let known = applied.health.take().filter(|(pid, _)| *pid == worker.pid).map(|(_, servers)| servers);
         if known.as_ref() != Some(&config.servers) {
             let differs = |(server, state): &(&String, &bool)| {
@@ -175,6 +184,19 @@ fn host<'a>(
 }
 
 impl Applied {
+    /// Ends the connections that have not passed a new guard.
+    async fn enforce_guards(&mut self, config: &ProxyConfig) -> Result<(), String> {
+        let now = Instant::now();
+        if let Some(earlier) = self.loaded.replace(config.clone()) {
+            self.guarded_at.extend(config.newly_guarded(&earlier).map(|backend| (backend.to_owned(), now)));
+        }
+        if !self.guarded_at.is_empty() {
+            socket::end_earlier_connections(|backend| self.guarded_at.contains_key(backend)).await?;
+        }
+        self.guarded_at.retain(|_, at| now.duration_since(*at) < LAST_REQUEST_WITHIN);
+        Ok(())
+    }
+
     fn held(&mut self) -> &mut BTreeMap<Domain, Sha256Hash> {
         self.held.get_or_insert_with(files::certificates)
     }

@@ -20,6 +20,7 @@ use self::backends::Backends;
 use self::frontends::Frontends;
 use super::map::NetworkMap;
 use crate::model::PROXY_PORTS;
+use crate::model::ingress::{Cover, Guard};
 
 /// Where the proxy sees its files.
 pub const FILES_DIR: &str = "/run/blixard-ingress-files";
@@ -59,6 +60,8 @@ pub struct ProxyConfig {
     /// Whether each `BACKEND/SERVER` may receive requests.
     pub servers: BTreeMap<String, bool>,
     pub ports: BTreeSet<u16>,
+    /// The guards of each port's backend.
+    guards: BTreeMap<String, Vec<Guard>>,
 }
 
 /// The name of the file with a certificate's chain and key.
@@ -112,7 +115,16 @@ impl ProxyConfig {
         .concat();
         let fingerprint = digest(&(body.replace(" disabled\n", "\n") + host.program));
         files.0.insert(CONFIG_FILE.to_owned(), format!("global\n  description {fingerprint}\n{body}"));
-        Self { files: files.0, fingerprint, servers: backends.servers, ports }
+        Self { files: files.0, fingerprint, servers: backends.servers, ports, guards: backends.guards }
+    }
+
+    /// The backends whose connections from an earlier configuration have not passed one of the present guards.
+    pub fn newly_guarded<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
+        self.guards.iter().filter_map(|(backend, guards)| {
+            let before = earlier.guards.get(backend)?;
+            let is_new = |guard: &Guard| guard.clone().without(before, Cover::AsStrict).is_some();
+            guards.iter().any(is_new).then_some(backend.as_str())
+        })
     }
 }
 

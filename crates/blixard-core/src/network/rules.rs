@@ -35,6 +35,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTa
         set("nodes", nodes),
         set("hosts", hosts),
         tenants(map, node),
+        open_connections(map, node),
         limits(map, node),
         proxies(map, node, underlay, range),
         port_chains(ports),
@@ -108,24 +109,29 @@ fn proxies(map: &NetworkMap, node: NodeId, underlay: &Underlay, range: AddressRa
     format!("chain other_proxies {{\n{redirects}}}\nchain own_proxy {{\n{accepted}}}\n")
 }
 
-fn set<T: Display + Ord>(name: &str, addresses: impl Iterator<Item = T>) -> String {
-    let addresses: Vec<_> = addresses.collect::<BTreeSet<_>>().iter().map(T::to_string).collect();
-    let elements = if addresses.is_empty() {
-        String::new()
-    } else {
-        format!("elements = {{ {} }};", addresses.join(", "))
-    };
-    format!("set {name} {{ type ipv4_addr; {elements} }}\n")
+fn set(name: &str, addresses: impl Iterator<Item = Ipv4Addr>) -> String {
+    typed_set(name, "ipv4_addr", addresses)
+}
+
+fn typed_set<T: Display + Ord>(name: &str, kind: &str, values: impl Iterator<Item = T>) -> String {
+    let values = list(values.collect::<BTreeSet<_>>());
+    let elements = if values.is_empty() { values } else { format!("elements = {{ {values} }};") };
+    format!("set {name} {{ type {kind}; {elements} }}\n")
 }
 
 /// One rule for each tenant that may reach some VM on this host.
 fn tenants(map: &NetworkMap, node: NodeId) -> String {
     let mut reachable: BTreeMap<&TenantName, Vec<_>> = BTreeMap::new();
-    let (mut sets, mut rules) = (String::new(), String::new());
+    // `admitted` has the same rules for both directions of a connection.
+    let [mut sets, mut rules, mut admitted] = [const { String::new() }; 3];
     for (id, vm) in map.vms.iter().filter(|(_, vm)| vm.node == Some(node)) {
         let Some(closed) = map.closed_ports(id, vm) else { continue };
         if !closed.is_empty() {
-            rules += &format!("ip daddr {} tcp dport {{ {} }} drop\n", vm.address, list(closed));
+            let (address, ports) = (vm.address, list(closed));
+            rules += &format!("ip daddr {address} tcp dport {{ {ports} }} drop\n");
+            admitted += &format!(
+                "meta l4proto tcp ct reply ip saddr {address} ct reply proto-src {{ {ports} }} goto end\n"
+            );
         }
         for tenant in vm.allow_from.iter().chain([id.tenant()]) {
             reachable.entry(tenant).or_default().push(vm.address);
@@ -136,8 +142,41 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
         sets += &set(&format!("from_{tenant}"), members);
         sets += &set(&format!("open_to_{tenant}"), targets.into_iter());
         rules += &format!("ip saddr @from_{tenant} ip daddr @open_to_{tenant} accept\n");
+        admitted +=
+            &format!("ct original ip saddr @from_{tenant} ct reply ip saddr @open_to_{tenant} return\n");
     }
-    format!("{sets}chain tenants {{\n{rules}}}\n")
+    format!("{sets}chain tenants {{\n{rules}}}\nchain still_admitted {{\n{admitted}goto end\n}}\n")
+}
+
+/// Ends a connection to a VM whose permission has been withdrawn. Each packet is checked: a connection whose entry was deleted
+/// would be tracked again from the next packet of either side.
+///
+/// A published port stays allowed while its VM is not healthy. UDP flows to published ports are deleted instead.
+fn open_connections(map: &NetworkMap, node: NodeId) -> String {
+    let all = map.vms.values().map(|vm| vm.address);
+    let local = map.vms.values().filter(|vm| vm.node == Some(node)).map(|vm| vm.address);
+    let published = map.vms.values().flat_map(|vm| {
+        let ports = vm.published.iter().filter(|port| port.protocol == Protocol::Tcp);
+        ports.map(|port| format!("{} . {}", port.publish, vm.address))
+    });
+    let sets = [
+        set("vms", all),
+        set("local_vms", local),
+        typed_set("published_tcp", "inet_service . ipv4_addr", published),
+    ];
+    sets.concat()
+        + "chain end {
+meta l4proto tcp reject with tcp reset
+drop
+}
+chain still_published {
+meta l4proto tcp ct reply ip saddr @vms ct original proto-dst . ct reply ip saddr != @published_tcp goto end
+}
+chain still_allowed {
+ct status dnat goto still_published
+ct reply ip saddr @local_vms ct original ip saddr @vms goto still_admitted
+}
+"
 }
 
 fn port_chains(table: &PortTable) -> String {
@@ -235,6 +274,7 @@ reject
 chain to_host {{
 type filter hook input priority -10;
 {MARK_NEW}
+ct status dnat ct state established jump still_published
 iifname {guest} goto guest_to_host
 iifname {tunnel} goto tunnel_to_host
 iifname != "lo" ip daddr {range} drop
@@ -243,6 +283,7 @@ jump closed
 }}
 chain from_host {{
 type filter hook output priority -10;
+ct status dnat ct state established jump still_published
 jump host_listeners
 meta l4proto udp fib daddr type local jump closed
 }}
@@ -263,6 +304,7 @@ ip daddr != {range} jump limits
 chain through_host {{
 type filter hook forward priority -10;
 {MARK_NEW}
+ct state established jump still_allowed
 ct state established,related accept
 oifname {guest} goto to_guest
 iifname {tunnel} drop
@@ -291,6 +333,15 @@ mod tests {
         assert!(!rules(&example(), 1, &[]).contains("from_ops"));
         let open = "set open_to_ops { type ipv4_addr; elements = { 10.213.0.3, 10.213.0.4 }; }";
         assert!(rules(&example(), 2, &[]).contains(open));
+    }
+
+    #[test]
+    fn open_connection_needs_a_published_port_but_no_healthy_vm() {
+        let (mut map, element) = (example(), "elements = { 8080 . 10.213.0.2 }");
+        map.vms.values_mut().for_each(|vm| vm.healthy = false);
+        assert!(rules(&map, 2, &[]).contains(element));
+        map.vms.values_mut().for_each(|vm| vm.published.clear());
+        assert!(!rules(&map, 2, &[]).contains(element));
     }
 
     #[test]

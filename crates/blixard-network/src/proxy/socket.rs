@@ -80,6 +80,39 @@ pub(super) async fn set_health(servers: impl Iterator<Item = (&String, &bool)>) 
     Ok(())
 }
 
+/// Ends the requests and tunnels of some backends in the workers that a reload has replaced. Those workers refuse all commands
+/// for a backend or a server.
+pub(super) async fn end_earlier_connections(is_closed: impl Fn(&str) -> bool) -> Result<(), String> {
+    let master = async |command: &str| {
+        let reply = ask("master", command, COMMAND_TIMEOUT).await;
+        reply.map_err(|error| {
+            format!("HAProxy does not end the connections that a new guard forbids: {error}")
+        })
+    };
+    for pid in old_workers(&master("show proc").await?) {
+        let listed = master(&format!("@!{pid} show sess")).await?;
+        let closed = listed.lines().filter_map(stream).filter(|(_, backend)| is_closed(backend));
+        let commands: Vec<_> = closed.map(|(id, _)| format!("@!{pid} shutdown session {id}")).collect();
+        for line in commands.chunks(COMMANDS_PER_LINE) {
+            // The stream or its worker may have ended.
+            master(&line.join("; ")).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The ID and the backend in a line of `show sess`.
+fn stream(line: &str) -> Option<(&str, &str)> {
+    let (id, fields) = line.split_once(": ")?;
+    let is_id = id.strip_prefix("0x")?.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_id.then_some((id, fields.split(' ').find_map(|field| field.strip_prefix("be="))?))
+}
+
+fn old_workers(processes: &str) -> Vec<u32> {
+    let section = processes.lines().skip_while(|line| *line != "# old workers").skip(1);
+    section.map_while(|line| line.split_whitespace().next()?.parse().ok()).collect()
+}
+
 pub(super) async fn responses() -> Option<Vec<Responses>> {
     // 2 selects the backends.
     parse_responses(&ask("worker", "show stat -1 2 -1", COMMAND_TIMEOUT).await.ok()?)
@@ -102,6 +135,23 @@ fn parse_responses(table: &str) -> Option<Vec<Responses>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn old_workers_are_those_of_their_section() {
+        let current = "#<PID> <type>\n7 master\n# workers\n30 worker\n";
+        assert_eq!(
+            old_workers(&format!("{current}# old workers\n20 worker\n10 worker\n# programs\n5 a\n")),
+            [20, 10]
+        );
+        assert_eq!(old_workers(current), [0; 0]);
+    }
+
+    #[test]
+    fn stream_has_an_id_and_a_backend() {
+        let line = "0x7f25b289cc00: proto=tcpv4 src=192.168.77.2:47952 fe=http be=hr:wiki:http srv=wiki";
+        assert_eq!(stream(line), Some(("0x7f25b289cc00", "hr:wiki:http")));
+        assert_eq!(stream("0x1; reload: be=hr:wiki:http"), None);
+    }
 
     #[test]
     fn responses_are_read_by_column_name() {

@@ -8,7 +8,7 @@ use data_encoding::BASE64;
 
 use super::scope::{self, ADMITTED};
 use super::{SOCKET_DIR, acl, digest};
-use crate::model::ingress::GuardRule;
+use crate::model::ingress::{Guard, GuardRule};
 use crate::network::map::{MapVm, NetworkMap};
 use crate::network::sites::{MapGuard, MapRoute};
 
@@ -35,6 +35,8 @@ pub(super) struct Backends<'a> {
     pub(super) sections: BTreeMap<String, String>,
     /// See [`super::ProxyConfig::servers`].
     pub(super) servers: BTreeMap<String, bool>,
+    /// See [`super::ProxyConfig::guards`].
+    pub(super) guards: BTreeMap<String, Vec<Guard>>,
     pub(super) has_sign_in: bool,
     replicas: BTreeMap<&'a VmId, Vec<Replica<'a>>>,
 }
@@ -89,7 +91,8 @@ impl<'a> Backends<'a> {
         if self.sections.contains_key(&name) {
             return Some(name);
         }
-        let mut rules = self.guards(route);
+        self.guards.insert(name.clone(), route.all_guards().into_iter().map(|entry| entry.guard).collect());
+        let mut rules = self.guard_rules(route);
         for (header, value) in &http.response_headers {
             let value = BASE64.encode(value.as_str().as_bytes());
             rules += &format!("  http-after-response set-header {header} %[str({value}),b64dec]\n");
@@ -104,7 +107,7 @@ impl<'a> Backends<'a> {
     }
 
     /// A request must pass each guard. Addresses are checked first, because that costs nothing.
-    fn guards(&mut self, route: &MapRoute) -> String {
+    fn guard_rules(&mut self, route: &MapRoute) -> String {
         let mut guards = route.all_guards();
         guards.sort_by_key(|entry| entry.guard.auth().is_some());
         let sign_ins: Vec<_> = guards.iter().filter_map(|entry| entry.guard.auth()).collect();

@@ -51,6 +51,21 @@ fn file<'a>(config: &'a ProxyConfig, prefix: &str) -> &'a str {
 }
 
 #[test]
+fn only_a_stricter_guard_ends_open_connections() {
+    let ended = |clients: &[&str]| {
+        let mut changed = map();
+        changed.sites.values_mut().next().unwrap().clients =
+            clients.iter().map(|range| range.parse().unwrap()).collect();
+        config(&changed).newly_guarded(&config(&map())).collect::<String>()
+    };
+    assert_eq!(
+        [ended(&["192.168.0.0/16"]), ended(&["192.168.0.0/16", "10.0.0.0/8"]), ended(&[])],
+        ["", "", ""]
+    );
+    assert_eq!(ended(&["192.168.1.0/24"]), "shop:web:admin");
+}
+
+#[test]
 fn only_a_name_with_a_certificate_redirects() {
     let config = config(&map());
     assert_eq!(file(&config, "http-"), "*.shop.test shop:web:admin\nshop.test to_https\n");
