@@ -61,6 +61,7 @@ let
           tenants = lib.mapAttrs (_: tenantOf) cluster.tenants;
           backupRepositories = lib.mapAttrs (_: lib.mapAttrs (_: repositoryOf)) cluster.backupRepositories;
           backup = lib.mapNullable (backup: backup // { repository = repositoryOf backup.repository; }) cluster.backup;
+          ingress = lib.mapNullable (withoutUnused { plainHttp = [ ]; }) cluster.ingress;
           gitops = lib.mapAttrs (_: withoutUnused { credentialForInputs = false; }) cluster.gitops;
           users = lib.mapAttrs (_: withoutUnused { tokenRenewalLimitMs = null; }) cluster.users;
         }

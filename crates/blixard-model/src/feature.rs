@@ -130,6 +130,7 @@ features! {
         UnkeptFiles: "recording that a guest has files that are only in memory",
         ShortTasks: "recording the volumes of a task that ends before it is seen to run",
         RotationOnRemoval: "rotating the keys that a removed server has",
+        PlainHttp: "`ingress.plainHttp`, and closing a domain that lacks its certificate",
     }
 }
 

@@ -94,7 +94,9 @@ fn ingress_facts(policy: &IngressPolicy) -> BTreeMap<String, Vec<String>> {
         .map(|names| ("nodes".to_owned(), names.iter().map(ToString::to_string).collect()));
     let proxies: Vec<_> = policy.trusted_proxies.iter().map(ToString::to_string).collect();
     let proxies = (!proxies.is_empty()).then(|| ("trusted proxies".to_owned(), proxies));
-    acme.into_iter().chain(certificates).chain(nodes).chain(proxies).collect()
+    let plain =
+        policy.plain_http.iter().map(|domain| (format!("domain {domain}"), vec!["plain HTTP".to_owned()]));
+    acme.into_iter().chain(certificates).chain(nodes).chain(proxies).chain(plain).collect()
 }
 
 fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {

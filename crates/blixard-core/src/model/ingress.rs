@@ -198,7 +198,7 @@ impl Ingress {
 
     /// The address of a domain, with `https` if it has or will get a certificate.
     pub fn url_of(&self, domain: &Domain) -> String {
-        format!("{}://{domain}", if self.policy.source_of(domain).is_some() { "https" } else { "http" })
+        format!("{}://{domain}", if self.policy.wants_https(domain) { "https" } else { "http" })
     }
 }
 

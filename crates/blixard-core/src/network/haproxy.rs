@@ -174,6 +174,8 @@ const DEFAULTS: &str = "defaults
   timeout tunnel 1h
 backend to_https
   http-request redirect location https://%[var(txn.host)]%[pathq] code 308
+backend no_https
+  http-request return status 503 content-type text/plain string \"this domain needs HTTPS, which is not available yet\\n\"
 backend unknown_path
   http-request return status 404 content-type text/plain string \"no VM has this path\\n\"
 backend unknown

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::details::VmDetails;
 use super::sites::{MapProxy, MapSite, served_ports, sites_of};
 use crate::model::InstanceName;
+use crate::model::version::StateMachineVersion;
 use crate::model::{
     ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, NodeReport, Phase, Presence, Role, Run,
     Subject, Tunnel, first_name, second_name,
@@ -292,6 +293,8 @@ impl MapVm {
 pub struct MapTracker {
     map: NetworkMap,
     identity: Option<Identity>,
+    /// A new version of the state machine can change any entry.
+    version: Option<StateMachineVersion>,
     /// The newest revision of the cluster state that the map includes.
     seen: Revision,
 }
@@ -326,6 +329,7 @@ impl MapTracker {
             let domains = self.map.sites.keys().chain(current.keys()).cloned().collect();
             sites = changed(&self.map.sites, domains, |domain| current.get(domain).cloned());
         }
+        self.version = Some(state.machine_version);
         (self.identity, self.seen) = (state.identity, state.applied.revision());
         let change = MapChange {
             whole: false,
@@ -354,7 +358,10 @@ impl MapTracker {
     /// The entries that may have changed since the last update, or `None` if all of them must be compared.
     fn named_by_events(&self, state: &ClusterState) -> Option<Outdated> {
         let is_same_log = self.identity == state.identity && self.seen <= state.applied.revision();
-        if !is_same_log || state.network.range_revision.max(state.ingress.revision) > self.seen {
+        if !is_same_log
+            || self.version != Some(state.machine_version)
+            || state.network.range_revision.max(state.ingress.revision) > self.seen
+        {
             return None;
         }
         let mut outdated = Outdated::default();

@@ -9,8 +9,8 @@ use blixard_types::{Domain, NodeId, Revision, Sha256Hash, Spec, Subnet, TenantNa
 use serde::{Deserialize, Serialize};
 
 use super::map::{MapVm, NetworkMap};
-use crate::model::ClusterState;
 use crate::model::ingress::{CertificateSupply, Cover, Guard, Ingress, Site};
+use crate::model::{ClusterState, Feature};
 
 /// The settings that all proxies share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +50,9 @@ pub struct MapSite {
     /// Whether the guest gets the HTTP challenges, because the cluster uses none for this domain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passes_challenges: bool,
+    /// Whether the guest must get no request in plain HTTP, also while there is no certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_https: bool,
     /// If there are any, they replace the first four fields. Older hosts ignore them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<MapRoute>,
@@ -255,6 +258,7 @@ pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
                 ingress.policy.source_of(domain),
                 Some((_, CertificateSupply::Http(_)))
             ),
+            needs_https: state.has(Feature::PlainHttp) && ingress.policy.wants_https(domain),
             routes: if is_plain && guards.is_empty() && partner.is_none() && http == HttpRoute::default() {
                 Vec::new()
             } else {

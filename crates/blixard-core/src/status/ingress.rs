@@ -15,7 +15,10 @@ pub fn certificate_problem(state: &ClusterState, domain: &Domain, now: UnixMilli
     let ingress = &state.ingress;
     if ingress.policy.source_of(domain).is_none() {
         let fix = format!("set `blixard.cluster.ingress.certificates.\"{domain}\".dnsProvider`");
-        return ingress.policy.acme.as_ref().map(|_| format!("a wildcard needs a DNS challenge: {fix}"));
+        return ingress
+            .policy
+            .wants_https(domain)
+            .then(|| format!("a wildcard needs a DNS challenge: {fix}"));
     }
     let error = ingress.certificate_of(domain).and_then(|(_, record)| record.error.clone());
     error.or_else(|| {

@@ -323,6 +323,7 @@ async fn proxy_follows_the_stored_map_although_its_certificates_cannot_be_fetche
             clients: [].into(),
             certificate,
             passes_challenges: false,
+            needs_https: false,
             routes: Vec::new(),
         },
     );

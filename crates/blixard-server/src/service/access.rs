@@ -71,6 +71,12 @@ impl AccessService for AccessApi {
             checked.map_err(|error| Status::invalid_argument(format!("blixard.cluster.backup.{error}")))?;
         }
         server.linearize().await?;
+        if !policy.ingress.plain_http.is_empty() {
+            server
+                .state
+                .read(|state| state.require(Feature::PlainHttp))
+                .map_err(|error| crate::status::upgrade(&error))?;
+        }
         let (is_current, response) = server.state.read(|state| {
             let (changes, warnings) = (policy_changes(state, &policy), policy_warnings(state, &policy));
             (state.has_policy(&policy), ApplyPolicyResponse { changes, warnings })

@@ -19,6 +19,9 @@ pub struct IngressPolicy {
     pub nodes: Option<BTreeSet<NodeName>>,
     /// The clients whose `X-Forwarded-For` and `X-Forwarded-Proto` count.
     pub trusted_proxies: BTreeSet<Subnet>,
+    /// The domains that get no certificate. A wildcard stands for every name below it. Requires state machine version 13.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub plain_http: BTreeSet<Domain>,
 }
 
 /// The account with a certificate authority.
@@ -68,8 +71,20 @@ impl IngressPolicy {
         *self == Self::default()
     }
 
-    /// The name and the source of a domain's certificate. `None` if the domain has only plain HTTP.
+    fn lists_as_plain(&self, domain: &Domain) -> bool {
+        self.plain_http.iter().any(|listed| listed.contains(domain))
+    }
+
+    /// Whether the domain should have HTTPS, even if nothing can supply its certificate.
+    pub fn wants_https(&self, domain: &Domain) -> bool {
+        self.source_of(domain).is_some() || self.acme.is_some() && !self.lists_as_plain(domain)
+    }
+
+    /// The name and the source of a domain's certificate. `None` if the domain gets none.
     pub fn source_of<'a>(&'a self, domain: &'a Domain) -> Option<(&'a Domain, CertificateSupply<'a>)> {
+        if self.lists_as_plain(domain) {
+            return None;
+        }
         let declared = self.certificates.get_key_value(domain);
         match declared.or_else(|| self.certificates.get_key_value(&domain.wildcard())) {
             Some((name, CertificatePolicy { secret: Some(secret), .. })) => {
@@ -103,6 +118,9 @@ impl IngressPolicy {
         }
         if self.certificates.len() > DOMAINS_MAX {
             return Err(("certificates".to_owned(), "the limit is 1000 entries"));
+        }
+        if self.plain_http.len() > DOMAINS_MAX {
+            return Err(("plainHttp".to_owned(), "the limit is 1000 entries"));
         }
         if let Some((key, problem)) = self.acme.as_ref().and_then(Acme::problem) {
             return Err((format!("acme.{key}"), problem));

@@ -41,11 +41,10 @@ impl Frontends<'_> {
         }
         if ports.contains(&80) {
             let plain = self.table("http", |domain, site| {
+                let backend = backends.of_domains.get(domain)?;
                 let redirects = site.certificate.is_some() && ports.contains(&443);
-                backends
-                    .of_domains
-                    .get(domain)
-                    .map(|backend| if redirects { "to_https" } else { backend }.to_owned())
+                let closes = site.needs_https.then_some("no_https");
+                Some(if redirects { "to_https" } else { closes.unwrap_or(backend) }.to_owned())
             });
             let lookups = if self.map.proxy.trusted.is_empty() {
                 lookup("site", &plain, "")

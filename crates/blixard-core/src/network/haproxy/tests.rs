@@ -26,6 +26,7 @@ fn map() -> NetworkMap {
         clients: [].into(),
         certificate,
         passes_challenges: false,
+        needs_https: false,
         routes: Vec::new(),
     };
     let clients = ["192.168.0.0/16".parse().unwrap()].into();
@@ -48,6 +49,13 @@ fn config(map: &NetworkMap) -> ProxyConfig {
 
 fn file<'a>(config: &'a ProxyConfig, prefix: &str) -> &'a str {
     config.files.iter().find(|(name, _)| name.starts_with(prefix)).unwrap().1
+}
+
+#[test]
+fn name_that_needs_https_is_closed_without_a_certificate() {
+    let mut map = map();
+    map.sites.values_mut().for_each(|site| site.needs_https = true);
+    assert_eq!(file(&config(&map), "http-"), "*.shop.test no_https\nshop.test to_https\n");
 }
 
 #[test]

@@ -37,6 +37,7 @@ fn with_ingress(mut map: NetworkMap) -> NetworkMap {
         clients: BTreeSet::new(),
         certificate: None,
         passes_challenges: false,
+        needs_https: false,
         routes: Vec::new(),
     };
     map.sites.insert("shop.test".parse().unwrap(), site);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blixard_core::model::ClusterState;
 use blixard_core::model::command::DeployedVm;
+use blixard_core::model::{ClusterState, Feature};
 use blixard_core::status::ingress::sign_in_problem;
 use blixard_core::status::ingress::{certificate_problem, ingress_problems};
 use blixard_types::Domain;
@@ -49,7 +49,10 @@ pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events)
         let problem = |domain| {
             let pending = || "its certificate is still being ordered; see `blixard ingress list`".to_owned();
             let problem = certificate_problem(state, domain, server.clock.wall());
-            Some(format!("{domain}: {}", problem.or_else(|| is_pending(state, domain).then(pending))?))
+            let problem = problem.or_else(|| is_pending(state, domain).then(pending))?;
+            let is_closed = state.has(Feature::PlainHttp) && state.ingress.served(domain).is_none();
+            let effect = if is_closed { "; the domain is not served until it has a certificate" } else { "" };
+            Some(format!("{domain}: {problem}{effect}"))
         };
         let sites = state.ingress.sites().filter(|site| domains.contains(site.domain));
         let closed =
