@@ -355,7 +355,7 @@ lib.runTests {
   testNullModeOmitsTheNetworkKey = is false (
     (under "qemu" { blixard.vm.network.mode = null; }).blixard.vm.spec ? network
   );
-  testOwnInterfacesAreKept = is [ null [ "own" ] false ] (
+  testOwnInterfacesAreKept = is [ "none" [ "own" ] false ] (
     networkOf (under "qemu" { microvm.interfaces = [ userInterface ]; })
   );
   testOnlyModeNoneHasNoTap = is [ [ "lan" [ "guest0" ] true ] [ "none" [ ] false ] ] (

@@ -30,7 +30,7 @@ let
     // {
       allow = withoutUnused {
         domains = [ ];
-        egress = "all";
+        egress = "internet";
         networks = [ ];
         lans = [ ];
         imageDirectories = [ ];

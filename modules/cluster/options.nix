@@ -83,8 +83,8 @@ let
           "internet"
           "none"
         ];
-        default = "all";
-        description = "The widest `network.egress` that VMs may have. Any other value than `all` also requires the cluster network.";
+        default = "internet";
+        description = "The widest `network.egress` that VMs may have.";
       };
       networks = list types.str [ "192.168.1.10" ] "The addresses and ranges beyond `egress` that `network.allowTo` may name.";
     };

@@ -136,10 +136,11 @@ let
     != lib.concatLists options.microvm.cloud-hypervisor.extraArgs.definitions ++ cfg.drives.arguments;
 
   network = {
-    inherit (cfg.network) mode allowFrom;
-    multiQueue = cfg.network.mode != "none" && (plain.tapMultiQueue or false);
+    inherit (cfg.network) allowFrom;
+    mode = lib.defaultTo "none" cfg.network.mode;
+    multiQueue = network.mode != "none" && (plain.tapMultiQueue or false);
   }
-  // lib.optionalAttrs (cfg.network.egress != "all") { inherit (cfg.network) egress allowTo; }
+  // lib.optionalAttrs cfg.network.hasEgress { inherit (cfg.network) egress allowTo; }
   // lib.optionalAttrs (cfg.network.lans != { }) { inherit (cfg.network) lans; }
   // lib.optionalAttrs cfg.network.ipv6 { inherit (cfg.network) ipv6; };
 
@@ -206,7 +207,7 @@ let
   }
   // lib.optionalAttrs cfg.agent.enable { agent = import ./agent-channel.nix { inherit config lib; }; }
   // lib.optionalAttrs cfg.identity.enable { inherit identity; }
-  // lib.optionalAttrs (cfg.network.mode != null) { inherit network; }
+  // lib.optionalAttrs (cfg.network.mode != null || cfg.network.hasEgress) { inherit network; }
   // lib.optionalAttrs (cfg.ports != { }) { ports = portsWith (_: _: false); }
   // lib.optionalAttrs (cfg.secrets != [ ]) { inherit (cfg) secrets; }
   // lib.optionalAttrs cfg.hostKey { inherit (cfg) hostKey; }

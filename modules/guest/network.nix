@@ -66,6 +66,9 @@ let
     forward:
     "microvm.forwardPorts: beside the cluster network, the host's port ${toString forward.host.port} stays closed; replace the entry with `${publishLine forward}`, which opens it on all addresses of every host.";
 
+  setsEgress = options.blixard.vm.network.egress.highestPrio < (lib.mkOptionDefault null).priority;
+  limitsEgress = setsEgress && cfg.network.egress != "all" || cfg.network.allowTo != [ ];
+
   checkedPorts = lib.remove null (lib.catAttrs "port" cfg.health.checks);
   portsOf =
     protocol:
@@ -129,6 +132,13 @@ in
   options = {
     blixard.vm.network = {
       inherit (generated) allowFrom allowTo egress;
+      hasEgress = lib.mkOption {
+        type = lib.types.bool;
+        internal = true;
+        readOnly = true;
+        default = isCluster || mode == null && lib.any isUserMode ownInterfaces;
+        description = "Whether the guest has an interface to which `egress` applies.";
+      };
       mode = lib.mkOption {
         type = lib.types.nullOr generated.mode.type;
         default = if !definesInterfaces && cfg.identity.enable then "cluster" else null;
@@ -155,8 +165,8 @@ in
         (check (cfg.network.allowFrom != [ ] -> isCluster)
           "blixard.vm.network.allowFrom: tenants are isolated only on the cluster network; set blixard.vm.network.mode = \"cluster\", or remove allowFrom."
         )
-        (check (cfg.network.egress != "all" -> isCluster)
-          "blixard.vm.network.egress: only the cluster network has outbound limits; set blixard.vm.network.mode = \"cluster\", or remove egress."
+        (check (limitsEgress -> cfg.network.hasEgress)
+          "blixard.vm.network.egress: only the cluster network and interfaces of type user have outbound limits; set blixard.vm.network.mode = \"cluster\", or remove egress and allowTo."
         )
         (check (cfg.network.allowTo != [ ] -> cfg.network.egress != "all")
           "blixard.vm.network.allowTo: the VM may already reach every machine; set blixard.vm.network.egress to \"internet\" or \"none\"."

@@ -131,6 +131,7 @@ features! {
         ShortTasks: "recording the volumes of a task that ends before it is seen to run",
         RotationOnRemoval: "rotating the keys that a removed server has",
         PlainHttp: "`ingress.plainHttp`, and closing a domain that lacks its certificate",
+        PrivateEgress: "`network.egress` without the cluster network, and its default of `internet`",
     }
 }
 
@@ -138,7 +139,8 @@ features! {
 type UsedBy = fn(&Spec) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
-const SPEC_KEYS: [(Feature, UsedBy); 16] = [
+const SPEC_KEYS: [(Feature, UsedBy); 17] = [
+    (Feature::PrivateEgress, |spec| !spec.egress().is_all() && !spec.uses_cluster_network()),
     (Feature::Switch, Spec::switches),
     (Feature::Places, |spec| {
         spec.volumes_of(VolumeKind::Local).any(|(_, volume)| !volume.backing().is_managed_image())

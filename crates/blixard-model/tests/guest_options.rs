@@ -33,7 +33,7 @@ mod guest_options {
     const ENABLED_BY_OPTION: [&str; 3] = ["agent", "identity", "network"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 56] = [
+    const OF_THE_MODULE: [&str; 57] = [
         "agent.enable",
         "agent.package",
         "identity.enable",
@@ -87,6 +87,7 @@ mod guest_options {
         "drives.isSupported",
         "drives.haveRoom",
         "drives.arguments",
+        "network.hasEgress",
         "network.taps",
         "network.taps.*",
         "network.lanSetup",

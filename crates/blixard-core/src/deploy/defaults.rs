@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use blixard_model::codec::SpecLabels as _;
 use blixard_model::definition::{Backup, FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS, Storage};
-use blixard_types::RepositoryName;
-use blixard_types::spec::OnPartition;
+use blixard_types::spec::{Egress, Network, NetworkMode, OnPartition};
+use blixard_types::{RepositoryName, Spec};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::{ClusterState, Feature};
@@ -59,6 +60,28 @@ fn default_repository(
     declared.contains_key(name).then(|| name.clone())
 }
 
+/// Keeps a VM without `egress` from private networks. If it has no interface for that, its runner could still connect anywhere, so
+/// it gets the limit if its tenant must have one, or if it `has_limit` already.
+fn limit_egress(state: &ClusterState, vm: &mut ValidatedVm, has_limit: bool) {
+    let ValidatedVm { vm: id, definition, spec, .. } = vm;
+    if definition.network.as_ref().is_some_and(|network| network.egress.is_some()) {
+        return;
+    }
+    let tenant = state.access.policy.as_ref().and_then(|policy| policy.tenants.get(id.tenant()));
+    let allowed = tenant.map_or(Egress::All, |tenant| tenant.allow.egress);
+    let has_interface = spec.uses_cluster_network() || spec.has_user_interface();
+    let is_supported = if spec.uses_cluster_network() {
+        state.has(Feature::PrivateEgress)
+    } else {
+        state.require_everywhere(Feature::PrivateEgress).is_ok()
+    };
+    if is_supported && (has_interface || !allowed.is_all() || has_limit) {
+        let network =
+            spec.network.get_or_insert_with(|| Network { mode: NetworkMode::None, ..Network::default() });
+        network.egress = if has_interface { Egress::Internet } else { allowed.min(Egress::Internet) };
+    }
+}
+
 pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
     for vm in vms {
         let target = state.vms.get(&vm.vm).and_then(|present| present.target_generation());
@@ -72,6 +95,12 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
         if vm.definition.stop_timeout_ms.is_none() && state.has(Feature::LongerStopTimeout) && !keeps_timeout
         {
             vm.spec.stop_timeout_ms = STOP_TIMEOUT_MS;
+        }
+        // Another limit would restart a guest that otherwise keeps running, too.
+        let boot_key = |spec: &Spec| spec.switch_order().map(|order| order.boot_key);
+        let kept = deployed.or_else(|| running.filter(|spec| boot_key(spec) == boot_key(&vm.spec)));
+        if !kept.is_some_and(|spec| spec.egress().is_all()) {
+            limit_egress(state, vm, kept.is_some());
         }
         // The first release has stored `stop` as the default.
         if vm.spec.placement.on_partition == OnPartition::Auto {
@@ -87,7 +116,6 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
 mod tests {
     use blixard_model::Definition;
     use blixard_model::codec::{encode_protection, encode_spec};
-    use blixard_types::Spec;
     use blixard_types::spec::Protection;
 
     use super::*;
@@ -117,20 +145,50 @@ mod tests {
         cluster
     }
 
-    /// What a VM with a volume and these keys gets.
-    fn protection(cluster: &Cluster, keys: &str) -> Protection {
+    /// A VM with a volume and these keys.
+    fn evaluated(runner: &str, keys: &str) -> [ValidatedVm; 1] {
         let json = format!(
             r#"{{"schema":1,"resources":{{"vcpus":1,"memoryMib":64}},"volumes":[{{"name":"a","image":"a","sizeMib":8}}]{keys}}}"#
         );
         let definition = Definition::parse(&serde_json::from_str(&json).unwrap()).unwrap();
-        let mut vms = [ValidatedVm {
+        [ValidatedVm {
             vm: vm("db"),
             drv: store_path("a.drv"),
-            out: store_path("b"),
+            out: store_path(runner),
             system: SYSTEM.to_owned(),
             spec: encode_spec(&definition),
             definition: definition.into(),
-        }];
+        }]
+    }
+
+    fn egress(cluster: &Cluster, runner: &str, keys: &str) -> Egress {
+        let mut vms = evaluated(runner, keys);
+        apply(&cluster.state, &mut vms);
+        vms[0].spec.egress()
+    }
+
+    #[test]
+    fn new_runner_reaches_no_private_network() {
+        let user = r#","interfaces":[{"kind":"user","id":"u","mac":"02:00:00:00:00:01"}]"#;
+        for keys in [r#","identity":{},"network":{}"#, user] {
+            assert_eq!(
+                ["a", "b"].map(|runner| egress(&cluster(), runner, keys)),
+                [Egress::All, Egress::Internet]
+            );
+        }
+        assert_eq!(egress(&cluster(), "b", r#","identity":{},"network":{"egress":"all"}"#), Egress::All);
+    }
+
+    #[test]
+    fn runner_without_an_interface_gets_the_limit_of_its_tenant() {
+        let mut cluster = cluster();
+        assert_eq!(egress(&cluster, "b", ""), Egress::All);
+        cluster.ok(policy(r#"{"tenants":{"default":{"allow":{"egress":"none"}}}}"#));
+        assert_eq!(egress(&cluster, "b", ""), Egress::None);
+    }
+
+    fn protection(cluster: &Cluster, keys: &str) -> Protection {
+        let mut vms = evaluated("b", keys);
         protect(&cluster.state, &mut vms);
         encode_protection(&vms[0].definition)
     }

@@ -99,7 +99,15 @@ fn network(spec: &Spec) -> Option<Network> {
     let released::Network { mode, allow_from, multi_queue, egress, allow_to } = spec.network.clone()?;
     let lans =
         spec.lans().map(|(name, mac)| (name.to_owned(), Lan { mac: mac.map(str::to_owned) })).collect();
-    Some(Network { mode, allow_from, multi_queue, egress, allow_to, lans, ipv6: spec.has_ipv6() })
+    Some(Network {
+        mode,
+        allow_from,
+        multi_queue,
+        egress: Some(egress),
+        allow_to,
+        lans,
+        ipv6: spec.has_ipv6(),
+    })
 }
 
 fn port(spec: &Spec, stored: released::Port, route: Option<&Route>, http: Option<&HttpRoute>) -> Port {

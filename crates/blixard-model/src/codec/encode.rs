@@ -80,8 +80,8 @@ fn share(share: &Share) -> released::Share {
 }
 
 fn network(network: &Network) -> released::Network {
-    let Network { mode, allow_from, multi_queue, egress, allow_to, .. } = network.clone();
-    released::Network { mode, allow_from, multi_queue, egress, allow_to }
+    let Network { mode, allow_from, multi_queue, allow_to, .. } = network.clone();
+    released::Network { mode, allow_from, multi_queue, egress: network.stored_egress(), allow_to }
 }
 
 const fn port(&Port { port, publish, protocol, .. }: &Port) -> released::Port {

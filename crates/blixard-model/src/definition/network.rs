@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::spec::{
-    Egress, HeaderName, HeaderValue, NetworkMode, PathPrefix, Protocol, RequestTarget, Speaks, SpecProblem,
-    input,
+    Egress, HeaderName, HeaderValue, InterfaceKind, NetworkMode, PathPrefix, Protocol, RequestTarget, Speaks,
+    SpecProblem, input,
 };
 use blixard_types::{Domain, SpecError, Subnet, TenantName};
 use schemars::JsonSchema;
@@ -28,10 +28,10 @@ pub struct Network {
     /// Whether the VM's runner opens its tap with multiple queues.
     #[serde(default)]
     pub multi_queue: bool,
-    /// The machines outside the cluster network to which the VM may connect.
-    #[serde(default, skip_serializing_if = "Egress::is_all")]
-    #[schemars(extend("default" = "all"))]
-    pub egress: Egress,
+    /// The machines outside the cluster network to which the VM may connect, from that network or through a `user` interface.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "Egress", extend("default" = "internet"))]
+    pub egress: Option<Egress>,
     /// Addresses and ranges that the VM may reach although `egress` excludes them, such as `192.168.1.10`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allow_to: BTreeSet<Subnet>,
@@ -43,6 +43,13 @@ pub struct Network {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("default" = false))]
     pub ipv6: bool,
+}
+
+impl Network {
+    /// Without `egress` and `allowTo`, a deployment narrows this, unless the VM's runner is unchanged.
+    pub(crate) fn stored_egress(&self) -> Egress {
+        self.egress.unwrap_or(if self.allow_to.is_empty() { Egress::All } else { Egress::Internet })
+    }
 }
 
 /// A VM's interface on a LAN.
@@ -138,6 +145,21 @@ pub struct Auth {
 
 fn default_sign_in_port() -> String {
     "http".to_owned()
+}
+
+/// Refuses an outbound limit that would limit none of the guest's connections.
+pub(super) fn check_egress(definition: &Definition) -> Result<(), SpecError> {
+    let Some(network) = &definition.network else { return Ok(()) };
+    let has_user_interface =
+        definition.interfaces.iter().any(|interface| interface.kind == InterfaceKind::User);
+    let applies =
+        network.mode == NetworkMode::Cluster || network.mode == NetworkMode::None && has_user_interface;
+    if applies || network.stored_egress().is_all() {
+        return Ok(());
+    }
+    let rule = "this needs `network.mode = \"cluster\"`, or an interface of the kind `user`";
+    let problem = SpecProblem::Rule { value: network.stored_egress().to_string(), rule };
+    Err(SpecError { key: "network.egress".to_owned(), problem })
 }
 
 /// Refuses a sign-in that another interface of the VM would bypass, unless the port allows that.

@@ -47,6 +47,7 @@ impl Definition {
             definition.ignored.push(IgnoredKey { key, remedy: "add the name to `secrets`" });
         }
         super::rules::check(&definition)?;
+        super::network::check_egress(&definition)?;
         super::network::check_other_interfaces(&mut definition)?;
         super::network::check_guarded_paths(&definition.ports)?;
         Ok(definition)

@@ -6,7 +6,7 @@ use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{
-    declaring_host, dry_run, older_commit, references, refusals, replicas, uncovered_shares,
+    declaring_host, defaults, dry_run, older_commit, references, refusals, replicas, uncovered_shares,
 };
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
@@ -42,8 +42,9 @@ impl Resolved {
         flake.rollout.settings = replicas::settings(&vms);
         flake.rollout.protection = replicas::protection(&vms);
         flake.rollout.data.settings = replicas::data_settings(&vms);
-        let expanded = replicas::expand(vms.clone());
+        let mut expanded = replicas::expand(vms.clone());
         let renames = self.plan_outgoing(&mut flake, &expanded);
+        defaults::apply(&state, &mut expanded);
         let mut refused = refusals::unavailable(
             &state,
             flake.identity(),

@@ -81,8 +81,8 @@ impl Resolved {
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         super::checks::check_roles(&self.order.grants, &vms)?;
         blixard_core::rules::refuse_first(self.plan_outgoing(&mut flake, &vms))?;
-        self.check_limits(&flake, &vms).await?;
         self.server.state.read(|state| defaults::apply(state, &mut vms));
+        self.check_limits(&flake, &vms).await?;
         self.check_vms(&flake, &vms).await?;
         let mut notes = self.describe_data(&mut flake, &vms).await?;
         let new_volumes =

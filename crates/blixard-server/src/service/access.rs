@@ -14,7 +14,7 @@ use blixard_api::v1::{
 use blixard_core::access::changes::{policy_changes, policy_warnings};
 use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::{ClusterState, Principal};
+use blixard_core::model::{ClusterState, Feature, Principal};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
@@ -55,8 +55,9 @@ impl AccessService for AccessApi {
         caller.acts_on("policy");
         self.server.require_trusted_node(&caller, "apply a policy")?;
         let id = server.request_id(&request.request_id)?;
-        let policy =
-            Policy::parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let has_default = server.state.read(|state| state.require_everywhere(Feature::PrivateEgress).is_ok());
+        let parse = if has_default { Policy::parse_declared } else { Policy::parse };
+        let policy = parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
         for (key, _, repository) in policy.backups().all() {
             let checked = repository
                 .check

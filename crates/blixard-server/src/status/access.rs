@@ -19,7 +19,7 @@ pub(super) fn rejection(rejection: &AccessRejection) -> Status {
         }
         AccessRejection::NotAllowed { vm, resource } => precondition(&match (vm.tenant(), resource.key()) {
             (tenant, Some("egress")) => format!(
-                "narrow `blixard.vm.network.egress`, which needs the cluster network, or ask an admin to raise \
+                "narrow `blixard.vm.network.egress`, or ask an admin to raise \
                  `blixard.cluster.tenants.{tenant}.allow.egress`"
             ),
             (tenant, Some(key)) => {

@@ -202,7 +202,13 @@ impl Spec {
         self.network_mode() == Some(NetworkMode::Lan) || self.lans().next().is_some()
     }
 
-    /// The VM's outbound limit. Only the cluster network has one.
+    /// Whether the hypervisor opens connections on behalf of the guest.
+    #[must_use]
+    pub fn has_user_interface(&self) -> bool {
+        self.interfaces.iter().any(|interface| interface.kind == InterfaceKind::User)
+    }
+
+    /// The VM's outbound limit. It does not apply to a LAN or a bridge.
     #[must_use]
     pub fn egress(&self) -> Egress {
         self.network.as_ref().map_or(Egress::All, |network| network.egress)
@@ -237,9 +243,6 @@ impl Spec {
         let Some(network) = &self.network else { return Ok(()) };
         if let Some(tenant) = network.allow_from.first().filter(|_| !self.uses_cluster_network()) {
             return rule_broken("network.allowFrom".to_owned(), tenant, NEEDS_CLUSTER);
-        }
-        if !network.egress.is_all() && !self.uses_cluster_network() {
-            return rule_broken("network.egress".to_owned(), &network.egress, NEEDS_CLUSTER);
         }
         range("network.allowTo", network.allow_to.len() as u64, 0..=SUBNETS_MAX as u64)?;
         if let Some(subnet) = network

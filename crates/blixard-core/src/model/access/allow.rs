@@ -36,7 +36,7 @@ pub struct Allow {
     /// The domains that VMs may have. A wildcard allows every name below it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub domains: BTreeSet<Domain>,
-    /// The widest `network.egress`. Unlike the other keys, it allows everything by default.
+    /// The widest `network.egress`. A stored policy without it allows everything.
     #[serde(skip_serializing_if = "Egress::is_all")]
     pub egress: Egress,
     /// The ranges beyond `egress` that `network.allowTo` may name.

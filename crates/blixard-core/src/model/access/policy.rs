@@ -130,6 +130,18 @@ impl Policy {
         Ok(policy)
     }
 
+    /// Parses the policy of a flake. Unlike a stored one, it keeps a tenant without `allow.egress` from private networks.
+    pub fn parse_declared(json: &str) -> Result<Self, PolicyError> {
+        let mut policy = Self::parse(json)?;
+        let declared: Value = serde_json::from_str(json).unwrap_or_default();
+        for (name, tenant) in &mut policy.tenants {
+            if declared.pointer(&format!("/tenants/{name}/allow/egress")).is_none() {
+                tenant.allow.egress = blixard_types::spec::Egress::Internet;
+            }
+        }
+        Ok(policy)
+    }
+
     /// The canonical JSON, which [`Policy::parse`] accepts.
     pub fn to_json(&self) -> String {
         // Serialisation cannot fail, because all map keys are strings.

@@ -151,8 +151,8 @@ fn routes_stay_out_of_the_spec() {
         json!({ "port": 80, "domain": "a.test" }),
     ];
     let limits = [
-        json!({ "network": { "mode": "lan", "egress": "none" } }),
-        json!({ "network": { "allowTo": ["10.0.0.1"] } }),
+        json!({ "identity": {}, "network": { "mode": "lan", "egress": "none" } }),
+        json!({ "identity": {}, "network": { "egress": "all", "allowTo": ["10.0.0.1"] } }),
         json!({ "network": { "egress": "none", "allowTo": ["::1"] } }),
         json!({ "health": { "checks": [{ "kind": "http", "address": "10.0.0.1:80", "path": "/", "host": "a\r\nb" }] } }),
     ];
@@ -165,7 +165,7 @@ fn routes_stay_out_of_the_spec() {
     ports.http.allowClients: "::1/128" is not allowed: every client can reach a published port; remove `publish`
     ports.http.preferLocal: "true" is not allowed: this needs `publish`
     ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `allowClientsOn`, `preferLocal`, `paths`, `redirectFrom`, `responseHeaders`, `speaks`, `auth`
-    network.egress: "none" is not allowed: this needs `network.mode = "cluster"`
+    network.egress: "none" is not allowed: this needs `network.mode = "cluster"`, or an interface of the kind `user`
     network.allowTo: "10.0.0.1/32" is not allowed: this needs `network.egress = "internet"` or `"none"`
     network.allowTo: "::1/128" is not allowed: this needs `network.ipv6`
     health.checks[0].host: "a\r\nb" is not allowed: expected a host name such as wiki.example.org, with an optional port

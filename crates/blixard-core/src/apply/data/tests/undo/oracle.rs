@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::Definition;
 use blixard_model::definition::Port;
 use blixard_model::path_set::is_below;
-use blixard_types::spec::{Backup, PathPrefix};
+use blixard_types::spec::{Backup, Egress, PathPrefix};
 use blixard_types::{DeploymentId, Domain, Subnet, VmId};
 use serde_json::{Value, json};
 
@@ -212,6 +212,10 @@ impl Oracle {
             let mut written = self.written(workload, target).clone();
             let in_force = state.settings_in_force(id).definition(&state.specs[&target.spec]);
             written.replicas = None;
+            // These deployments do not narrow the default.
+            if let Some(network) = &mut written.network {
+                network.egress.get_or_insert(Egress::All);
+            }
             written.shares.iter_mut().for_each(|share| share.state = share.holds_state());
             written.update.after.retain(|name| {
                 in_force.update.after.contains(name)
