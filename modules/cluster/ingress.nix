@@ -65,6 +65,12 @@ let
       example = [ "192.168.1.2" ];
       description = "The addresses and ranges of load balancers whose `X-Forwarded-For` and `X-Forwarded-Proto` count.";
     };
+    plainHttp = mkOption {
+      type = types.listOf types.str;
+      default = [ ];
+      example = [ "*.lan" ];
+      description = "The domains that get no certificate, and are served in plain HTTP. A wildcard stands for every name below it.";
+    };
   };
 in
 {

@@ -4,6 +4,7 @@ pub mod details;
 pub mod forwarding;
 pub mod guard;
 pub mod haproxy;
+pub mod hypervisor;
 pub mod ipv6;
 pub mod kept_table;
 pub mod map;
@@ -12,6 +13,16 @@ pub mod peers;
 pub mod plan;
 pub mod ports;
 pub mod probes;
+pub mod refusals;
 pub mod report;
 pub mod rules;
 pub mod sites;
+
+use blixard_types::Spec;
+use blixard_types::spec::NetworkMode;
+
+/// Whether the VM's runner opens the tap in a namespace of its own.
+#[must_use]
+pub fn has_tap(spec: &Spec) -> bool {
+    matches!(spec.network_mode(), Some(NetworkMode::Cluster | NetworkMode::Lan))
+}

@@ -5,6 +5,7 @@
 mod data;
 mod deployments;
 mod disks;
+mod egress;
 mod keys;
 mod nodes;
 #[cfg(test)]
@@ -145,6 +146,7 @@ pub fn derive(view: &ClusterView<'_>, measured: &Measurements) -> Problems {
     deployments::find(view, &mut found);
     data::find(view, &mut found);
     vms::find(view, &mut found);
+    egress::find(view, measured, &mut found);
     found.open.retain(|problem| problem.tenant.as_ref().is_none_or(|tenant| view.sees(tenant)));
     for problem in &mut found.open {
         problem.summary = view.redact(&problem.summary);

@@ -7,6 +7,7 @@ mod ingress;
 mod requests;
 mod streak;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,7 +22,8 @@ use blixard_core::fencing::assignment::Attachment;
 use blixard_core::model::NodeReport;
 use blixard_core::network::map::{NetworkMap, OutboundLimit};
 use blixard_core::network::report::ReportBudget;
-use blixard_core::ports::host_network::{HostNetwork, HostNetworkError, NetworkHealth};
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::host_network::{HostNetwork, HostNetworkError, NetworkHealth, Refusals};
 use blixard_core::ports::ingress::Proxy;
 use blixard_types::network::GUEST_MTU;
 use blixard_types::{NodeId, Spec, VmId, chain};
@@ -144,6 +146,11 @@ impl NetworkHealth for ClusterNetwork {
     fn lasting_problems(&self) -> Vec<String> {
         let Some(shared) = &self.0 else { return Vec::new() };
         shared.applied.borrow().streak.lasting_problems().to_vec()
+    }
+
+    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals> {
+        let Some(shared) = &self.0 else { return Box::pin(std::future::ready(Refusals::new())) };
+        shared.kernel.refusals(instances)
     }
 }
 

@@ -5,10 +5,12 @@ mod rates;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use blixard_api::v1::RefusedConnection;
 use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
 use blixard_api::v1::{
     DiskUsage, HostUsageRequest, HostUsageResponse, PlaceUsage, UsageHistory, UsageHistoryRequest,
@@ -95,6 +97,19 @@ impl UsageMonitor {
         measured.into_iter().map(view).collect()
     }
 
+    async fn refused_connections(&self) -> Vec<RefusedConnection> {
+        let Some(network) = self.network.get() else { return Vec::new() };
+        let names = self.units.guests.get().map_or_default(|guests| guests.names());
+        let refusals = by_vm(network.refusals(self.units.loaded()).await, &names);
+        let of_vm = |(vm, addresses): (VmId, BTreeSet<_>)| {
+            addresses.into_iter().map(move |address: Ipv4Addr| RefusedConnection {
+                vm: vm.to_string(),
+                address: address.to_string(),
+            })
+        };
+        refusals.into_iter().flat_map(of_vm).collect()
+    }
+
     /// Adds the file systems of a host's volumes at absolute paths.
     pub fn add_places(&self, places: Arc<dyn Places>) {
         self.places.get_or_init(|| places);
@@ -156,6 +171,7 @@ impl UsageMonitor {
             disks: self.disks().await,
             places: self.places().await,
             network_problems: self.network.get().map_or_default(|network| network.lasting_problems()),
+            refused_connections: self.refused_connections().await,
             has_refused_backup: self.has_refused_backup.get().is_some_and(|is_refused| is_refused()),
             ..Interval { from: &from, to: &to }.response()
         };

@@ -1,6 +1,6 @@
 //! Loads one of the host's nftables tables, and restores it when another program has changed it.
 
-use blixard_core::network::probes;
+use blixard_core::network::{probes, refusals};
 use blixard_core::ports::host_network::HostNetworkError;
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
 use netlink_packet_netfilter::{
@@ -49,7 +49,14 @@ impl Firewall {
 }
 
 async fn listing(command: &str) -> Option<String> {
-    run(command, "").await.ok().map(|listing| without_counts(&listing))
+    run(command, "").await.ok().map(|listing| without_counts(&without_refusals(&listing)))
+}
+
+/// The kernel changes the elements of this set by itself.
+fn without_refusals(listing: &str) -> String {
+    let parts = listing.split_once(&format!("set {} {{", refusals::SET));
+    let parts = parts.and_then(|(before, rest)| Some([before, rest.split_once("\n\t}")?.1]));
+    parts.map_or_else(|| listing.to_owned(), |parts| parts.concat())
 }
 
 /// Newer versions of `nft` print the number of a set's elements in a comment, even with `--terse`.
@@ -81,6 +88,17 @@ async fn generation() -> Result<u32, HostNetworkError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusals_are_no_change_of_the_table() {
+        let listing = |elements| {
+            without_refusals(&format!("\tset refused {{\n\t\tsize 9{elements}\n\t}}\n\tchain a {{"))
+        };
+        assert_eq!(
+            [listing("\n\t\telements = { 10.213.0.2 . 10.0.0.1 }"), listing("")],
+            ["\t\n\tchain a {"; 2]
+        );
+    }
 
     #[test]
     fn noted_probes_are_no_change_of_the_table() {

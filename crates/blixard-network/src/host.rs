@@ -18,10 +18,10 @@ use blixard_core::network::ports::PortTable;
 use blixard_core::network::{guard, probes, rules};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
-    HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
+    HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, Refusals, ServiceKind,
 };
 use blixard_types::network::{AddressRange, DNS_PORT};
-use blixard_types::{NodeAddress, NodeId, NodeName, chain};
+use blixard_types::{NodeAddress, NodeId, NodeName, VmId, chain};
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::Instant;
 
@@ -30,6 +30,7 @@ use crate::conntrack::Flows;
 use crate::firewall::Firewall;
 use crate::forwarding::KernelForwarding;
 use crate::probe::{ClusterProbes, Forwarding, ForwardingProbe, PeerProbe, TrafficProbe};
+use crate::refusals::RefusalLog;
 use crate::tunnel::Tunnel;
 use crate::{MAP_FILE, inspect, interfaces, listeners, routes};
 
@@ -72,6 +73,7 @@ pub struct LinuxNetwork {
     applied: Mutex<Applied>,
     /// Set once the setting `forward_all` is in force.
     follows_setting: OnceCell<()>,
+    refusals: RefusalLog,
 }
 
 /// What this daemon has applied, so that an unchanged part is skipped.
@@ -142,7 +144,13 @@ fn failures(steps: impl IntoIterator<Item = Result<(), HostNetworkError>>) -> Ve
 impl LinuxNetwork {
     #[must_use]
     pub fn new(settings: NetworkSettings, services: Arc<dyn NetworkServices>) -> Self {
-        Self { settings, services, applied: Mutex::default(), follows_setting: OnceCell::new() }
+        Self {
+            settings,
+            services,
+            applied: Mutex::default(),
+            follows_setting: OnceCell::new(),
+            refusals: RefusalLog::default(),
+        }
     }
 
     fn forwarding(&self) -> KernelForwarding<'_> {
@@ -185,6 +193,7 @@ impl LinuxNetwork {
             .filter(|address| address.is_ipv4() || map.proxy.records_ipv6);
         applied.report = Some(NodeReport::new(range, all, &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
+        self.refusals.collect(map).await;
         let script = rules::table(map, node, &underlay, &ports);
         if applied.firewall.apply("ip blixard", script).await? {
             // Flows that began without the rules are not translated.
@@ -196,17 +205,15 @@ impl LinuxNetwork {
             applied.ipv6.apply("ip6 blixard", script).await?;
             forwards = self.forwarding().turn_on(Family::Ipv6).await;
         }
-        if !is_checked {
-            let guard = self.services.ensure(NetworkService::of_table(GUARD_UNIT, &guard::table())).await;
-            guard.map_err(|error| {
-                HostNetworkError(format!("cannot guard against a flush of the rules: {}", chain(&error)))
-            })?;
-        }
         let tunnel = applied.tunnel.apply(&self.settings, self.services.as_ref(), map, &underlay).await;
         let known = applied.problems();
         if !is_checked {
+            let guard = self.services.ensure(NetworkService::of_table(GUARD_UNIT, &guard::table())).await;
+            let guard = guard.map_err(|error| {
+                HostNetworkError(format!("a flush of the rules would end isolation: {}", chain(&error)))
+            });
             let [routes, dns] = self.check_links(applied, map, range).await;
-            applied.damage = failures([listed, routes, dns]);
+            applied.damage = failures([listed, guard, routes, dns]);
         }
         applied.tunnel.greet_new_peers();
         let flows = applied.flows.apply(ports, local_addresses).await;
@@ -331,15 +338,15 @@ impl HostNetwork for LinuxNetwork {
     fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
         Box::pin(async move {
             let mut applied = self.applied.lock().await;
-            self.follows_setting
-                .get_or_try_init(|| async { self.forwarding().follow_setting().await })
-                .await?;
+            let forwarding = self.forwarding();
+            let followed =
+                self.follows_setting.get_or_try_init(|| forwarding.follow_setting()).await.copied();
             if let Some(range) = map.active_range() {
-                return self.activate(&mut applied, map, range).await;
+                return self.activate(&mut applied, map, range).await.and(followed);
             }
             self.deactivate(&mut applied).await?;
             applied.test_firewall(&self.settings).await;
-            Ok(())
+            followed
         })
     }
 
@@ -360,6 +367,13 @@ impl HostNetwork for LinuxNetwork {
 
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
         Box::pin(async { self.applied.lock().await.report.clone() })
+    }
+
+    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals> {
+        Box::pin(async {
+            let range = self.applied.lock().await.map.as_ref().and_then(|map| map.range);
+            self.refusals.of(instances, range).await
+        })
     }
 
     fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection> {

@@ -17,7 +17,9 @@ mod listeners;
 mod netlink;
 mod probe;
 mod proxy;
+mod refusals;
 mod routes;
+mod sets;
 mod tunnel;
 mod webhook;
 

@@ -13,7 +13,8 @@ use blixard_core::ports::host_network::{HostNetworkError, NetworkService, Networ
 use blixard_types::chain;
 
 use crate::command::run;
-use crate::host::{NetworkSettings, set_kernel_parameter, write_file};
+use crate::forwarding::set_kernel_parameter;
+use crate::host::{NetworkSettings, write_file};
 
 const UNIT: &str = "blixard-wireguard.service";
 const START_POLLS: u32 = 60;

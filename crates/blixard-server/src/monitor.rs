@@ -122,6 +122,9 @@ impl Monitor {
                 volumes: volumes.collect(),
                 places: places.collect(),
                 network_problems: usage.network_problems,
+                refused_connections: (usage.refused_connections.iter())
+                    .filter_map(|refused| Some((refused.vm.parse().ok()?, refused.address.parse().ok()?)))
+                    .collect(),
                 has_refused_backup: usage.has_refused_backup,
                 clock_ahead_ms,
             },

@@ -19,6 +19,7 @@ use crate::directory;
 use crate::error::CallError;
 use crate::settings::{BadUnit, Setting, settings};
 use crate::stop;
+use crate::table_unit;
 use crate::tap_unit;
 use crate::virtiofs_unit;
 
@@ -83,17 +84,19 @@ pub async fn run_unit_settings(unit: &TransientUnit) -> Result<Vec<Setting>, Uni
     let mut settings = settings(unit).map_err(refused)?;
     settings.extend(virtiofs_unit::ties(unit));
     settings.extend(tap_unit::ties(unit));
+    settings.extend(table_unit::ties(unit));
     settings.extend(credentials::settings(name, &credentials::find(&unit.credentials).await?));
     settings.extend(device_groups::settings(unit).await);
     Ok(settings)
 }
 
-/// Returns the auxiliary systemd units that the VM needs: one for virtiofsd and one for its tap interfaces.
+/// Returns the auxiliary systemd units that the VM needs: for virtiofsd, its tap interfaces and its outbound limit.
 fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     let companion = |files: &FilesUnit| {
         Ok(Companion { name: files.name.to_string(), settings: virtiofs_unit::settings(unit, files)? })
     };
-    unit.files.iter().map(companion).chain(tap_unit::companion(unit).map(Ok)).collect()
+    let of_network = [tap_unit::companion(unit), table_unit::companion(unit)];
+    unit.files.iter().map(companion).chain(of_network.into_iter().flatten().map(Ok)).collect()
 }
 
 /// Whether a process remains from an earlier, unloaded systemd unit of this name. Such a process could still write to

@@ -61,6 +61,7 @@ pub(crate) async fn stop_run(link: &BusLink, unit: &RunUnitName) -> Result<(), U
     }
     stop(link, &unit.rbd_unit()).await?;
     stop(link, &unit.net_unit()).await?;
+    stop(link, &unit.table_unit()).await?;
     let emptied = async {
         for group in unit.control_groups() {
             cgroup::emptied(&cgroup::directory(&group)).await;

@@ -29,6 +29,12 @@ impl Subnet {
         self.0.contains(&other.0)
     }
 
+    /// Whether the range has only one address.
+    #[must_use]
+    pub fn is_single(self) -> bool {
+        self.0.prefix_len() == self.0.max_prefix_len()
+    }
+
     /// Whether this is an IPv4 range.
     #[must_use]
     pub const fn is_ipv4(self) -> bool {

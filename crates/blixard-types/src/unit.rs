@@ -26,6 +26,7 @@ const ESCAPED_DASH: &str = r"\x2d";
 const RUN_SUFFIX: &str = "-run.service";
 const STOP_SUFFIX: &str = "-stop.service";
 const NET_SUFFIX: &str = "-net.service";
+const TABLE_SUFFIX: &str = "-nft.service";
 const RBD_SUFFIX: &str = "-rbd.service";
 const FILES_SUFFIX: &str = "-fs.service";
 
@@ -65,6 +66,12 @@ impl RunUnitName {
     #[must_use]
     pub fn net_unit(&self) -> String {
         format!("{}{NET_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
+    }
+
+    /// The systemd unit that limits the hypervisor's connections: `blixard-vm-<tenant>-<name>-nft.service`.
+    #[must_use]
+    pub fn table_unit(&self) -> String {
+        format!("{}{TABLE_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
     /// The systemd unit that serves the VM's RBD volumes: `blixard-vm-<tenant>-<name>-rbd.service`.

@@ -93,6 +93,13 @@ impl HostNetwork for FakeHostNetwork {
         Box::pin(ready(state.map.and(state.report)))
     }
 
+    fn refusals(
+        &self,
+        _: std::collections::BTreeSet<blixard_types::VmId>,
+    ) -> BoxFuture<'_, blixard_core::ports::host_network::Refusals> {
+        Box::pin(ready([].into()))
+    }
+
     fn inspect<'a>(&'a self, _: &'a NetworkMap, _: bool) -> BoxFuture<'a, Inspection> {
         Box::pin(ready(Inspection::default()))
     }

@@ -19,7 +19,7 @@ pub(crate) async fn of_networks(channel: &Channel, shows_all: bool) -> Vec<Probl
     let health = client.health(call(v1::ClusterHealthRequest { all_problems: true }));
     let Ok(Ok(health)) = tokio::time::timeout(OPTIONAL_TIMEOUT, health).await else { return Vec::new() };
     let mut problems = health.into_inner().problems;
-    problems.retain(|problem| problem.kind == "network");
+    problems.retain(|problem| problem.kind == "network" && !matches!(problem.subject, Some(Subject::Vm(_))));
     let mut listed = Vec::new();
     for group in group_problems(problems, shows_all) {
         let others = group.others_text(problem_subject);

@@ -10,10 +10,10 @@ use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
 use crate::deploy::validate::ValidatedVm;
-use crate::host::attach::has_tap;
 use crate::model::command::{DeployData, Note};
 use crate::model::data::{Operation, OperationKind, declares};
 use crate::model::{ClusterState, Creation, managed};
+use crate::network::has_tap;
 
 #[derive(Debug, Default)]
 pub struct Notes {

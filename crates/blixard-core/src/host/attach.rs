@@ -9,15 +9,14 @@
 use std::net::Ipv4Addr;
 
 use blixard_types::network::{AddressRange, GUEST_MTU, GUEST_TAP};
-use blixard_types::spec::NetworkMode;
 use blixard_types::spec::{Interface, MacvtapMode};
 use blixard_types::{Spec, VmId};
 
 use crate::fencing::assignment::Attachment;
 use crate::fencing::assignment::mac_text;
 use crate::host::paths::HostLayout;
-use crate::network::ipv6;
 use crate::network::plan::link_name;
+use crate::network::{has_tap, ipv6};
 use crate::ports::taps::{add_tap_arguments, bridge_port_arguments};
 use crate::ports::units::GuestNamespace;
 
@@ -28,12 +27,6 @@ const GATEWAY_MAC: &str = "02:62:6c:78:00:02";
 #[derive(Debug, thiserror::Error)]
 #[error("the VM is on a LAN, but this host does not set `{0}` to an interface")]
 pub struct NoLan(String);
-
-/// Whether the VM's runner opens the tap in a namespace of its own.
-#[must_use]
-pub fn has_tap(spec: &Spec) -> bool {
-    matches!(spec.network_mode(), Some(NetworkMode::Cluster | NetworkMode::Lan))
-}
 
 /// The network settings on a VM's identity disk.
 #[must_use]

@@ -17,6 +17,7 @@ use blixard_types::{Epoch, Spec, VmId};
 use crate::fencing::assignment::RunIntent;
 use crate::host::attach;
 use crate::host::images::shared_paths;
+use crate::network::{has_tap, hypervisor};
 use crate::ports::taps::Tap;
 use crate::ports::units::{GracefulStop, ObservedUnit, Readiness, RestartPolicy, TransientUnit};
 
@@ -139,6 +140,7 @@ pub fn run_unit(
         files: None,
         tap_removals: Vec::new(),
         namespace: None,
+        outbound_table: hypervisor::table(vm, spec, &control_group(vm, kept)),
     }
 }
 
@@ -151,6 +153,13 @@ pub fn reserved(mut unit: TransientUnit, vm: &VmId, run: &RunIntent, layout: &Ho
         namespace.setup.retain(|command| !connection.contains(command));
     }
     unit
+}
+
+/// The cgroup of a VM's run unit, below the root.
+fn control_group(vm: &VmId, kept: bool) -> String {
+    let slice = slice(vm, kept);
+    let parent = slice.split('-').next().unwrap_or_default();
+    format!("{parent}.slice/{slice}/{}", RunUnitName::of(vm))
 }
 
 fn slice(vm: &VmId, kept: bool) -> String {
@@ -297,7 +306,7 @@ pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
         macvtap: interface.macvtap.clone().map(|macvtap| (macvtap, interface.mac.clone())),
     };
     // A VM with a namespace has its taps there.
-    spec.host_interfaces().filter(|_| !attach::has_tap(spec)).map(tap).collect()
+    spec.host_interfaces().filter(|_| !has_tap(spec)).map(tap).collect()
 }
 
 /// Minimum delay before systemd restarts a VM that depends on the host's lease. A VM that was killed at lease expiry
@@ -322,7 +331,7 @@ fn shared_devices(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
 
 fn devices(spec: &Spec) -> Vec<String> {
     let on_host = |kind| matches!(kind, InterfaceKind::Tap | InterfaceKind::Macvtap);
-    let networked = attach::has_tap(spec) || spec.interfaces.iter().any(|interface| on_host(interface.kind));
+    let networked = has_tap(spec) || spec.interfaces.iter().any(|interface| on_host(interface.kind));
     let wanted = [
         (spec.kvm != KvmUse::Unused, "/dev/kvm"),
         (networked, "/dev/net/tun"),

@@ -15,7 +15,7 @@ use super::guard::{self, MARK_NEW};
 use super::map::NetworkMap;
 use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
-use super::probes;
+use super::{probes, refusals};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
@@ -73,14 +73,16 @@ fn limits(map: &NetworkMap, node: NodeId) -> String {
     for vm in map.vms.values().filter(|vm| vm.node == Some(node)) {
         for limit in vm.limits.iter().filter(|limit| !limit.egress.is_all()) {
             let except = exceptions(limit, true);
-            let only = match limit.egress {
-                Egress::Internet => format!(" ip daddr {{ {} }}", list(Egress::PRIVATE)),
-                Egress::None | Egress::All => String::new(),
-            };
-            rules += &format!("ip saddr {}{only}{except} reject\n", vm.address);
+            let verdict = if limit.egress == Egress::Internet { "jump private" } else { "reject" };
+            rules += &format!("ip saddr {}{except} {verdict}\n", vm.address);
         }
     }
-    format!("chain limits {{\n{rules}}}\n")
+    // The daemon reads the set every few seconds, because it is lost with each change of the table.
+    let (set, private) = (refusals::declaration(10), list(Egress::PRIVATE));
+    format!(
+        "{set}\nchain private {{\nip daddr != {{ {private} }} return\n{}\nreject\n}}\nchain limits {{\n{rules}}}\n",
+        refusals::RECORD
+    )
 }
 
 /// A guest that connects to an ingress host reaches the proxy of its own host, or else that one through the tunnel. The

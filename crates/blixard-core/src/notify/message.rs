@@ -54,7 +54,7 @@ fn recovery(Topic { kind, subject }: &Topic) -> String {
         TopicKind::CrashLoop => format!("VM {subject} no longer keeps crashing"),
         TopicKind::Clock => format!("the clock of node {subject} agrees with the others again"),
         TopicKind::Duty => format!("the leader's duty {subject} no longer fails"),
-        TopicKind::Network => format!("node {subject} no longer has a network problem"),
+        TopicKind::Network => format!("{subject} no longer has a network problem"),
     }
 }
 

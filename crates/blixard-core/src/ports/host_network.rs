@@ -1,6 +1,9 @@
 //! A host's part of the cluster network, and the services that keep it working while the daemon is down.
 
-use blixard_types::NodeName;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use blixard_types::{NodeName, VmId};
 
 use super::BoxFuture;
 use super::units::UnitError;
@@ -30,6 +33,9 @@ pub struct Inspection {
     pub peers: Vec<PeerProbe>,
 }
 
+/// Some of the addresses to which `egress` has lately refused each instance a connection.
+pub type Refusals = BTreeMap<VmId, BTreeSet<Ipv4Addr>>;
+
 /// Configures the firewall, the tunnel and DNS of a host.
 pub trait HostNetwork: Send + Sync + 'static {
     /// The map that an earlier daemon applied since the host booted.
@@ -48,6 +54,9 @@ pub trait HostNetwork: Send + Sync + 'static {
     /// The host's addresses and port conflicts at the last call of [`Self::apply`]. `None` while no VM has an address.
     fn report(&self) -> BoxFuture<'_, Option<NodeReport>>;
 
+    /// The refusals of these running instances.
+    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals>;
+
     /// Looks for problems. With `probe`, also tests the tunnel to every other host.
     fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection>;
 }
@@ -56,6 +65,9 @@ pub trait HostNetwork: Send + Sync + 'static {
 pub trait NetworkHealth: Send + Sync + 'static {
     /// The problems that several attempts have not repaired, each with its fix if one is known.
     fn lasting_problems(&self) -> Vec<String>;
+
+    /// See [`HostNetwork::refusals`].
+    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals>;
 }
 
 /// What a network service may do.

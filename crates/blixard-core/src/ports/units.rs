@@ -8,6 +8,7 @@ use blixard_types::{Epoch, GenerationNumber, VmId};
 
 use super::{BoxFuture, BoxStream};
 use crate::model::exit::ProcessExit;
+use crate::network::kept_table::KeptTable;
 
 /// When systemd considers a unit started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +82,8 @@ pub struct TransientUnit {
     pub tap_removals: Vec<Vec<String>>,
     /// The VM's own network namespace, which the same companion unit creates and removes.
     pub namespace: Option<GuestNamespace>,
+    /// The table that limits the program's own connections. Another companion unit loads it before each start.
+    pub outbound_table: Option<KeptTable>,
 }
 
 /// The network namespace of a VM. Programs are looked up in the system's `PATH`.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{NodeId, TenantName, VmId};
+use blixard_types::{NodeId, Subnet, TenantName, VmId};
 
 use super::Severity;
 use crate::access::redact::redact;
@@ -43,6 +43,8 @@ pub struct NodeMeasurement {
     pub volumes: Vec<Space>,
     pub places: Vec<PlaceUsage>,
     pub network_problems: Vec<String>,
+    /// The destinations that `egress` has lately refused its VMs.
+    pub refused_connections: Vec<(VmId, Subnet)>,
     /// Whether the node has refused a backup of the cluster without encryption, and has made none since.
     pub has_refused_backup: bool,
     /// How far the node's clock is ahead of this server's. It may be too low by the measurement's age.

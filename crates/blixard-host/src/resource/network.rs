@@ -3,6 +3,7 @@
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::attach;
 use blixard_core::host::unit::taps;
+use blixard_core::network::has_tap;
 use blixard_core::ports::units::TransientUnit;
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
@@ -18,7 +19,7 @@ pub(crate) async fn prepare(
     unit: &mut TransientUnit,
 ) -> Result<(), HostFailure> {
     let taps = taps(&run.spec, host.layout.bridge.as_deref());
-    if !taps.is_empty() || attach::has_tap(&run.spec) {
+    if !taps.is_empty() || has_tap(&run.spec) || unit.outbound_table.is_some() {
         // Wait for the systemd units of the VM's previous run, which may still remove tap devices with these names.
         host.units.stop(RunUnitName::of(vm)).await?;
     }

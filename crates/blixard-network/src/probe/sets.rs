@@ -1,19 +1,15 @@
-//! Reads what the probes' table has noted. Starting `nft` for this would cost more than all the rest.
+//! Reads what the probes' table has noted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_core::network::probes::{PASSED_SET, SENDERS_SET, TABLE};
 use blixard_core::ports::host_network::HostNetworkError;
-use netlink_packet_netfilter::nftables::{
-    DataAttribute, ListAttribute, NfTablesMessage, SetElementAttribute, SetElementList, SetElementMessage,
-};
-use netlink_packet_netfilter::{
-    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
-};
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use rustix::net::netlink::NETFILTER;
 
 use crate::netlink;
+use crate::sets::keys;
 
 /// In both sets, a key has a value that is padded to four bytes, and then the index of an interface.
 struct Key {
@@ -37,30 +33,12 @@ pub(super) async fn senders() -> Result<BTreeMap<u32, BTreeSet<Ipv4Addr>>, HostN
 }
 
 async fn read(set: &'static str, action: &'static str) -> Result<Vec<Key>, HostNetworkError> {
-    netlink::with_socket(NETFILTER, action, move |netlink| {
-        let attributes = vec![SetElementList::Table(TABLE.to_owned()), SetElementList::Set(set.to_owned())];
-        let request = NfTablesMessage::GetSetElement(SetElementMessage { attributes });
-        let header = NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0);
-        let mut keys = Vec::new();
-        netlink.dump(NetfilterMessage::new(header, request), |reply| {
-            if let NetfilterMessageInner::NfTables(NfTablesMessage::NewSetElement(part)) = reply.inner {
-                keys.extend(part.attributes.iter().flat_map(elements).filter_map(key));
-            }
-        })?;
-        Ok(keys)
-    })
-    .await
-}
-
-fn elements(attribute: &SetElementList) -> &[ListAttribute<SetElementAttribute>] {
-    if let SetElementList::Elements(elements) = attribute { elements } else { &[] }
-}
-
-fn key(element: &ListAttribute<SetElementAttribute>) -> Option<Key> {
-    let ListAttribute::Element(attributes) = element else { return None };
-    let bytes = attributes.iter().find_map(|attribute| match attribute {
-        SetElementAttribute::Key(DataAttribute::Value(bytes)) => Some(bytes),
-        _ => None,
-    })?;
-    Some(Key { value: *bytes.first_chunk()?, interface: u32::from_ne_bytes(*bytes.last_chunk()?) })
+    let keys = netlink::with_socket(NETFILTER, action, move |netlink| {
+        keys(netlink, NetfilterProtoFamily::IPv4, TABLE, set)
+    });
+    Ok(keys
+        .await?
+        .into_iter()
+        .map(|[value, interface]| Key { value, interface: u32::from_ne_bytes(interface) })
+        .collect())
 }

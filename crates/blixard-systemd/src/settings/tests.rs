@@ -37,6 +37,7 @@ fn unit() -> TransientUnit {
         files: None,
         tap_removals: Vec::new(),
         namespace: None,
+        outbound_table: None,
     }
 }
 

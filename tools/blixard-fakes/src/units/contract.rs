@@ -68,6 +68,7 @@ impl Fixture {
             files: None,
             tap_removals: Vec::new(),
             namespace: None,
+            outbound_table: None,
         }
     }
 }

@@ -81,6 +81,7 @@ fn unit_uses_tenant_slice_and_records_placement() {
         files: None,
         tap_removals: [],
         namespace: None,
+        outbound_table: None,
     }
     "#);
 }

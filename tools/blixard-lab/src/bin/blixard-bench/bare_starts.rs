@@ -77,5 +77,6 @@ async fn unit(number: u32, program: &[String], accounts: &UserRecords) -> anyhow
         files: None,
         tap_removals: Vec::new(),
         namespace: None,
+        outbound_table: None,
     })
 }
