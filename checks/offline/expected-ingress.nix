@@ -52,7 +52,6 @@ let
     "domains"
     "speaks"
     "auth"
-    "egress"
     "networks"
     "tokenRenewalLimitMs"
   ];
@@ -80,6 +79,23 @@ lib.runTests {
       (runner { ports.http = lib.recursiveUpdate route { auth.allowPreflight = true; }; })
       .blixard.ports.http.auth.allowPreflight;
   testEgressReachesTheSpec = is "none" limited.blixard.network.egress;
+  testEgressIsTheInternetByDefault = is "internet" plain.blixard.network.egress;
+  testUserInterfaceHasAnOutboundLimit =
+    let
+      interface = {
+        kind = "user";
+        id = "out";
+        mac = "02:00:00:00:07:01";
+      };
+      inherit ((runner { interfaces = [ interface ]; ports = lib.mkForce { }; }).blixard) network;
+    in
+    is [ "none" "internet" ] [ network.mode network.egress ];
+  testOnlyItsOwnerMakesAHostARouter = is [ false true ] (
+    map (host: (settingsOf host).network.forward_all) [
+      (node { })
+      (node { bridge = { enable = true; nat = true; addresses = [ "10.79.0.1/24" ]; }; })
+    ]
+  );
   # Older builders and servers refuse these keys.
   testUnusedKeysOfAGuestAreOmitted = is [ ] (
     newKeys (lib.attrNames (plain.blixard.ports.http // plain.blixard.network))

@@ -73,18 +73,20 @@ readme() {
     within 300 says '"GET / HTTP/1.1" 200'
     has default/db alice 'nix run .#dev -- vm list'
     has "password authentication failed" alice 'nix run .#dev -- vm exec db -- env PGPASSWORD=guess psql -h db -U app -c ""'
-    alice "nix run .#dev -- vm exec db -- $reaches_outside"
+    alice "nix run .#dev -- vm exec db -- $reaches_outside" && return 1
 
     edit 'echo "{" >>vms/web.nix'
     settles "the deployment has failed"
     before=$(visitor localhost:8081 Hello)
 
     edit 'git show :vms/web.nix | sed "s/publish = 8080;/& domains = [ \"app.example.org\" ];/" >~/web.nix
+        sed -i "\$s/}/blixard.vm.network.allowTo = [ \"10.77.0.1\" ]; }/" ~/web.nix
         sed -i s/Hello/Greetings/ app.py; mv ~/web.nix vms'
     settles
     says "default/web: http://app.example.org.localhost:8082"
     within 900 visitor localhost:8081 Greetings
     [ "$(visitor app.example.org.localhost:8082 Greetings)" -gt "$before" ]
+    alice "nix run .#dev -- vm exec web -- $reaches_outside"
     stop
     lacks web blixard vm list
 }
@@ -92,12 +94,14 @@ readme() {
 sandbox() {
     local status=0
     echo "cat; ip -4 address | grep -q 10.213 && ! $reaches_outside || exit
+        ! touch .git/hooks/planted 2>/dev/null && touch .envrc || exit
         chmod 777 .; runuser -u nobody -- sh -c ': >made'; exit 7" >$directory/script
-    alice 'sed -i "\$s/}/blixard.vm.network.egress = \"none\"; }/" vms/web.nix'
+    alice 'sed -i "s/blixard.vm.network.allowTo[^;]*;//" vms/web.nix'
     echo input | alice 'nix run .#dev -- run web -- sh script' >/root/output 2>$log || status=$?
     [ $status = 7 ] || { tail -n 40 $log >&2 && false; }
     is input cat /root/output
     is alice stat -c %U $directory/made
+    rm $directory/.envrc.untrusted
     within 10 has_no_process
     alice 'git checkout -q vms'
 }

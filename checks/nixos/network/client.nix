@@ -2,6 +2,7 @@
 blixard: {
   imports = [ blixard.vmProfiles.lean ];
   blixard.vm.network.mode = "cluster";
+  blixard.vm.network.allowTo = [ "10.82.0.0/24" ];
   blixard.vm.stopTimeoutMs = "3m";
   microvm.interfaces = [
     {

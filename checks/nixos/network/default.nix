@@ -8,7 +8,7 @@
 let
   web = {
     imports = [ blixard.vmProfiles.web ];
-    blixard.vm.network = { ipv6 = true; lans.iot = { }; };
+    blixard.vm.network = { ipv6 = true; lans.iot = { }; allowTo = [ "2001:db8::/64" ]; };
     blixard.vm.ports.http = {
       port = 80;
       publish = 8080;
@@ -39,7 +39,7 @@ in
         client = import (blixard + "/checks/nixos/network/client.nix") blixard;
         web = {
           imports = [ blixard.vmProfiles.web ];
-          blixard.vm.network = { ipv6 = true; lans.iot = { }; };
+          blixard.vm.network = { ipv6 = true; lans.iot = { }; allowTo = [ "2001:db8::/64" ]; };
           blixard.vm.ports.http = { port = 80; publish = 8080; };
           blixard.vm.health.checks = [ { kind = "tcp"; port = 80; } ];
         };

@@ -46,6 +46,7 @@ mod nix_evaluates;
 mod nix_package;
 mod nixos_tests;
 mod no_capacity;
+mod no_leaks;
 mod observability;
 mod orphan_cleanup;
 mod own_app;
@@ -145,6 +146,7 @@ const UNGROUPED: &[Scenario] = &[
     ingress::guarded_rollback::SCENARIO,
     ingress::single::SCENARIO,
     ingress::egress::SCENARIO,
+    no_leaks::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
     generic_client::SCENARIO,

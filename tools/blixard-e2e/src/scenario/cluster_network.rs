@@ -94,8 +94,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     n1.run_ok(&["blixard", "vm", "delete", "--yes", WEB, DB, PROBE])?;
     for host in [n1, n2] {
-        let all =
-            "ip link; ip netns; ip route; nft list ruleset; systemctl list-units --plain 'blixard-dns*'";
+        let all = "ip link; ip netns; ip route; nft list tables | grep -v forwarding; systemctl list-units --plain 'blixard-[dg]*' | grep -v drain";
         host.await_success(&format!(r"! ({all}) | grep -E 'bx0a|blixard|10\.213\.'"))?;
     }
     Ok(())

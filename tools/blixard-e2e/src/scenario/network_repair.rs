@@ -82,7 +82,7 @@ fn deploy(Nodes { home, other, .. }: Nodes<'_>) -> anyhow::Result<String> {
     let udp = |port| format!(r#"ports.echo = {{ port = {port}; publish = {port}; protocol = "udp"; }};"#);
     let checked = r#"health = { activeForMs = 0; checks = [ { kind = "http"; port = 80; path = "/"; } ]; };"#;
     let specs = [
-        on_node("constraints", home),
+        on_node("constraints", home) + r#"network.egress = "all";"#,
         format!(
             "{} {checked} {} ports.http = {{ port = 80; publish = 8080; }};",
             on_node("preferences", home),

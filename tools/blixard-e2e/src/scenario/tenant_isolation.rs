@@ -1,6 +1,7 @@
 //! Two tenants on a server and a host-only node. The same checks run for tokens and for Unix logins on both sockets.
 //!
 //! The checks are commands that a user types, so they are a shell script. The VMs only run the agent, so nothing boots.
+//! A third host then tests the isolation of guests, with each kind of interface.
 
 use anyhow::Context as _;
 
@@ -55,7 +56,9 @@ const FLAKES: [(&str, &[Runner<'_>]); 7] = [
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [server, host, alone] = context.test_cluster(3)?.hosts() else {
+        anyhow::bail!("expected three hosts")
+    };
     // Each VM requests a core.
     let api = format!("[host]\ncpu_overcommit = 16\n[api]\nlisten = \"{}:7443\"\n", server.address());
     server.install_blixard_with(&binaries, &(bootstrap_config(server, Kind::AllRoles) + &api))?;
@@ -86,7 +89,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     step(server, &["prunes_only_own_vms"])?;
     step(server, &["hides_names_in_errors"])?;
     step(server, &["hides_names_in_reasons"])?;
-    step(server, &["applies_new_policy_at_once"])
+    step(server, &["applies_new_policy_at_once"])?;
+    super::no_leaks::run_steps(alone, &binaries, "networks")
 }
 
 fn step(node: &Host, arguments: &[&str]) -> anyhow::Result<()> {

@@ -54,8 +54,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let allow = format!(r#"allowTo = [ "{ALLOWED}" "10.77.0.102/31" ];"#);
     let guests = [
-        limited("open", r#"domains = [ "open.example.test" ];"#, "", host),
-        limited("internet", "", r#"egress = "internet";"#, host),
+        limited("open", r#"domains = [ "open.example.test" ];"#, r#"egress = "all";"#, host),
+        limited("internet", "", "", host),
         limited("closed", "publish = 8080;", r#"egress = "none";"#, host),
         limited("listed", "", &format!(r#"egress = "none"; {allow}"#), host),
     ];
@@ -112,7 +112,7 @@ fn policy_requires_a_limit(server: &Host, host: &Host) -> anyhow::Result<()> {
         "VM default/open keeps outbound connections to private networks",
     )?;
     let deploy = |network| ingress::deploy_command(server, &[&limited("new", "", network, host)]);
-    refused(server, &deploy("")?, "allow.egress")?;
+    refused(server, &deploy(r#"egress = "all";"#)?, "allow.egress")?;
     refused(server, &deploy(r#"egress = "none"; allowTo = [ "10.0.0.0/8" ];"#)?, "allow.networks")?;
     server.shell(&deploy(&format!(r#"egress = "none"; allowTo = [ "{ALLOWED}" "{PUBLIC}" ];"#))?).map(drop)
 }

@@ -31,7 +31,8 @@ pub(super) fn filtered_bridge_is_a_problem(home: &Host) -> anyhow::Result<()> {
     home.shell("nft add rule ip other c iifname lan7 oifname lan7 accept")?;
     home.await_success("blixard network check")?;
     home.shell("blixard vm delete --yes bridged")?;
-    home.await_success("! ip link | grep bx-probe && ! nft list tables | grep blixard").map(drop)
+    home.await_success("! ip link | grep bx-probe && ! nft list tables | grep -v forwarding | grep blixard")
+        .map(drop)
 }
 
 /// One guest is on a bridge and one on a routed tap. The first starts while a VPN has the way out. Neither way leads anywhere.
@@ -94,5 +95,6 @@ pub(super) fn blocked_way_out_is_a_problem(home: &Host) -> anyhow::Result<()> {
     load(home, "policy drop; ip saddr 192.0.0.8 accept; ip daddr 192.0.0.8 accept")?;
     home.await_success("blixard network check")?;
     home.shell("blixard vm delete --yes bridged routed")?;
-    home.await_success("! ip link | grep bx-probe && ! nft list tables | grep blixard").map(drop)
+    home.await_success("! ip link | grep bx-probe && ! nft list tables | grep -v forwarding | grep blixard")
+        .map(drop)
 }
