@@ -83,9 +83,8 @@ fn observed_problems_last_as_long_as_their_observation() {
         NodeMeasurement {
             disks: full("/nix"),
             volumes: full("default/web:data"),
-            places: Vec::new(),
             network_problems: vec!["no route".to_owned()],
-            clock_ahead_ms: None,
+            ..NodeMeasurement::default()
         },
     )]
     .into();
