@@ -60,6 +60,9 @@ impl ClusterState {
             }
             TrialStage::Testing(_) => self.was_healthy(id, target) && self.end_trial(id, context),
             TrialStage::Capturing if !self.is_on_trial(id) => false,
+            TrialStage::Capturing | TrialStage::Reverting(_) if self.trial_awaits_host(id) => {
+                self.withdraw_trial_operation(id, context)
+            }
             TrialStage::Capturing | TrialStage::Reverting(_) => self.run_trial_operation(id, &trial, context),
         }
     }
@@ -133,6 +136,15 @@ impl ClusterState {
                 Err(rejection) => self.fail_trial(id, &rejection.stored_summary(), context),
             },
         }
+        true
+    }
+
+    /// Cancels the trial's operation, but keeps the trial, which begins it again. Returns whether there was one.
+    fn withdraw_trial_operation(&mut self, id: &VmId, context: ApplyContext) -> bool {
+        let open = self.data.operations.get_mut(id).filter(|open| open.is_trial && !open.is_committed());
+        let Some(open) = open else { return false };
+        open.is_trial = false;
+        self.end_operation(id, OperationResult::Cancelled("its host is lost".to_owned()), context);
         true
     }
 

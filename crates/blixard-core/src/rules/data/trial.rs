@@ -5,7 +5,7 @@ use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::data::{Operation, OperationPhase, TrialStage};
 use crate::model::rejection::DataRejection;
-use crate::model::{ClusterState, Desired, Feature};
+use crate::model::{ClusterState, Desired, Feature, Presence};
 
 impl ClusterState {
     /// Whether the VM has the default of `update.rollbackData`.
@@ -38,6 +38,15 @@ impl ClusterState {
             && self.trial_operation(id).is_none()
             && self.vms.get(id).is_some_and(|vm| vm.desired == Desired::Stopped);
         self.data.trials.contains_key(id) && !awaits_start
+    }
+
+    /// Whether the trial cannot copy the VM's images, because their host is lost. It then keeps no operation open, which
+    /// would prevent a restore on another host.
+    pub(crate) fn trial_awaits_host(&self, id: &VmId) -> bool {
+        let host = self.created_images(id, |_| true).ok().and_then(|(node, _)| self.nodes.get(&node));
+        self.has(Feature::AutoRollbackData)
+            && !self.is_placed(id)
+            && host.is_some_and(|host| host.presence != Presence::Present || self.is_cut_off(host))
     }
 
     /// The rollback of a stopped VM would succeed, although its data may stay that of the failed generation.

@@ -1,9 +1,11 @@
 //! The default of `update.rollbackData`.
 
 use blixard_model::codec::SpecLabels as _;
+use blixard_types::Epoch;
 
 use super::*;
 use crate::fencing::assignment::Intent;
+use crate::model::data::Image;
 use crate::model::version::StateMachineVersion;
 
 /// Deploys a runner that opens overlays.
@@ -97,6 +99,35 @@ fn trial_of_a_stopped_vm_begins_with_its_start() {
     assert!(cluster.state.data.operations.is_empty() && !cluster.state.is_on_trial(&vm("db")));
     cluster.ok(desired("db", Desired::Running));
     assert_eq!(cluster.waiting("db").unwrap(), "waiting for snapshot 1");
+}
+
+fn updated_on_a_lost_host() -> Cluster {
+    let mut cluster = cluster();
+    update(&mut cluster, "two");
+    cluster.halt("db");
+    cluster.ok(crate::fixture::lost(1));
+    cluster
+}
+
+#[test]
+fn trial_continues_when_its_lost_host_returns() {
+    let mut cluster = updated_on_a_lost_host();
+    assert!(cluster.state.data.operations.is_empty() && cluster.waiting("db").is_some());
+    cluster.ok(crate::fixture::back(1));
+    capture(&mut cluster);
+    assert_eq!((cluster.vm("db").target.0, cluster.snapshots().len()), (2, 1));
+}
+
+#[test]
+fn trial_on_a_lost_host_allows_a_restore_on_another() {
+    let mut cluster = updated_on_a_lost_host();
+    cluster.add_repository();
+    let mut whole = restore::download(2, "data.img");
+    let log = Image { image: "log.img".to_owned(), size_mib: 20, instance: Epoch(0) };
+    whole.volumes.insert("log".parse().unwrap(), log);
+    cluster.ok(begin(OperationRequest::RestoreBackup(whole)));
+    capture(&mut cluster);
+    assert!(cluster.state.data.trials.is_empty() && cluster.state.data.operations.is_empty());
 }
 
 #[test]
