@@ -59,6 +59,9 @@ impl From<LockError> for Failure {
             LockError::Private { .. } => Some(
                 "move it out of the directory, or run `git init` and add only the sources; if it may be public, run `chmod a+rX` on it",
             ),
+            LockError::Directory { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
+                Some("save it as UTF-8")
+            }
             LockError::Changed => Some("nothing was uploaded; deploy again"),
             _ => None,
         };

@@ -1,6 +1,7 @@
 //! The inputs that a lock file lists.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use blixard_types::{Sha256Hash, StorePath, nix_string};
 use serde_json::{Map, Value};
@@ -17,6 +18,8 @@ pub(crate) struct Input {
     pub(crate) nar_hash: Sha256Hash,
     /// Whether the flake input is a path on this machine, which the builder can never fetch.
     pub(crate) is_local: bool,
+    /// The directory that Nix copies whole, for an input of the type `path`.
+    pub(super) directory: Option<PathBuf>,
     /// A Nix expression that fetches the flake input.
     pub(super) fetch: String,
 }
@@ -41,8 +44,16 @@ fn input(name: &str, node: &Value) -> Option<Input> {
         "path" => text("path")?.starts_with('/'),
         _ => text("url").is_some_and(|url| url.starts_with("file:")),
     };
+    let directory = text("path").filter(|_| is_local).map(PathBuf::from);
     let path = StorePath::of_source(nar_hash).ok()?;
-    Some(Input { name: name.to_owned(), path, nar_hash, is_local, fetch: fetch_expression(locked) })
+    Some(Input {
+        name: name.to_owned(),
+        path,
+        nar_hash,
+        is_local,
+        directory,
+        fetch: fetch_expression(locked),
+    })
 }
 
 /// The `locked` entries that lack a NAR hash. Determinate Nix writes such entries with `lazy-locks`.

@@ -16,7 +16,7 @@ use super::deadline;
 use super::error::{LockError, in_original, is_daemon_denied};
 use super::input::{Input, entries_without_hash, fetch_expression, inputs};
 use super::lock::LockFile;
-use super::plain_directory::{CleanCopy, PlainDirectory};
+use super::plain_directory::{CleanCopy, PlainDirectory, is_registry_name};
 use super::source::Metadata;
 use super::tree::{in_tree, tree_of};
 use crate::context::TOKEN_VARIABLE;
@@ -101,6 +101,10 @@ struct Prefetched {
     hash: Option<String>,
 }
 
+fn check_private(input: &Input) -> Result<(), LockError> {
+    input.directory.as_deref().and_then(PlainDirectory::of_input).map_or(Ok(()), |whole| whole.check_whole())
+}
+
 fn reports_incomplete_lock(stderr: &str) -> bool {
     stderr.contains("not writing modified lock file")
 }
@@ -129,13 +133,23 @@ impl Nix {
     pub(crate) fn lock(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
         // The lock file names an input's directory, so no copy can take its place.
         let inputs = options.overrides.iter().skip(1).step_by(2);
-        inputs.filter_map(|input| PlainDirectory::of(input)).try_for_each(|input| input.check_whole())?;
+        let mut whole: Vec<_> = inputs.clone().filter_map(|input| PlainDirectory::of(input)).collect();
+        whole.extend(inputs.map(String::as_str).chain([flake]).filter_map(|name| self.registered(name)));
+        whole.iter().try_for_each(PlainDirectory::check_whole)?;
         let Some(copy) = self.clean_copy(flake)? else { return self.lock_whole(flake, options) };
         let mut locked =
             self.lock_whole(&copy.reference(), options).map_err(|error| in_original(error, &copy))?;
         locked.source.id = copy.original_id(&locked.source.id);
         locked.source.last_modified = Some(copy.last_modified);
         Ok(LockedFlake { warnings: copy.in_original(&locked.warnings), copy: Some(copy), ..locked })
+    }
+
+    /// The directory that a name stands for in this machine's registries.
+    fn registered(&self, reference: &str) -> Option<PlainDirectory> {
+        let name = Some(reference.trim_prefix("flake:")).filter(|name| is_registry_name(name))?;
+        let listed = self.run("nix", &["registry", "list", "--option", "flake-registry", ""]).ok()?.stdout;
+        let (_, target) = listed.lines().find_map(|line| line.split_once(&format!(" flake:{name} ")))?;
+        PlainDirectory::of(target).filter(|_| !target.starts_with("path:/nix/store/"))
     }
 
     fn clean_copy(&self, flake: &str) -> Result<Option<CleanCopy>, LockError> {
@@ -165,6 +179,9 @@ impl Nix {
         let (path, hash) = nix.locate(&metadata, references.first().map_or(flake, String::as_str))?;
         let inputs = inputs(&metadata.locks);
         let is_modified = reports_incomplete_lock(&metadata_output.stderr);
+        if is_modified {
+            inputs.iter().try_for_each(check_private)?;
+        }
         let lock = (is_modified || lacks_hashes).then(|| LockFile::of(&metadata.locks)).transpose()?;
         let mut source = metadata.into_source(&path, hash);
         source.lock = lock.as_ref().map(|lock| lock.path.to_string());
@@ -232,6 +249,7 @@ impl Nix {
     /// Puts a flake input into the Nix store. Like Nix, it prefers the store and the binary caches to the input's
     /// origin.
     pub(crate) fn realise(&self, input: &Input) -> Result<(), LockError> {
+        check_private(input)?;
         if self.run("nix-store", &["--realise", input.path.as_str()]).is_ok() {
             return Ok(());
         }

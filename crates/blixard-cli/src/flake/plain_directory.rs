@@ -54,7 +54,7 @@ impl PlainDirectory {
         let root = if let Some(path) = place.strip_prefix("path:") {
             let path = PathBuf::from(decoded(path.trim_prefix("//"))?);
             if path.is_absolute() { path } else { path.canonicalize().ok()? }
-        } else if place.starts_with(['.', '/']) {
+        } else if !has_scheme(place) && !is_registry_name(place) {
             let directory = Path::new(place).canonicalize().ok()?;
             if directory.ancestors().any(|parent| parent.join(".git").exists()) {
                 return None;
@@ -64,6 +64,12 @@ impl PlainDirectory {
             return None;
         };
         root.is_dir().then(|| Self { root, query: query.to_owned() })
+    }
+
+    /// `None` for a directory in the store, which has no private file.
+    pub(super) fn of_input(path: &Path) -> Option<Self> {
+        (path.is_dir() && !path.starts_with("/nix/store"))
+            .then(|| Self { root: path.to_owned(), query: String::new() })
     }
 
     /// Fails if the directory has a private file, ignored or not.
@@ -76,6 +82,7 @@ impl PlainDirectory {
         let is_in_workspace = self.root.ancestors().skip(1).any(|parent| parent.join(".jj").is_dir());
         let mut walk = WalkBuilder::new(&self.root);
         walk.standard_filters(false).git_ignore(true).require_git(false).parents(is_in_workspace);
+        walk.git_global(is_in_workspace || self.root.join(".jj").is_dir());
         let entries = self.list(walk.filter_entry(|entry| !is_tool_directory(entry.file_name())))?;
         let above = self.root.ancestors().skip(1).filter(|_| is_in_workspace);
         self.directories(&entries).chain(above).try_for_each(check_gitignore)?;
@@ -161,6 +168,27 @@ impl CleanCopy {
     pub(super) fn in_original(&self, text: &str) -> String {
         text.replace(&*self.copy.path().to_string_lossy(), &self.original.root.to_string_lossy())
     }
+}
+
+fn has_scheme(place: &str) -> bool {
+    let is_in_scheme =
+        |char: char| char.is_ascii_lowercase() || char.is_ascii_digit() || "+.-".contains(char);
+    place.starts_with(|char: char| char.is_ascii_lowercase())
+        && place.trim_start_matches(is_in_scheme).starts_with(':')
+}
+
+/// Whether Nix looks this up in its registries, as `NAME` or `NAME/BRANCH`. Anything else without a scheme is a path, such as `infra/`.
+pub(super) fn is_registry_name(place: &str) -> bool {
+    let consists_of = |text: &str, others: &str| {
+        text.chars().all(|char| char.is_ascii_alphanumeric() || others.contains(char))
+    };
+    let is_branch = |text: &str| {
+        !text.is_empty() && !text.starts_with(['.', '/', '_', '+', '-']) && consists_of(text, "_./@+-")
+    };
+    let (name, branch) = place.split_once('/').map_or((place, None), |(name, branch)| (name, Some(branch)));
+    name.starts_with(|char: char| char.is_ascii_alphabetic())
+        && consists_of(name, "_-")
+        && branch.is_none_or(is_branch)
 }
 
 /// The nearest directory with a flake.nix, from `directory` upwards.
@@ -253,6 +281,13 @@ mod tests {
     fn gitignore_in_utf_16_is_refused() {
         let flake = flake(&[(".gitignore", b"\xff\xfe.\0e\0n\0v\0", 0o644)]);
         assert_matches!(cleaned(&flake), Err(LockError::Directory { path, .. }) if path.ends_with(".gitignore"));
+    }
+
+    #[test]
+    fn only_what_nix_looks_up_is_no_path() {
+        assert_eq!(["nixpkgs", "nixpkgs/nixos-26.11"].map(is_registry_name), [true; 2]);
+        assert_eq!(["infra/", "infra/.", "my infra", "2027", "a.b"].map(is_registry_name), [false; 5]);
+        assert_eq!(["git+ssh://host/infra", "./a:b", "infra/"].map(has_scheme), [true, false, false]);
     }
 
     #[test]
