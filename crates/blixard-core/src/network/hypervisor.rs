@@ -15,6 +15,8 @@ use super::{has_tap, refusals};
 /// VM runs, so the table does not name it.
 const AWAY_FROM_VMS: &str = "\"213:214\"";
 const ONLY_TO_VMS: &str = "\"213:215\"";
+/// Like [`AWAY_FROM_VMS`], and the host's table refuses the packet if it goes to a node.
+pub(super) const AWAY_FROM_NODES: &str = "\"213:216\"";
 
 #[must_use]
 pub fn table_name(vm: &VmId) -> String {
@@ -40,7 +42,8 @@ pub(crate) fn table(vm: &VmId, spec: &Spec, cgroup: &str) -> Option<KeptTable> {
         format!("chain only_to_vms {{ meta priority set none; {} drop; }}", on_links("accept")),
         format!(
             "chain routed {{ type filter hook postrouting priority 0; \
-             meta priority {AWAY_FROM_VMS} goto away_from_vms; meta priority {ONLY_TO_VMS} goto only_to_vms; }}"
+             meta priority {AWAY_FROM_VMS} goto away_from_vms; meta priority {AWAY_FROM_NODES} goto away_from_vms; \
+             meta priority {ONLY_TO_VMS} goto only_to_vms; }}"
         ),
     ];
     Some(KeptTable::new(&table_name(vm), &parts))
@@ -53,7 +56,7 @@ fn outbound(spec: &Spec) -> String {
         return format!("ct status dnat accept; meta priority set {AWAY_FROM_VMS};");
     }
     let allowed = spec.network.iter().flat_map(|network| &network.allow_to);
-    // Only a single address opens the host itself.
+    // Only a single address opens a node.
     let (single, ranges): (Vec<_>, Vec<_>) = allowed.partition(|subnet| subnet.is_single());
     let accept = |subnets: Vec<&Subnet>| {
         subnets.iter().map(|subnet| format!("ip daddr {subnet} accept; ")).collect::<Vec<_>>().concat()
@@ -69,7 +72,7 @@ fn outbound(spec: &Spec) -> String {
     };
     format!(
         "ct status dnat meta priority set {ONLY_TO_VMS} accept; meta priority set {AWAY_FROM_VMS}; {name_servers}{}\
-         fib daddr type local {record}; fib daddr type local reject; {}{public}{record}; reject;",
+         fib daddr type local {record}; fib daddr type local reject; meta priority set {AWAY_FROM_NODES}; {}{public}{record}; reject;",
         accept(single),
         accept(ranges),
         record = refusals::RECORD,

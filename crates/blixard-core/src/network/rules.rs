@@ -12,6 +12,7 @@ use blixard_types::spec::{Egress, Protocol};
 use blixard_types::{NodeId, Subnet, TenantName};
 
 use super::guard::{self, MARK_NEW};
+use super::hypervisor::AWAY_FROM_NODES;
 use super::map::NetworkMap;
 use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
@@ -288,6 +289,10 @@ type filter hook output priority -10;
 ct status dnat ct state established jump still_published
 jump host_listeners
 meta l4proto udp fib daddr type local jump closed
+}}
+chain from_hypervisor {{
+type filter hook output priority -5;
+meta priority {AWAY_FROM_NODES} ip daddr @hosts reject
 }}
 chain to_guest {{
 ct status dnat accept
