@@ -99,7 +99,8 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
         // Another limit would restart a guest that otherwise keeps running, too.
         let boot_key = |spec: &Spec| spec.switch_order().map(|order| order.boot_key);
         let kept = deployed.or_else(|| running.filter(|spec| boot_key(spec) == boot_key(&vm.spec)));
-        if !kept.is_some_and(|spec| spec.egress().is_all()) {
+        let drops_network = |spec: &Spec| spec.network.is_some() && vm.spec.network.is_none();
+        if !kept.is_some_and(|spec| spec.egress().is_all() && !drops_network(spec)) {
             limit_egress(state, vm, kept.is_some());
         }
         // The first release has stored `stop` as the default.
