@@ -118,12 +118,14 @@ impl ProxyConfig {
         Self { files: files.0, fingerprint, servers: backends.servers, ports, guards: backends.guards }
     }
 
-    /// The backends whose connections from an earlier configuration have not passed one of the present guards.
+    /// The backends of an earlier configuration that are gone, or whose connections have not passed one of the present guards.
     pub fn newly_guarded<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
-        self.guards.iter().filter_map(|(backend, guards)| {
-            let before = earlier.guards.get(backend)?;
+        earlier.guards.iter().filter_map(|(backend, before)| {
             let is_new = |guard: &Guard| guard.clone().without(before, Cover::AsStrict).is_some();
-            guards.iter().any(is_new).then_some(backend.as_str())
+            self.guards
+                .get(backend)
+                .is_none_or(|guards| guards.iter().any(is_new))
+                .then_some(backend.as_str())
         })
     }
 }
