@@ -82,10 +82,10 @@ impl IngressPolicy {
 
     /// The name and the source of a domain's certificate. `None` if the domain gets none.
     pub fn source_of<'a>(&'a self, domain: &'a Domain) -> Option<(&'a Domain, CertificateSupply<'a>)> {
-        if self.lists_as_plain(domain) {
+        let declared = self.certificates.get_key_value(domain);
+        if declared.is_none() && self.lists_as_plain(domain) {
             return None;
         }
-        let declared = self.certificates.get_key_value(domain);
         match declared.or_else(|| self.certificates.get_key_value(&domain.wildcard())) {
             Some((name, CertificatePolicy { secret: Some(secret), .. })) => {
                 Some((name, CertificateSupply::Secret(secret)))
