@@ -100,14 +100,19 @@ impl ClusterState {
             self.registry.authority.is_some() && self.has(Feature::KeyRotation);
     }
 
+    /// Records that the holder of the authority's key has the other keys too. The leader then rotates them.
+    fn expose_other_keys(&mut self) {
+        if self.registry.authority_exposed && self.has(Feature::RotationOnRemoval) {
+            self.registry.cluster_key_exposed = true;
+            self.registry.api_key_exposed = true;
+        }
+    }
+
     /// Stops a rotation of the certificate authority from waiting for a node that was removed.
     pub(super) fn leave_rotation(&mut self, node: NodeId, was_server: bool, context: ApplyContext) {
         if was_server {
             self.expose_authority();
-            if self.registry.authority_exposed && self.has(Feature::RotationOnRemoval) {
-                self.registry.cluster_key_exposed = true;
-                self.registry.api_key_exposed = true;
-            }
+            self.expose_other_keys();
         }
         let Some(rotation) = &mut self.registry.rotation else { return };
         let was_certified = rotation.nodes.remove(&node).is_some_and(|node| node.serial.is_some());
@@ -135,7 +140,10 @@ impl ClusterState {
             RotationPhase::Issue => rotation.phase = RotationPhase::Retire,
             RotationPhase::Retire => {
                 registry.authority = Some(rotation.fingerprint());
-                (registry.rotation, registry.authority_exposed) = (None, false);
+                registry.rotation = None;
+                // A recovery has exposed only the authority, so that no rotation begins while nodes rejoin.
+                self.expose_other_keys();
+                self.registry.authority_exposed = false;
                 self.note(context, EventKind::CaRotated);
             }
         }

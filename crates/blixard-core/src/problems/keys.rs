@@ -38,9 +38,9 @@ fn exposure(state: &ClusterState) -> Option<(String, &'static str)> {
             "cluster rotate-ca",
         ))
     } else if registry.cluster_key_exposed {
-        Some(("a removed server has the cluster key".to_owned(), "cluster rotate-key"))
+        Some(("a former server has the cluster key".to_owned(), "cluster rotate-key"))
     } else if registry.api_key_exposed {
-        let summary = "a removed server has the API's key; rotating it revokes all API tokens";
+        let summary = "a former server has the API's key; rotating it revokes all API tokens";
         Some((summary.to_owned(), "cluster rotate-api-key"))
     } else {
         None

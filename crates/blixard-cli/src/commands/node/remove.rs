@@ -53,7 +53,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result 
         ));
     } else if response.was_server {
         session.reporter.warning(format_args!(
-            "not all keys that {} has are rotated yet; `blixard status` on another server shows what is left",
+            "not all keys that {} has are rotated; `blixard status` shows the command for each that is left",
             args.node
         ));
     }

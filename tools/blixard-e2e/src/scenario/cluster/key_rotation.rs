@@ -103,7 +103,7 @@ fn rotation_survives_crashes(running: &[Host], stopped: &Host) -> anyhow::Result
 fn rotate_after_removal(server: &Host, removed: &Host) -> anyhow::Result<()> {
     server.run_ok(&["blixard", "node", "remove", removed.name()])?;
     // The cluster has a token, so only the API's key is left to an admin.
-    server.await_success("blixard status | grep \"a removed server has the API's key\"")?;
+    server.await_success("blixard status | grep \"a former server has the API's key\"")?;
     Ok(())
 }
 
