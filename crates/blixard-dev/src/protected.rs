@@ -12,7 +12,7 @@ use std::{fs, io};
 use crate::error::{Error, Result, print_status};
 
 /// The configurations of version control, its hooks, directory environments and editors.
-const NAMES: [&str; 20] = [
+const NAMES: [&str; 27] = [
     ".git",
     ".jj",
     ".hg",
@@ -21,18 +21,25 @@ const NAMES: [&str; 20] = [
     ".husky",
     ".pre-commit-config.yaml",
     "lefthook.yml",
+    "lefthook.yaml",
+    ".lefthook.yml",
     ".envrc",
+    ".envrc.local",
     ".direnv",
     "flake.nix",
     "flake.lock",
     "shell.nix",
+    "devenv.nix",
     "mise.toml",
+    "mise.local.toml",
     ".mise.toml",
     ".vscode",
     ".idea",
     ".zed",
     ".dir-locals.el",
     ".nvim.lua",
+    ".exrc",
+    ".bare",
 ];
 const SUFFIX: &str = ".untrusted";
 
@@ -44,6 +51,8 @@ struct Identity {
     name: OsString,
     /// No mount protects a link itself.
     link_target: Option<PathBuf>,
+    /// Nor a target that does not exist.
+    is_dangling: bool,
 }
 
 pub(crate) struct Protected {
@@ -53,8 +62,13 @@ pub(crate) struct Protected {
 
 impl Protected {
     pub(crate) fn find(work: &Path) -> Self {
+        Self::search(work, |_| ())
+    }
+
+    fn search(work: &Path, before_listing: impl Fn(&Path)) -> Self {
         let (mut files, mut directories) = (BTreeMap::new(), vec![work.to_owned()]);
         while let Some(directory) = directories.pop() {
+            before_listing(&directory);
             let (Ok(metadata), Ok(entries)) = (directory.metadata(), fs::read_dir(&directory)) else {
                 continue;
             };
@@ -63,7 +77,12 @@ impl Protected {
                 if NAMES.iter().any(|protected| name.eq_ignore_ascii_case(protected)) {
                     let link_target = fs::read_link(&path).ok();
                     files.insert(
-                        Identity { directory: (metadata.dev(), metadata.ino()), name, link_target },
+                        Identity {
+                            directory: (metadata.dev(), metadata.ino()),
+                            name,
+                            link_target,
+                            is_dangling: !path.exists(),
+                        },
                         path,
                     );
                 } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -84,9 +103,10 @@ impl Protected {
     /// Renames the protected names that have appeared since.
     pub(crate) fn disarm_new(&self) -> Result {
         let mut result = Ok(());
-        for (_, path) in
-            Self::find(&self.work).files.iter().filter(|(identity, _)| !self.files.contains_key(identity))
-        {
+        // Tools open a file by its name, also in a directory that the guest has made unlistable. The guest cannot have
+        // written to one that the user cannot change.
+        let found = Self::search(&self.work, |directory| drop(permit(directory, 0o500)));
+        for (_, path) in found.files.iter().filter(|(identity, _)| !self.files.contains_key(identity)) {
             match disarm(path) {
                 Ok(renamed) => print_status(&format!(
                     "renamed to {}, because your tools could execute it; review it before you rename it back",
@@ -105,13 +125,16 @@ fn disarm(path: &Path) -> io::Result<PathBuf> {
         renamed.as_mut_os_string().push(SUFFIX);
     }
     // The guest may have taken the user's permission to change the directory.
-    if let Some(directory) = path.parent() {
-        let mode = directory.metadata()?.mode();
-        if mode & 0o200 == 0 {
-            fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(mode | 0o200))?;
-        }
-    }
+    path.parent().map_or(Ok(()), |directory| permit(directory, 0o200))?;
     fs::rename(path, &renamed).map(|()| renamed)
+}
+
+fn permit(directory: &Path, bits: u32) -> io::Result<()> {
+    let mode = directory.metadata()?.mode();
+    if mode & bits == bits {
+        return Ok(());
+    }
+    fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(mode | bits))
 }
 
 #[cfg(test)]
@@ -137,6 +160,19 @@ mod tests {
         let mut paths: Vec<_> = Protected::find(work).read_only().collect();
         paths.sort();
         assert_eq!(paths, [".git", "env.sh", "lib/.envrc"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn neither_a_dangling_link_nor_an_unlistable_directory_hides_a_file() {
+        let work = tempfile::tempdir().unwrap();
+        let work = work.path();
+        symlink("env.local", work.join(".envrc")).unwrap();
+        let protected = Protected::find(work);
+        create(work, &["env.local", "sub/.envrc"]);
+        fs::set_permissions(work.join("sub"), std::os::unix::fs::PermissionsExt::from_mode(0o311)).unwrap();
+        protected.disarm_new().unwrap();
+        assert_eq!([".envrc", "sub/.envrc"].map(|name| work.join(name).exists()), [false; 2]);
+        assert_eq!(work.join("sub").metadata().unwrap().mode() & 0o777, 0o711);
     }
 
     #[test]
