@@ -145,7 +145,11 @@ impl Inner {
         let connected = async {
             let stream = TcpStream::connect((address.host(), address.port())).await?;
             stream.set_nodelay(true)?;
-            let stream = tls.connect(stream, node).await.map_err(io::Error::other)?;
+            let stream = tls
+                .connect(stream, node)
+                .await
+                .inspect_err(|error| self.refusals.note_handshake(node, error))
+                .map_err(io::Error::other)?;
             let peer =
                 connected_peer(&stream).ok_or_else(|| io::Error::other("the peer has no certificate"))?;
             let refusals = Arc::clone(&self.refusals);

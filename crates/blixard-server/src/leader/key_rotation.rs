@@ -2,12 +2,17 @@
 //!
 //! A new key for the API revokes all tokens, so it is left to an admin if there are any.
 
+use std::time::Duration;
+
 use blixard_core::model::command::{Command, SecretCommand};
 use blixard_core::model::{ClusterState, Departure, Role};
 use tonic::Status;
 
 use super::duties::Duty;
 use crate::{Server, keyring};
+
+/// The time in which the removed node can learn of its removal. After the rotation, it trusts no answer.
+const FAREWELL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
@@ -41,6 +46,7 @@ async fn run(server: Server) -> Result<(), Status> {
     let mut changes = server.state.changes();
     // A new leader may not have applied the rotation that its predecessor has begun.
     server.linearize().await?;
+    tokio::time::sleep(FAREWELL).await;
     loop {
         changes.mark_unchanged();
         let command = match server.state.read(next_step) {

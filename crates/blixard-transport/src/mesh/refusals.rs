@@ -27,6 +27,7 @@ const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     logged: AtomicBool,
+    logged_stranger: AtomicBool,
     by: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -38,6 +39,19 @@ impl Refusals {
                 %by,
                 "other nodes reject this node's certificate: it was removed from the cluster or replaced. \
                  Stop blixardd on this machine, or move its data directory away and join again"
+            );
+        }
+    }
+
+    /// Explains a failed handshake with a node of another certificate authority. Any machine could cause it, so nothing else follows.
+    pub(super) fn note_handshake(&self, with: NodeId, error: &(dyn std::error::Error + 'static)) {
+        if blixard_types::chain(error).contains("UnknownIssuer")
+            && !self.logged_stranger.swap(true, Ordering::Relaxed)
+        {
+            tracing::error!(
+                %with,
+                "another node has another certificate authority. If this node is not in `blixard node list`, it was removed from the \
+                 cluster: stop blixardd on this machine, or move its data directory away and join again"
             );
         }
     }

@@ -33,7 +33,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         // The removed node contacts its last known leader, which may be either server.
         let left = hosts.iter().filter(|host| host.name() != goes.name());
         let journal = left.map(|host| host.journal("blixardd")).collect::<anyhow::Result<String>>()?;
-        let refused = journal.contains("Revoked");
+        // The removal has rotated the authority, unless that is still in progress.
+        let refused = journal.contains("UnknownCA") || journal.contains("Revoked");
         Ok(if refused { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     wait::until("the removed server to log its removal", super::LIMIT, || {
