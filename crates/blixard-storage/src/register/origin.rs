@@ -30,10 +30,12 @@ fn fingerprint(path: &Path) -> Option<Fingerprint> {
     Fingerprint::of(path).ok().flatten()
 }
 
-/// Whether the file was last written before it was created. A copy that keeps the owner also keeps that time.
+/// Whether the file was put here with its contents. The last change of a runner's own image is a write after its creation.
+/// A copy either keeps an earlier modification time, or gets its owner and its name after its last write.
 fn is_copy(path: &Path) -> bool {
-    let times = path.symlink_metadata().and_then(|file| Ok((file.modified()?, file.created()?)));
-    times.is_ok_and(|(modified, created)| modified < created)
+    let Ok(file) = path.symlink_metadata() else { return false };
+    let has_earlier_time = matches!((file.modified(), file.created()), (Ok(modified), Ok(created)) if modified <= created);
+    has_earlier_time || (file.mtime(), file.mtime_nsec()) < (file.ctime(), file.ctime_nsec())
 }
 
 impl Register {
@@ -118,6 +120,7 @@ impl Register {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::time::{Duration, SystemTime};
 
     use blixard_types::Epoch;
 
@@ -127,6 +130,10 @@ mod tests {
     fn replace(path: &Path) {
         let new = path.with_extension("new");
         fs::write(&new, "").and_then(|()| fs::rename(new, path)).unwrap();
+    }
+
+    fn nanoseconds(time: SystemTime) -> i64 {
+        time.duration_since(SystemTime::UNIX_EPOCH).unwrap().subsec_nanos().into()
     }
 
     /// A temporary directory may be on a file system without fingerprints, but tmpfs has them.
@@ -167,12 +174,22 @@ mod tests {
 
     #[test]
     fn copy_that_replaces_the_image_of_a_running_vm_is_noticed() {
-        let (_dir, register, name, image) = registered();
-        register.record_origin(&name, &image, Some(image.metadata().unwrap().uid())).unwrap();
-        replace(&image);
-        fs::File::open(&image).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-        register.end_loan(&name, &image).unwrap();
-        assert!(register.is_replaced(&name, &image));
+        // The time of an old file, of a file written in the same clock tick, and of the copy's own last write.
+        let times: [fn(SystemTime) -> SystemTime; 3] =
+            [|_| SystemTime::UNIX_EPOCH, |created| created, |created| created + Duration::from_nanos(1)];
+        for modified in times {
+            let (_dir, register, name, image) = registered();
+            register.record_origin(&name, &image, Some(image.metadata().unwrap().uid())).unwrap();
+            replace(&image);
+            let created = image.metadata().unwrap().created().unwrap();
+            // The file system's clock must advance, or the copy would have been installed at its last write.
+            while image.metadata().unwrap().ctime_nsec().abs_diff(nanoseconds(created)) < 2 {
+                fs::File::open(&image).unwrap().set_modified(created).unwrap();
+            }
+            fs::File::open(&image).unwrap().set_modified(modified(created)).unwrap();
+            register.end_loan(&name, &image).unwrap();
+            assert!(register.is_replaced(&name, &image));
+        }
     }
 
     #[test]
@@ -180,6 +197,9 @@ mod tests {
         let (_dir, register, name, image) = registered();
         register.record_origin(&name, &image, Some(image.metadata().unwrap().uid())).unwrap();
         replace(&image);
+        while is_copy(&image) {
+            fs::write(&image, "the guest's data").unwrap();
+        }
         register.end_loan(&name, &image).unwrap();
         assert!(!register.is_replaced(&name, &image));
         replace(&image);
