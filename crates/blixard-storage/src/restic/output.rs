@@ -132,6 +132,8 @@ pub(super) struct Output {
     /// The first file that restic has failed to delete or to replace.
     ignored_failure: Option<String>,
     pub(super) file_error: Option<FileFailure>,
+    /// Whether a restore has failed to load data. It then also fails to set the owners of files that it has not written.
+    lacks_data: bool,
     errors: Vec<String>,
 }
 
@@ -143,8 +145,9 @@ impl Output {
             }
             Ok(Message::Summary(summary)) => return self.summary = summary,
             Ok(Message::Error { error, during, item }) => {
-                if self.file_error.is_none() {
+                if self.file_error.is_none() && !self.lacks_data {
                     self.file_error = FileFailure::of(&during, &item, &error.message);
+                    self.lacks_data = self.file_error.is_none() && during == "restore";
                 }
                 error.message
             }
