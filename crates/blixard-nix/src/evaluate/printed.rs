@@ -1,5 +1,8 @@
 //! Parses the JSON output of `evaluate.nix`.
 
+use std::collections::BTreeMap;
+
+use blixard_core::deploy::validate::SPEC_MAX_BYTES;
 use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
 use blixard_types::StorePath;
@@ -7,8 +10,13 @@ use blixard_types::spec::OnFailure;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::expression::Wanted;
+
+/// A parsed spec takes about 80 times the memory of its text. Validation applies the exact limit, once it has removed the
+/// keys that are not stored.
+const PARSED_MAX_BYTES: usize = 8 * SPEC_MAX_BYTES;
 
 /// The result of `evaluate.nix`.
 #[derive(Debug, Deserialize)]
@@ -72,7 +80,7 @@ struct PrintedVm {
     drv: Value,
     out: Value,
     system: Value,
-    spec: Value,
+    spec: Box<RawValue>,
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -101,11 +109,11 @@ pub(super) enum Described {
 
 /// Splits the result of a batch into the JSON of each requested name.
 pub(super) fn split(json: &[u8], requested: usize) -> Result<Vec<String>, EvaluateError> {
-    let vms: Vec<Value> = parse(json)?.vms;
+    let vms: Vec<Box<RawValue>> = parse(json)?.vms;
     if vms.len() != requested {
         return Err(malformed(format!("it has {} VMs instead of {requested}", vms.len())));
     }
-    Ok(vms.iter().map(Value::to_string).collect())
+    Ok(vms.iter().map(|vm| vm.get().to_owned()).collect())
 }
 
 pub(super) fn described(json: &str) -> Result<Described, EvaluateError> {
@@ -168,8 +176,20 @@ impl PrintedVm {
         let out =
             path(&out).ok_or_else(|| wrong("outPath", &out, "a store path known before it is built"))?;
         let system = system.as_str().ok_or_else(|| wrong("system", &system, "a string"))?.to_owned();
+        if spec.get().len() > PARSED_MAX_BYTES {
+            let vm = format!("{}.{attribute}", output.name());
+            return Err(EvaluateError::SpecTooLarge { vm, key: largest_key(&spec), bytes: spec.get().len() });
+        }
+        let spec = serde_json::from_str(spec.get()).map_err(|cause| malformed(cause.to_string()))?;
         Ok(EvaluatedVm { output, attribute, drv, out, system, spec })
     }
+}
+
+fn largest_key(spec: &RawValue) -> String {
+    let keys: BTreeMap<&str, &RawValue> = serde_json::from_str(spec.get()).unwrap_or_default();
+    keys.into_iter()
+        .max_by_key(|(_, value)| value.get().len())
+        .map_or_default(|(key, _)| format!(".{key:.64}"))
 }
 
 fn malformed(reason: String) -> EvaluateError {
@@ -188,6 +208,17 @@ mod tests {
     fn on_failure(printed: &str) -> Result<OnFailure, String> {
         let json = format!(r#"{{"provides":true,"missing":[],"vms":[],"deployment":{printed}}}"#);
         listing(json.as_bytes()).map(|(evaluated, _)| evaluated.on_failure).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn oversized_spec_is_refused_with_its_largest_key() {
+        let path = format!("/nix/store/{}-runner", "0".repeat(32));
+        let json = serde_json::json!({
+            "output": "microvms", "name": "big", "drv": format!("{path}.drv"), "out": path, "system": "x86_64-linux",
+            "spec": { "schema": 1, "labels": vec!["v"; PARSED_MAX_BYTES / 4] },
+        });
+        let error = described(&json.to_string()).unwrap_err().to_string();
+        assert!(error.starts_with("microvms.big: blixard.labels: the spec is too large"), "{error}");
     }
 
     #[test]

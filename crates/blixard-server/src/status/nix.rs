@@ -27,6 +27,13 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         EvaluateError::InvalidName { .. } => {
             with_hint(Status::invalid_argument(text), "use a name such as `blixard.name = \"infra\";`")
         }
+        EvaluateError::SpecTooLarge { .. } => {
+            let limit = blixard_core::deploy::validate::SPEC_MAX_BYTES;
+            with_hint(
+                Status::invalid_argument(text),
+                &format!("shorten that key; the limit of a spec is {limit} bytes"),
+            )
+        }
         EvaluateError::InvalidDeployment { .. } => {
             let hint = "set `blixard.deployment.onFailure` to \"revert-vm\" or \"revert-all\"";
             with_hint(Status::invalid_argument(text), hint)

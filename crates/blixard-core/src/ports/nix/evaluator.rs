@@ -115,6 +115,9 @@ pub enum EvaluateError {
     },
     #[error("the flake output `blixard.deployment` is invalid: {problem}")]
     InvalidDeployment { problem: String },
+    /// `key` is the largest one, after a dot.
+    #[error("{vm}: blixard{key}: the spec is too large: {bytes} bytes")]
+    SpecTooLarge { vm: String, key: String, bytes: usize },
     #[error("evaluation failed: {message}")]
     Failed {
         /// Nix's message, without colours or trace.
