@@ -7,7 +7,6 @@ mod ssh_failure;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::http2::SESSION_WINDOW_BYTES;
@@ -17,7 +16,6 @@ use blixard_pki::AccessToken;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
-use tokio::sync::Mutex;
 use tonic::transport::Endpoint;
 use tower::service_fn;
 
@@ -89,11 +87,11 @@ impl From<ConnectError> for Failure {
 pub(crate) async fn connect(target: &Target) -> Result<Channel> {
     match target {
         Target::Socket(path) => {
-            let channel = start_grpc(open_socket(path).await?).await;
+            let channel = start_grpc(target, Box::new(open_socket(path).await?)).await;
             channel.map_err(|source| ConnectError::Protocol { path: path.clone(), source }.into())
         }
         Target::Ssh(remote) => {
-            let channel = start_grpc(Box::pin(remote.open()).await?).await;
+            let channel = start_grpc(target, Box::new(Box::pin(remote.open()).await?)).await;
             channel.map_err(|error| remote.failed(Failure::new(ErrorKind::Unreachable, error)))
         }
         Target::Api(api) => Box::pin(api.connect()).await,
@@ -125,17 +123,24 @@ pub(crate) async fn open_socket(path: &Path) -> Result<UnixStream> {
     stream.map_err(|source| ConnectError::Socket { path: path.to_owned(), source }.into())
 }
 
-async fn start_grpc<S>(stream: S) -> Result<Channel, tonic::transport::Error>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    // Never reconnect: a call that was in flight when the connection broke may have been executed.
-    let only = Arc::new(Mutex::new(Some(stream)));
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// If the connection breaks, the calls in flight fail, and the next call opens another one.
+async fn start_grpc(target: &Target, stream: Box<dyn Stream>) -> Result<Channel, tonic::transport::Error> {
+    let (target, mut first) = (target.without_prompts(), Some(stream));
     let connector = service_fn(move |_| {
-        let only = Arc::clone(&only);
+        let (first, target) = (first.take(), target.clone());
         async move {
-            let stream = only.lock().await.take();
-            stream.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))
+            let stream: Box<dyn Stream> = match (first, target) {
+                (Some(stream), _) => stream,
+                (None, Target::Socket(path)) => Box::new(UnixStream::connect(path).await?),
+                (None, Target::Ssh(remote)) => Box::new(
+                    Box::pin(remote.open()).await.map_err(|failure| io::Error::other(failure.message()))?,
+                ),
+                (None, Target::Api(_)) => return Err(io::Error::from(io::ErrorKind::ConnectionReset)),
+            };
+            Ok(TokioIo::new(stream))
         }
     });
     Ok(Channel::new(endpoint().connect_with_connector(connector).await?, None))

@@ -19,7 +19,7 @@ use crate::session::{Session, millis, waiting_call};
 
 /// How long the daemon holds each request for the progress.
 const ROUND: Duration = Duration::from_millis(500);
-/// How many requests in a row may fail, for example while the daemon restarts or a leader is elected.
+/// How many requests in a row may fail, for example while a leader is elected.
 const RETRIES: u32 = 120;
 
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -37,7 +37,7 @@ pub(crate) async fn next(channel: &Channel, id: u64, retry_delay: Duration) -> R
     loop {
         let request = waiting_call(GetOperationRequest { id, wait_ms: millis(ROUND) }, ROUND);
         match channel.operations().get(request).await.map_err(Failure::from) {
-            Err(failure) if failure.kind == ErrorKind::Unreachable && retries < RETRIES => retries += 1,
+            Err(failure) if failure.is_temporary() && retries < RETRIES => retries += 1,
             result => return Ok(result?.into_inner()),
         }
         tokio::time::sleep(retry_delay).await;
@@ -50,6 +50,7 @@ pub(crate) async fn follow(
     mut operation: v1::Operation,
     deadline: Deadline,
 ) -> Result<v1::Operation> {
+    session.survive_restarts();
     session.channel.wait_for_rate_limit();
     let (id, mut progress) = (operation.id, OperationProgress::default());
     let name = format!("{} {id} of {}", operation.kind().label(), operation.vm);

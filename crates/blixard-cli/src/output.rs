@@ -72,7 +72,7 @@ impl Out<'_> {
         let colour = match text.split([' ', ',', ':']).next().unwrap_or_default() {
             "healthy" | "ready" | "succeeded" | "created" | "ok" | "current" => AnsiColor::Green,
             "failed" | "critical" | "unhealthy" | "paused" | "lost" | "unreachable" | "reverted"
-            | "aborted" | "overdue" => AnsiColor::Red,
+            | "aborted" | "overdue" | "unprotected" => AnsiColor::Red,
             "pending" | "fetching" | "starting" | "stopping" | "deleting" | "joining" | "cordoned"
             | "draining" | "drained" | "leaving" | "abandoned" | "warning" | "reverting"
             | "awaiting-promotion" => AnsiColor::Yellow,

@@ -13,6 +13,7 @@ pub(crate) mod wait;
 
 use std::time::Duration;
 
+use blixard_api::restart::is_disconnection;
 use blixard_api::v1::deploy_event::Event;
 use blixard_api::v1::{DeployEvent, DeploymentStatus, GetDeploymentRequest};
 use blixard_view::{count, one_line};
@@ -77,13 +78,18 @@ pub(crate) async fn read_events(
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !progress.may_disconnect() && progress.awaited_promotion().is_none() {
         let message = tokio::select! {
-            message = events.message() => message?,
+            message = events.message() => message,
             _ = redraw.tick(), if session.reporter.is_terminal() => {
                 progress.draw(&mut session.reporter);
                 continue;
             }
         };
-        let Some(DeployEvent { event }) = message else { return Ok(None) };
+        let is_lost = message.as_ref().map_or_else(is_disconnection, Option::is_none);
+        if is_lost && let Some(resumed) = resume(session, progress).await {
+            events = resumed;
+            continue;
+        }
+        let Some(DeployEvent { event }) = message? else { return Ok(None) };
         match event {
             Some(Event::Finished(finished)) => return Ok(Some(finished.good)),
             Some(event) => progress.handle(&mut session.reporter, event),
@@ -91,6 +97,13 @@ pub(crate) async fn read_events(
         }
     }
     Ok(Some(progress.are_all_good()))
+}
+
+/// Follows a committed deployment again, once the daemon is back.
+async fn resume(session: &Session<'_>, progress: &RolloutProgress) -> Option<Streaming<DeployEvent>> {
+    let request = GetDeploymentRequest { number: progress.number()?, stale: false };
+    session.survive_restarts();
+    Some(session.deployments().follow(request).await.ok()?.into_inner())
 }
 
 pub(crate) fn lost() -> Failure {

@@ -48,10 +48,15 @@ impl Session<'_> {
         std::mem::replace(&mut self.interrupt, Box::pin(std::future::pending()))
     }
 
+    /// For a command that now only waits. See [`Channel::survive_restarts`].
+    pub(crate) fn survive_restarts(&self) {
+        self.channel.survive_restarts(self.poll_interval);
+    }
+
     /// Fails if a server is older than this program supports. Call it before a request with a field that such a server
     /// would ignore.
     pub(crate) async fn require_supported_cluster(&self) -> Result<(), tonic::Status> {
-        let caller = match self.access().who_am_i(call(WhoAmIRequest {})).await {
+        let caller = match self.access().who_am_i(call(WhoAmIRequest::default())).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => return Err(too_old()),
             response => response?.into_inner(),
         };

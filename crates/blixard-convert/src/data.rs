@@ -229,9 +229,19 @@ pub fn backup_status_view(
     let view =
         status_view(backup.schedule.as_ref(), &protected.backups, backups::health_of(state, vm, now)?, now);
     let error = upkeep::status_of(state, vm).and_then(|found| found.retention.as_ref()?.error.clone());
+    let unprotected = state.unprotected(vm).filter(|_| view.health() == v1::BackupHealth::Unprotected);
+    let error = unprotected.map(|cause| cause.to_string()).or(error);
     let reason = error.filter(|_| view.reason.is_empty()).unwrap_or(view.reason);
+    let only_on = protected.backups.local.map_or_default(|local| state.name_of(local.node));
     let checks = Some(checks_view(state, vm, &protected.backups));
-    Some(v1::BackupStatus { reason, checks, vm: vm.to_string(), repository: backup.to.to_string(), ..view })
+    Some(v1::BackupStatus {
+        reason,
+        checks,
+        only_on,
+        vm: vm.to_string(),
+        repository: backup.to.to_string(),
+        ..view
+    })
 }
 
 fn checks_view(state: &ClusterState, vm: &VmId, backups: &BackupStatus) -> v1::backup_checks::Entry {
@@ -255,6 +265,7 @@ fn status_view(
         BackupHealth::Current => v1::BackupHealth::Current,
         BackupHealth::Failed => v1::BackupHealth::Failed,
         BackupHealth::Overdue => v1::BackupHealth::Overdue,
+        BackupHealth::Unprotected => v1::BackupHealth::Unprotected,
     };
     v1::BackupStatus {
         cron: schedule.map_or_default(|schedule| schedule.cron.clone()),

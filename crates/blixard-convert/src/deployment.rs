@@ -112,6 +112,7 @@ mod tests {
             notes: Vec::new(),
             is_resolved: false,
             guard_wait: None,
+            has_later_records: false,
             kept: Vec::new(),
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),

@@ -68,8 +68,8 @@ pub use boot_history::BootHistory;
 pub(crate) use boot_history::FirstBoot;
 pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
 pub use deployment::{
-    Cause, DEPLOYMENTS_KEPT, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, GuardWait,
-    Released, Renamed, STEPS_KEPT, Step, StepPhase,
+    Cause, DEPLOYMENTS_KEPT, DEPLOYMENTS_KEPT_PER_FLAKE, Deployment, DeploymentEnd, DeploymentKind,
+    DeploymentResult, Failure, GuardWait, Released, Renamed, STEPS_KEPT, Step, StepPhase,
 };
 pub use device::{NoDevice, offers};
 pub(crate) use device::{concerns_one_host, host_claims};
@@ -96,15 +96,18 @@ pub use node::{
 };
 pub use principal::Principal;
 pub use rebalance::{MOVES_MAX, Rebalancing};
+pub(crate) use registry::floor_of;
 pub use registry::{
     CERTIFICATES_KEPT, PeerStatus, REMOVED_REMEMBERED, Registry, RemovedNode, TOKEN_REMEMBERED_MS,
-    TOKEN_TTL_MAX_MS, TOKENS_MAX, Token, TokenUse,
+    TOKEN_TTL_MAX_MS, TOKENS_MAX, Token, TokenUse, incarnation_of,
 };
 pub use report::VmReport;
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
 pub use rotation::{Rotation, RotationPhase, RotationProgress};
-pub use secret::{Generated, KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChange, Secrets};
+pub use secret::{
+    Generated, KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChange, SecretOrigin, Secrets,
+};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosurePresence, Standby, Standbys};

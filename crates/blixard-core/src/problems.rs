@@ -8,6 +8,7 @@ mod disks;
 mod egress;
 mod keys;
 mod nodes;
+mod outage;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use blixard_types::text::count;
 use blixard_types::{TenantName, VmId};
 
+pub use self::outage::stopped_vms;
 pub use self::view::{ClusterView, Measurements, NodeMeasurement, Observation, Space, VmRow, is_lost};
 use crate::model::exit::split_console;
 use crate::model::notification::Topic;
@@ -138,6 +140,7 @@ pub struct Problems {
 /// The problems that the view's caller may see.
 pub fn derive(view: &ClusterView<'_>, measured: &Measurements) -> Problems {
     let mut found = Problems::default();
+    outage::find(view, measured, &mut found);
     nodes::find(view, &mut found);
     nodes::host_networks(view, measured, &mut found);
     nodes::clocks(view, measured, &mut found);

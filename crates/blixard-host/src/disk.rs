@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::DiskGauge;
 
-const MEASURE_INTERVAL: Duration = Duration::from_mins(10);
+const MEASURE_INTERVAL: Duration = Duration::from_mins(1);
 /// Minimum growth of the host's disk capacity that is reported to the leader. Each report is a Raft log entry, and
 /// builds and garbage collection change the free space constantly.
 const CHANGE_MIB: u64 = 1 << 10;

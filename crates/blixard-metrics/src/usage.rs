@@ -45,6 +45,7 @@ pub struct UsageMonitor {
     places: OnceLock<Arc<dyn Places>>,
     network: OnceLock<Arc<dyn NetworkHealth>>,
     has_refused_backup: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    capacity: OnceLock<Box<dyn Fn() -> BoxFuture<'static, Option<u64>> + Send + Sync>>,
     units: Arc<MeteredUnits>,
     clock: Arc<dyn Clock>,
     latest: tokio::sync::Mutex<Option<(Measurement, HostUsageResponse)>>,
@@ -60,6 +61,7 @@ impl UsageMonitor {
             places: OnceLock::new(),
             network: OnceLock::new(),
             has_refused_backup: OnceLock::new(),
+            capacity: OnceLock::new(),
             units,
             clock,
             latest,
@@ -123,6 +125,11 @@ impl UsageMonitor {
     /// Adds whether a server has refused its last backup.
     pub fn add_backups(&self, is_refused: Box<dyn Fn() -> bool + Send + Sync>) {
         self.has_refused_backup.get_or_init(|| is_refused);
+    }
+
+    /// Adds the measurement of a host's disk capacity for volumes.
+    pub fn add_capacity(&self, measure: Box<dyn Fn() -> BoxFuture<'static, Option<u64>> + Send + Sync>) {
+        self.capacity.get_or_init(|| measure);
     }
 
     /// Adds the figures that a host's guests report.
@@ -200,7 +207,13 @@ fn by_vm<T>(figures: BTreeMap<VmId, T>, names: &BTreeMap<VmId, VmId>) -> BTreeMa
 
 #[tonic::async_trait]
 impl HostMonitoringService for UsageMonitor {
-    async fn usage(&self, _: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
+    async fn usage(&self, request: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
+        if let Some(measure) = self.capacity.get().filter(|_| request.get_ref().measures_capacity) {
+            return Ok(Response::new(HostUsageResponse {
+                capacity_mib: measure().await,
+                ..HostUsageResponse::default()
+            }));
+        }
         Ok(Response::new(self.current().await))
     }
 

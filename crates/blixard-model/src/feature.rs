@@ -132,6 +132,11 @@ features! {
         RotationOnRemoval: "rotating the keys that a removed server has",
         PlainHttp: "`ingress.plainHttp`, and closing a domain that lacks its certificate",
         PrivateEgress: "`network.egress` without the cluster network, and its default of `internet`",
+        CheckedRollback: "the rollback of a flake other than the one that was deployed last",
+        FlakeHistory: "keeping the recent deployments of each flake",
+        SecretOrigin: "recording where in the history a secret was generated",
+        LocalBackups: "recording that only one host has a backup",
+        RunWhileStopped: "`task run` for a stopped task without a schedule",
     }
 }
 

@@ -51,7 +51,7 @@ pub fn configure_server(server: Server) -> Server {
 fn status(refusal: &PeerRefusal) -> Status {
     let text = refusal.to_string();
     match refusal {
-        PeerRefusal::NotThisNode { .. } => Status::failed_precondition(text),
+        PeerRefusal::NotThisNode { .. } | PeerRefusal::NotAdmitted => Status::failed_precondition(text),
         PeerRefusal::BadMessage { .. } => Status::invalid_argument(text),
         PeerRefusal::Snapshot { .. } => Status::data_loss(text),
         PeerRefusal::SenderGone { .. } | PeerRefusal::Stopped { .. } => Status::aborted(text),

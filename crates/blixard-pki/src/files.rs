@@ -10,6 +10,7 @@
 //! rotation/ the next CA and this node's key     while the CA is being rotated
 //! ```
 
+mod recovery;
 mod rotation;
 
 use std::fs::{self, DirBuilder};
@@ -50,6 +51,8 @@ pub enum FileError {
     },
     #[error("{} contains no certificate", .0.display())]
     NoCertificate(PathBuf),
+    #[error("{} is damaged", .0.display())]
+    Damaged(PathBuf),
     #[error("the cluster key in {} is damaged", .0.display())]
     ClusterKey(PathBuf),
     #[error("cannot use the node's key or certificate in {}", .path.display())]

@@ -17,6 +17,7 @@ mod credentials;
 mod files;
 mod name;
 mod peer;
+mod recovery;
 mod tls;
 mod token;
 mod web;
@@ -31,9 +32,10 @@ pub use credentials::{Credentials, CredentialsError, NodeKey, SigningRequest};
 pub use files::{FileError, KeyFiles};
 pub use name::node_dns_name;
 pub use peer::{PeerCertificateError, PeerIdentity};
+pub use recovery::RecoveryNotice;
 pub use tls::{
     HandshakeError, JoinRefusal, JoiningError, MutualTls, PeerGate, PeerRefusal, TlsSetupError,
-    connected_peer, is_certificate_revoked, joining_client,
+    connected_peer, is_certificate_revoked, joining_client, unverified_client,
 };
 pub use token::{JoinToken, JoinTokenError, KeyPin, TokenSecret};
 pub use web::{WebCertificate, WebCertificateError, WebKey};

@@ -279,8 +279,8 @@ fn token_round_trips_and_debug_hides_secret() {
         table += &format!("{}\n", wrong.parse::<JoinToken>().unwrap_err());
     }
     insta::assert_snapshot!(table, @r"
-    invalid join token: it must begin with `blixard1.` (create one with `blixard cluster token create`)
-    invalid join token: it must begin with `blixard1.` (create one with `blixard cluster token create`)
+    invalid join token: it must begin with `blixard1.` (create one with `blixard cluster token create`, and for a rejoin add `--node NAME`)
+    invalid join token: it must begin with `blixard1.` (create one with `blixard cluster token create`, and for a rejoin add `--node NAME`)
     the join token is incomplete: expected blixard1.SECRET.FINGERPRINT.ADDRESS
     the secret in the join token is damaged
     the join token contains an invalid address

@@ -12,6 +12,7 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use blixard_types::{ClusterId, NodeId, Sha256Hash};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
@@ -214,11 +215,28 @@ pub async fn joining_client<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let client = builder_of_clients()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verify::TokenServer::new(fingerprint, pins)))
-        .with_no_client_auth();
-    // The TLS server name is a placeholder. The verifier uses only the CA's fingerprint.
+    anonymous_client(Arc::new(verify::TokenServer::new(fingerprint, pins)), stream).await
+}
+
+/// Connects to any machine, without a client certificate. The request must have no secret, and the response must
+/// authenticate itself, as a [`RecoveryNotice`](crate::RecoveryNotice) does.
+pub async fn unverified_client<S>(stream: S) -> Result<client::TlsStream<S>, JoiningError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    anonymous_client(Arc::new(verify::AnyServer), stream).await
+}
+
+async fn anonymous_client<S>(
+    verifier: Arc<dyn ServerCertVerifier>,
+    stream: S,
+) -> Result<client::TlsStream<S>, JoiningError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let client =
+        builder_of_clients()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+    // The TLS server name is a placeholder, which no verifier uses.
     let name = ServerName::try_from("blixard").map_err(|_| HandshakeError::Name(NodeId(0)))?;
     let connected = connector(client).connect(name, stream).await;
     connected.map_err(|error| join_refusal(&error).map_or(HandshakeError::Failed(error).into(), Into::into))

@@ -81,7 +81,7 @@ pub struct JoinToken {
 pub enum JoinTokenError {
     #[error(
         "invalid join token: it must begin with `{PREFIX}.` (create one with `blixard cluster token \
-         create`)"
+         create`, and for a rejoin add `--node NAME`)"
     )]
     Prefix,
     #[error("the join token is incomplete: expected {PREFIX}.SECRET.FINGERPRINT.ADDRESS")]

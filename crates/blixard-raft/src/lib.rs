@@ -18,6 +18,7 @@
     reason = "`future::ready` would do the work before openraft polls it"
 )]
 
+mod admission;
 mod alive;
 mod batch;
 mod checkpoint;

@@ -61,6 +61,7 @@ struct Inner {
     proposals: Proposals,
     raft: Raft<TypeConfig, Machine>,
     peer: Peer,
+    admitted_at: u64,
     raft_statuses: StatusSource,
     checkpoints: Arc<CheckpointStore>,
     log_file: PathBuf,
@@ -116,14 +117,24 @@ impl RaftNode {
     /// Makes this node the only voter after its quorum is permanently lost. No process may have the node open. Blocks.
     ///
     /// Applies the whole log to the empty `machine`, including entries that are not known to be committed, because some
-    /// of them may be. `decide` then returns the recovery commands to append, or none to change nothing. Fails if there
-    /// is no log, this node is not a member, or the log cannot be read or written.
+    /// of them may be. `decide` then gets the new term, and returns the recovery commands to append, or none to change
+    /// nothing. Fails if there is no log, this node is not a member, or the log cannot be read or written.
     pub fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
         options: &RaftOptions,
         machine: &dyn ReplicatedMachine,
-        decide: impl FnOnce() -> C,
+        decide: impl FnOnce(u64) -> C,
     ) -> Result<(), ForceSingleVoterError> {
         recover::force_single_voter(options, machine, decide)
+    }
+
+    /// Like `force_single_voter`, with the log on `disk`.
+    pub fn force_single_voter_on<C: IntoIterator<Item = Vec<u8>>>(
+        options: &RaftOptions,
+        machine: &dyn ReplicatedMachine,
+        decide: impl FnOnce(u64) -> C,
+        disk: Box<dyn DiskFile>,
+    ) -> Result<(), ForceSingleVoterError> {
+        recover::stand_alone_on(options, machine, decide, move |_| Ok(disk))
     }
 
     /// Creates a Raft log in an empty directory, with this node as the only voter, from a checkpoint of the state up to
@@ -174,6 +185,10 @@ impl RaftNode {
 
     pub(crate) fn peer(&self) -> &Peer {
         &self.0.peer
+    }
+
+    pub(crate) fn admitted_at(&self) -> u64 {
+        self.0.admitted_at
     }
 
     pub(crate) fn checkpoints(&self) -> &CheckpointStore {

@@ -34,6 +34,8 @@ pub struct RaftOptions {
     pub node: NodeId,
     /// This node's entry in the Raft membership, used when it bootstraps a cluster.
     pub peer: Peer,
+    /// The index of the entry that admitted this node. It neither campaigns nor votes until its log has that entry.
+    pub admitted_at: u64,
     pub transport: SharedPeerTransport,
     /// The directory for this node's log and checkpoints. Created if missing, and never shared.
     pub data_dir: PathBuf,
@@ -66,6 +68,7 @@ impl RaftOptions {
         Self {
             node,
             peer: Peer::default(),
+            admitted_at: 0,
             transport: Arc::new(NoPeers),
             data_dir: data_dir.into(),
             files: Arc::new(RealFiles),
@@ -87,6 +90,8 @@ impl RaftOptions {
             election_timeout_min: millis(self.elections.timeout_min),
             election_timeout_max: millis(self.elections.timeout_max),
             heartbeat_interval: millis(self.elections.heartbeat),
+            // The `admission` module turns elections on.
+            enable_elect: self.admitted_at == 0,
             // Short election timeouts need pre-vote, or a node that returns from a partition would depose the leader.
             enable_pre_vote: Some(true),
             // By default a restarted leader campaigns at once and without a pre-vote, which can depose its successor.

@@ -54,6 +54,9 @@ impl PeerEndpoint for RaftNode {
         let node = self.clone();
         async move {
             match call {
+                PeerCall::Vote | PeerCall::PreVote | PeerCall::TransferLeadership if !node.is_admitted() => {
+                    Err(PeerRefusal::NotAdmitted)
+                }
                 PeerCall::Heartbeat => node.answer_heartbeat(message).await,
                 PeerCall::Vote => {
                     let request = node.read_vote_request(message).await?;

@@ -31,6 +31,11 @@ pub trait PeerChannels: Send + Sync + 'static {
         self.channel(node)
     }
 
+    /// Returns a channel to the address of `node` on which neither side is authenticated.
+    fn unverified_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        self.channel(node)
+    }
+
     /// Adapts a timeout that suits nodes in one data centre to the configured profile.
     fn timeout(&self, nearby: Duration) -> Duration {
         nearby

@@ -235,9 +235,21 @@ async fn renewal_loop<F>(
 
 /// Delay before requesting the CA key from the servers again.
 const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The first attempts follow each other quickly, because they fail only until the log arrives.
+const FIRST_FETCH_DELAY: Duration = Duration::from_millis(20);
+const AUTHORITY_WAIT: Duration = Duration::from_secs(3);
+
+/// Waits briefly for [`fetch_authority`].
+pub async fn await_authority(server: Server) {
+    let start = tokio::time::Instant::now();
+    while server.keyring.authority().is_none() && start.elapsed() < AUTHORITY_WAIT {
+        tokio::time::sleep(FIRST_FETCH_DELAY).await;
+    }
+}
 
 /// Fetches the CA key from another server if it is missing. Returns once this server has it.
 pub async fn fetch_authority(server: Server) {
+    let mut delay = FIRST_FETCH_DELAY;
     while server.keyring.authority().is_none() {
         // There is no CA before `cluster init`.
         let has_authority = server.state.read(|state| state.registry.authority.is_some());
@@ -254,7 +266,8 @@ pub async fn fetch_authority(server: Server) {
                 }
             }
         }
-        tokio::time::sleep(FETCH_RETRY_DELAY).await;
+        tokio::time::sleep(delay).await;
+        delay = FETCH_RETRY_DELAY.min(delay * 2);
     }
 }
 

@@ -26,6 +26,7 @@ mod monitor;
 mod principal;
 mod proposer;
 mod quorum;
+mod replacement;
 pub mod roots;
 mod service;
 mod state_store;
@@ -57,13 +58,14 @@ pub use gate::{
 };
 pub use hosts::ConsoleAccess;
 pub use keyring::{
-    Keyring, RotationServers, TrustError, fetch_authority, follow_cluster_key, follow_rotation,
-    run_certificate_renewal, run_certificate_renewal_with,
+    Keyring, RotationServers, TrustError, await_authority, fetch_authority, follow_cluster_key,
+    follow_rotation, run_certificate_renewal, run_certificate_renewal_with,
 };
 pub use leader::leases::LeaseManagerHandle;
 pub use monitor::Monitor;
 pub use principal::{CallingNode, LocalUser, PeerCertificate};
 pub use proposer::{ProposeFailure, Proposer};
+pub use replacement::{OldServers, ReplacementCheck};
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
 pub use service::{
@@ -88,6 +90,7 @@ pub struct Server {
     pub leases: LeaseManagerHandle,
     pub audit: AuditLog,
     pub duty_failures: DutyFailures,
+    pub old_servers: OldServers,
     pub keyring: Arc<Keyring>,
     /// The address that other nodes connect to. `None` if this node does not listen for other nodes.
     pub address: Option<NodeAddress>,

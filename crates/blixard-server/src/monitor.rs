@@ -69,7 +69,9 @@ impl Monitor {
     pub async fn measure(&self) -> Arc<Measurements> {
         let observed = self.prober.observe(&self.server).await;
         let mut measured = self.measured.lock().await;
-        if let Some((_, known)) = measured.as_ref().filter(|(at, _)| at.elapsed() < MEASURE_INTERVAL) {
+        // Without a quorum, only the measurements show which guests still run.
+        let max_age = if observed.stale.is_some() { MEASURE_TIMEOUT } else { MEASURE_INTERVAL };
+        if let Some((_, known)) = measured.as_ref().filter(|(at, _)| at.elapsed() < max_age) {
             return Arc::clone(known);
         }
         let nodes: Vec<NodeId> = self.server.state.read(|state| {
@@ -90,8 +92,15 @@ impl Monitor {
     }
 
     async fn measure_node(&self, node: NodeId) -> Option<(NodeId, NodeMeasurement)> {
-        let usage =
-            self.hosts.monitoring_of(node).await.ok()?.usage(HostUsageRequest {}).await.ok()?.into_inner();
+        let usage = self
+            .hosts
+            .monitoring_of(node)
+            .await
+            .ok()?
+            .usage(HostUsageRequest::default())
+            .await
+            .ok()?
+            .into_inner();
         let now = self.server.clock.wall();
         let clock_ahead_ms = usage.host.as_ref().and_then(|sample| sample.at_ms.checked_signed_diff(now.0));
         let disks = usage.disks.into_iter().map(|disk| Space {
@@ -118,6 +127,7 @@ impl Monitor {
         Some((
             node,
             NodeMeasurement {
+                running: Some(usage.vms.keys().filter_map(|vm| vm.parse().ok()).collect()),
                 disks: disks.collect(),
                 volumes: volumes.collect(),
                 places: places.collect(),

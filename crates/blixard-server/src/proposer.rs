@@ -105,7 +105,7 @@ impl Proposer {
     }
 
     /// Like `propose`, with a new request ID.
-    pub(crate) async fn submit(&self, command: Command) -> Result<Outcome, ProposeFailure> {
+    pub async fn submit(&self, command: Command) -> Result<Outcome, ProposeFailure> {
         self.propose(self.fresh_request(), command).await
     }
 

@@ -76,7 +76,7 @@ impl Server {
                     return Ok(());
                 }
                 if changes.changed().await.is_err() {
-                    return Err(Status::unavailable("this server has stopped"));
+                    return Err(blixard_api::restart::stopping("this server has stopped"));
                 }
             }
         };

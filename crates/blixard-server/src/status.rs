@@ -152,12 +152,11 @@ fn log(error: &ProposeError) -> Status {
         ProposeError::NoQuorum => with_hint(Status::unavailable(text), QUORUM_HINT),
         ProposeError::Behind => with_hint(Status::unavailable(text), BEHIND_HINT),
         ProposeError::Refused { .. } => Status::invalid_argument(text),
-        ProposeError::Stopped { .. } => with_hint(Status::unavailable(text), DAEMON_HINT),
+        ProposeError::Stopped { .. } => with_hint(blixard_api::restart::stopping(text), DAEMON_HINT),
     }
 }
 
-const QUORUM_HINT: &str =
-    "this server is partitioned, or too many servers are down or overloaded; run `blixard cluster status`";
+const QUORUM_HINT: &str = "this server is partitioned, or too many servers are down or overloaded; `blixard status` says how to end the outage, and `blixard cluster status` shows each server";
 
 const BEHIND_HINT: &str = "this server is overloaded, or the leader cannot connect to it; use another server";
 
@@ -193,7 +192,7 @@ pub(crate) fn linearize(error: &LinearizeError) -> Status {
         LinearizeError::NotLeader { .. } => Status::unavailable(text),
         LinearizeError::NoQuorum => with_hint(Status::unavailable(text), &or_stale(QUORUM_HINT)),
         LinearizeError::Behind => with_hint(Status::unavailable(text), &or_stale(BEHIND_HINT)),
-        LinearizeError::Stopped { .. } => with_hint(Status::unavailable(text), DAEMON_HINT),
+        LinearizeError::Stopped { .. } => with_hint(blixard_api::restart::stopping(text), DAEMON_HINT),
     }
 }
 

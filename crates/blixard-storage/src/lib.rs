@@ -48,6 +48,7 @@ use tokio::sync::Mutex;
 
 pub use ceph::{Ceph, CephAccess};
 pub use copies::DiskCopies;
+pub use copies::backup::medium::NETWORK_FILE_SYSTEMS;
 pub use ext4::program::read_files;
 use format::Formatter;
 use image::{Owner, VmDir};

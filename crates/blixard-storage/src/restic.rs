@@ -175,7 +175,8 @@ impl Restic {
         fs::write(&used, "").map_err(failed("write", &used))?;
         let warning = history::expire(&session, &[(backup.host.to_owned(), upload)]).await.err();
         let warning = warning.map(|error| format!("older backups were not removed: {}", chain(&error)));
-        let uploaded = Some(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed });
+        let uploaded =
+            Some(Uploaded { id: summary.snapshot_id, added_bytes: summary.data_added_packed, medium: None });
         Ok(PhaseResult { uploaded, warning, ..PhaseResult::default() })
     }
 

@@ -11,7 +11,7 @@ use std::{fmt, io};
 use blixard_api::http2::SESSION_WINDOW_BYTES;
 use blixard_core::ports::peer::PeerAddress;
 use blixard_peer::{Channels, DialError, Dialer, GrpcPeers, Keepalive};
-use blixard_pki::{MutualTls, connected_peer};
+use blixard_pki::{MutualTls, connected_peer, unverified_client};
 use blixard_types::{NodeAddress, NodeId};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -89,6 +89,20 @@ impl Mesh {
         })
     }
 
+    /// Creates a channel to whichever machine has the address of `node`. See [`unverified_client`].
+    pub fn dial_unverified(&self, node: NodeId) -> Channel {
+        let inner = Arc::clone(&self.0);
+        let connect = tower::service_fn(move |_: Uri| {
+            let address = inner.address_of(node, None);
+            async move {
+                let address = address?;
+                let stream = TcpStream::connect((address.host(), address.port())).await?;
+                unverified_client(stream).await.map(TokioIo::new).map_err(io::Error::other)
+            }
+        });
+        Endpoint::from_static("http://node.blixard").connect_with_connector_lazy(connect)
+    }
+
     fn lazy_channel(
         &self,
         node: NodeId,
@@ -128,6 +142,11 @@ impl Mesh {
 }
 
 impl Inner {
+    fn address_of(&self, node: NodeId, hint: Option<NodeAddress>) -> io::Result<NodeAddress> {
+        let address = (self.addresses)(node).or(hint);
+        address.ok_or_else(|| io::Error::other(format!("the address of node {node} is unknown")))
+    }
+
     async fn connect(
         &self,
         node: NodeId,
@@ -139,9 +158,7 @@ impl Inner {
         let permit = permits.map(enter).transpose()?;
         let tls = self.tls.borrow().clone();
         let tls = tls.ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
-        let address = (self.addresses)(node).or(hint);
-        let address =
-            address.ok_or_else(|| io::Error::other(format!("the address of node {node} is unknown")))?;
+        let address = self.address_of(node, hint)?;
         let connected = async {
             let stream = TcpStream::connect((address.host(), address.port())).await?;
             stream.set_nodelay(true)?;

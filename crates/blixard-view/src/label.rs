@@ -34,7 +34,7 @@ macro_rules! labels {
 }
 
 labels! {
-    BackupHealth { Waiting: "waiting", Current: "current", Failed: "failed", Overdue: "overdue" }
+    BackupHealth { Waiting: "waiting", Current: "current", Failed: "failed", Overdue: "overdue", Unprotected: "unprotected" }
     CertificateSource { None: "none", Http01: "http-01", Dns01: "dns-01", Secret: "secret" }
     DeploymentKind { Deploy: "deploy", Rollback: "rollback", VmRollback: "vm-rollback", Secret: "secret", SecretRollback: "secret-rollback", Scale: "scale" }
     DeploymentStatus {

@@ -6,6 +6,7 @@ const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 15000;
 
 let isPaused = false;
+let isOffline = false;
 let latestRequest = 0;
 
 /** @param {Response} response */
@@ -23,9 +24,13 @@ export async function refresh() {
   const request = ++latestRequest;
   let page;
   try {
-    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const response = await fetch(location.href, {
+      headers: { "Blixard-Update": "1" },
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    });
     if (response.status === 401) return location.reload();
-    page = await parse(response);
+    // The last known state is more useful than an error.
+    if (response.status < 500) page = await parse(response);
   } catch {
     // The banner below reports the failure, as it does for a reverse proxy's error page.
   }
@@ -33,7 +38,12 @@ export async function refresh() {
   const current = document.getElementById("app");
   const next = page?.getElementById("app");
   document.getElementById("offline")?.toggleAttribute("hidden", Boolean(next));
+  isOffline = !next;
+  showHeld(isPaused);
   if (!page || !current || !next) return;
+  // An update lacks the contents of the parts that the browser keeps.
+  const kept = next.querySelector(".kept");
+  if (kept && !document.getElementById(kept.id)) return location.reload();
   document.title = page.title;
   Idiomorph.morph(current, next, {
     callbacks: {
@@ -60,6 +70,7 @@ export async function keepCurrent() {
 /** @param {boolean} isHeld */
 export function showHeld(isHeld) {
   const button = document.getElementById("pause");
-  button?.classList.toggle("paused", isHeld);
-  button?.replaceChildren(isHeld ? "Paused" : "Live");
+  button?.classList.toggle("paused", isHeld || isOffline);
+  const activity = isHeld ? "Paused" : "Live";
+  button?.replaceChildren(isOffline ? "Offline" : activity);
 }

@@ -6,6 +6,7 @@ use blixard_api::v1::{
     SetAdmissionRequest, SetDesiredRequest, deploy_event,
 };
 use blixard_types::{GitopsName, NodeName, SnapshotName, VmId};
+use serde::Deserialize;
 use tonic::{Response, Status, Streaming};
 
 use crate::Api;
@@ -28,6 +29,8 @@ pub(crate) enum Action {
     Resume(u64),
     Abort(u64),
     RollBackTo(u64),
+    /// Undoes the latest deployment of this one's flake.
+    Undo(u64),
     Snapshot(VmId),
     RestoreSnapshot(VmId, SnapshotName),
     BackUp(VmId),
@@ -35,6 +38,25 @@ pub(crate) enum Action {
     RestoreBackup(VmId, String),
     Sync(GitopsName),
     ResumeGitops(GitopsName),
+}
+
+/// The facts of a preview that the confirmation carries in its address.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Shown {
+    pub(crate) from: Option<u64>,
+    pub(crate) newest: Option<u64>,
+    /// The target of a move.
+    pub(crate) node: Option<NodeName>,
+}
+
+impl Shown {
+    pub(crate) fn query(&self) -> String {
+        match (self.from.zip(self.newest), &self.node) {
+            (Some((from, newest)), _) => format!("?from={from}&newest={newest}"),
+            (None, Some(node)) => format!("?node={node}"),
+            (None, None) => String::new(),
+        }
+    }
 }
 
 impl Action {
@@ -63,6 +85,7 @@ impl Action {
             "resume" => Self::Resume(number(subject)?),
             "abort" => Self::Abort(number(subject)?),
             "rollback" => Self::RollBackTo(number(subject)?),
+            "undo" => Self::Undo(number(subject)?),
             "snapshot" => Self::Snapshot(subject.parse().ok()?),
             "restore-snapshot" => {
                 let (vm, name) = subject.rsplit_once('/')?;
@@ -102,6 +125,7 @@ impl Action {
             Self::Resume(number) => format!("blixard deployment resume {number}"),
             Self::Abort(number) => format!("blixard deployment abort {number}"),
             Self::RollBackTo(number) => format!("blixard rollback --to {number}"),
+            Self::Undo(_) => "blixard rollback".to_owned(),
             Self::Snapshot(vm) => format!("blixard snapshot create {vm}"),
             Self::RestoreSnapshot(vm, name) => format!("blixard snapshot restore {vm} {name} --confirm"),
             Self::BackUp(vm) => format!("blixard backup create {vm}"),
@@ -112,8 +136,42 @@ impl Action {
         }
     }
 
+    /// The method that [`Self::run`] calls, and the VM that it acts on.
+    pub(crate) const fn call(&self) -> (&'static str, Option<&VmId>) {
+        match self {
+            Self::Start(vm) | Self::Stop(vm) => ("VmService/SetDesired", Some(vm)),
+            Self::Restart(vm) => ("VmService/Restart", Some(vm)),
+            Self::Move(vm) => ("OperationService/Move", Some(vm)),
+            Self::RollBackVm(vm, _) => ("DeploymentService/RollbackVm", Some(vm)),
+            Self::RunTask(vm) => ("TaskService/Run", Some(vm)),
+            Self::CancelTask(vm) => ("TaskService/Cancel", Some(vm)),
+            Self::Snapshot(vm) => ("SnapshotService/Create", Some(vm)),
+            Self::RestoreSnapshot(vm, _) => ("SnapshotService/Restore", Some(vm)),
+            Self::BackUp(vm) => ("VolumeBackupService/Create", Some(vm)),
+            Self::Verify(vm, _) => ("VolumeBackupService/Verify", Some(vm)),
+            Self::RestoreBackup(vm, _) => ("VolumeBackupService/Restore", Some(vm)),
+            Self::Cordon(_) | Self::Uncordon(_) | Self::Drain(_) => ("ClusterService/SetAdmission", None),
+            Self::MoveVolumes(_) => ("OperationService/MoveVolumes", None),
+            Self::Promote(_) => ("DeploymentService/Promote", None),
+            Self::Pause(_) => ("DeploymentService/Pause", None),
+            Self::Resume(_) => ("DeploymentService/Resume", None),
+            Self::Abort(_) => ("DeploymentService/Abort", None),
+            Self::RollBackTo(_) | Self::Undo(_) => ("DeploymentService/Rollback", None),
+            Self::Sync(_) => ("GitopsService/Sync", None),
+            Self::ResumeGitops(_) => ("GitopsService/Resume", None),
+        }
+    }
+
+    pub(crate) fn rollback(&self, shown: Option<v1::ShownRollback>) -> RollbackRequest {
+        match *self {
+            Self::RollBackTo(number) => RollbackRequest { to: Some(number), shown, ..Default::default() },
+            Self::Undo(number) => RollbackRequest { of: Some(number), shown, ..Default::default() },
+            _ => RollbackRequest::default(),
+        }
+    }
+
     /// Starts the change without waiting for its end. Returns the page that shows its progress.
-    pub(crate) async fn run(&self, api: &Api) -> Result<String, Status> {
+    pub(crate) async fn run(&self, api: &Api, shown: &Shown) -> Result<String, Status> {
         let desire = |vm: &VmId, desired: Desired| SetDesiredRequest {
             vm: vm.to_string(),
             desired: desired.into(),
@@ -133,8 +191,10 @@ impl Action {
                 api.vms().restart(RestartVmRequest { vm: vm.to_string(), ..Default::default() }).await?;
             }
             Self::Move(vm) => {
-                api.operations().r#move(MoveVmRequest { vm: vm.to_string(), ..Default::default() }).await?;
-                return Ok("backups".to_owned());
+                let node = shown.node.as_ref().map_or_default(ToString::to_string);
+                api.operations()
+                    .r#move(MoveVmRequest { vm: vm.to_string(), node, ..Default::default() })
+                    .await?;
             }
             Self::MoveVolumes(node) => {
                 let request =
@@ -193,8 +253,10 @@ impl Action {
                 };
                 return page_of_rollback(api.deployments().rollback_vm(request).await?).await;
             }
-            Self::RollBackTo(number) => {
-                let request = RollbackRequest { to: Some(*number), ..Default::default() };
+            Self::RollBackTo(_) | Self::Undo(_) => {
+                let request = self.rollback(
+                    shown.from.zip(shown.newest).map(|(from, newest)| v1::ShownRollback { from, newest }),
+                );
                 return page_of_rollback(api.deployments().rollback(request).await?).await;
             }
         }
@@ -224,6 +286,7 @@ impl Action {
             | Self::Pause(number)
             | Self::Resume(number)
             | Self::Abort(number)
+            | Self::Undo(number)
             | Self::RollBackTo(number) => format!("deployments/{number}"),
         }
     }

@@ -93,7 +93,7 @@ pub(crate) async fn sign_in(dashboard: &Dashboard, is_signed_in: bool, request: 
 
 async fn with_token(dashboard: &Dashboard, token: &str) -> Result<BrowserSession, Status> {
     let api = dashboard.api.with_token(token)?;
-    let user = api.access().who_am_i(WhoAmIRequest {}).await.map_err(|status| {
+    let user = api.access().who_am_i(WhoAmIRequest::default()).await.map_err(|status| {
         // The API's own message describes an HTTP header.
         if status.message().contains("Bearer") {
             return Status::unauthenticated("this is not a whole API token; a token starts with `blx1.`");
@@ -125,7 +125,14 @@ pub(crate) async fn sign_out(dashboard: &Dashboard, session: &BrowserSession, re
 /// The response to a request without a session.
 pub(crate) fn required(dashboard: &Dashboard, request: &Request) -> Response {
     let next = if request.method() == Method::GET { request.uri().to_string() } else { String::new() };
-    form(dashboard, StatusCode::UNAUTHORIZED, &next, None)
+    let ended =
+        Status::unauthenticated("your session has ended: it has expired, or the daemon has restarted");
+    form(
+        dashboard,
+        StatusCode::UNAUTHORIZED,
+        &next,
+        crate::session::has_cookie(request.headers()).then_some(&ended),
+    )
 }
 
 pub(crate) fn form(

@@ -10,6 +10,7 @@ mod group;
 mod node;
 mod overview;
 mod permission;
+mod preview;
 mod task;
 mod team;
 mod vm;
@@ -73,6 +74,8 @@ pub(crate) struct Visit {
     pub(crate) listing: Listing,
     /// The path and query of the request, below the dashboard's URL.
     pub(crate) location: String,
+    /// Whether the browser has the page already. It then keeps the parts with `data-keep`, so those need not be loaded.
+    is_update: bool,
 }
 
 pub(crate) type Context = Extension<Arc<Visit>>;
@@ -88,7 +91,8 @@ impl Visit {
     }
 
     async fn load(&mut self) -> Result<(), Status> {
-        self.user = self.api().access().who_am_i(WhoAmIRequest {}).await?.into_inner();
+        self.user =
+            self.api().access().who_am_i(WhoAmIRequest { lists_permissions: true }).await?.into_inner();
         self.health = self.api().monitoring().health(ClusterHealthRequest::default()).await?.into_inner();
         Ok(())
     }
@@ -141,6 +145,7 @@ pub(crate) async fn respond(
         health: ClusterHealth::default(),
         listing: Listing::of(request.uri()),
         location: request.uri().to_string(),
+        is_update: request.headers().contains_key("blixard-update"),
     };
     match within(PAGE_TIMEOUT, visit.load()).await {
         Ok(()) => {}

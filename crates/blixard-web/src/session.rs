@@ -137,3 +137,8 @@ pub(crate) fn cookie(url: &PublicUrl, session: Option<&BrowserSession>) -> Strin
     let secure = if url.is_https() { "; Secure" } else { "" };
     format!("{COOKIE_PREFIX}{value}; Path={path}; HttpOnly; SameSite=Lax{secure}")
 }
+
+/// Whether the browser has signed in at some time.
+pub(crate) fn has_cookie(headers: &axum::http::HeaderMap) -> bool {
+    headers.get_all(COOKIE).iter().any(|all| all.to_str().is_ok_and(|all| all.contains(COOKIE_PREFIX)))
+}

@@ -8,7 +8,7 @@ mod restore;
 pub(crate) mod schedule;
 mod service;
 
-pub(crate) use install::{CLUSTER_FILES, move_durably};
+pub(crate) use install::{CLUSTER_FILES, move_durably, record_recovery};
 pub(crate) use last::LastBackup;
 pub(crate) use restore::{RestoreError, RestoreOptions, restore};
 pub(crate) use service::BackupApi;

@@ -16,6 +16,7 @@ mod member;
 mod metrics;
 mod nix;
 mod remote_api;
+mod replaced;
 mod server;
 mod shutdown;
 mod standard_services;
@@ -52,7 +53,9 @@ pub(crate) enum RunError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Token(#[from] JoinTokenError),
-    #[error("cannot read the join token from {file} (`cluster.join_file`)")]
+    #[error(
+        "cannot read the join token from {file} (`cluster.join_file`); the daemon cannot see /root and /home"
+    )]
     TokenFile {
         file: String,
         #[source]
@@ -144,7 +147,7 @@ impl RunError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     Exit,
-    /// The daemon restarts itself, to complete `blixard cluster join`.
+    /// The daemon restarts itself, to complete `blixard cluster join`, or because a recovery has replaced it.
     Restart,
 }
 

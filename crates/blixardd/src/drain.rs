@@ -55,7 +55,9 @@ pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
 const MARGIN: Duration = Duration::from_secs(10);
 
 fn mark_going_down() -> Result<(), DrainError> {
-    std::fs::write(GOING_DOWN, "").map_err(DrainError::Mark)
+    // `rejoin` may run before any unit has created the directory.
+    let directory = std::path::Path::new(GOING_DOWN).parent().map_or(Ok(()), std::fs::create_dir_all);
+    directory.and_then(|()| std::fs::write(GOING_DOWN, "")).map_err(DrainError::Mark)
 }
 
 fn mark_up() -> Result<(), DrainError> {

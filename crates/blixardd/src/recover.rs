@@ -11,12 +11,13 @@ use blixard_convert::{ConvertError, encode_envelope};
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::model::command::Envelope;
 use blixard_core::ports::{Clock as _, Entropy as _};
+use blixard_pki::{FileError, KeyFiles, RecoveryNotice};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::StateStore;
 use blixard_types::{NodeName, RequestId};
 use clap::Args;
 
-use crate::cluster_backup::{RestoreError, RestoreOptions, restore};
+use crate::cluster_backup::{RestoreError, RestoreOptions, record_recovery, restore};
 use crate::config::Config;
 use crate::fail;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate};
@@ -55,15 +56,26 @@ enum RecoverError {
     State(#[from] CannotRecover),
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    #[error("cannot record the recovery; fix the cause, and run the command again")]
+    Record(#[from] FileError),
     #[error("cannot encode the recovery command")]
     Encode(#[from] ConvertError),
 }
 
 /// Prints the effects of a recovery, and performs it if confirmed.
 pub(crate) fn main(config: &Config, arguments: &RecoverArguments) -> ExitCode {
+    let replacement = KeyFiles::below(&config.storage.data_dir).replacement().ok().flatten();
     match recover(config, arguments) {
         Ok(summary) => {
             let mut out = std::io::stdout().lock();
+            if let Some(RecoveryNotice { survivor, .. }) = replacement {
+                let _ = writeln!(
+                    out,
+                    "Warning: the cluster was already recovered on {survivor}. Recovering here discards every change since \
+                     then. {survivor} may not learn of that, so keep its blixardd from starting until you have run \
+                     `blixardd rejoin` there."
+                );
+            }
             let _ = write!(out, "{summary}");
             let (heading, last) = if arguments.confirm {
                 ("Recovery complete. Next steps:", "")
@@ -97,24 +109,34 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
     let node = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
     check_certificate(node, data_dir)?;
     let state_store = StateStore::default();
-    let decide = || {
+    let decide = |term| {
         let mut recovery = state_store
             .read(|state| recovery::plan(state, node, now)?.with_nodes_off(state, &arguments.node_off))?;
         recovery.tokens.revoke = !arguments.keep_tokens;
         let encode = |command| {
             encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at: now, by: None, command })
         };
-        let entries = recovery.commands().into_iter().map(encode).collect::<Result<Vec<_>, _>>()?;
+        let entries = recovery
+            .commands()
+            .into_iter()
+            .chain(recovery.end_of_quarantine(term))
+            .map(encode)
+            .collect::<Result<Vec<_>, _>>()?;
         Ok((recovery, entries))
     };
     let mut planned = None;
-    RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &state_store, || {
-        let (recovery, entries) = match decide() {
+    RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &state_store, |term| {
+        let (recovery, entries) = match decide(term) {
             Ok((recovery, entries)) => (Ok(recovery), if arguments.confirm { entries } else { Vec::new() }),
             Err(error) => (Err(error), Vec::new()),
         };
         planned = Some(recovery);
         entries
     })?;
-    planned.unwrap_or_else(|| Err(CannotRecover::NoMember(node).into()))
+    let recovery: Recovery =
+        planned.unwrap_or_else(|| Err(RecoverError::from(CannotRecover::NoMember(node))))?;
+    if arguments.confirm {
+        record_recovery(&KeyFiles::below(data_dir), &state_store, &recovery)?;
+    }
+    Ok(recovery)
 }

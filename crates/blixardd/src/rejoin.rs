@@ -4,7 +4,7 @@
 //! check the token ─▶ shut the guests down ─▶ join, into a staging directory ─▶ exchange the cluster's files
 //! ```
 //! The guests stop first, because the cluster ends their placements when it admits the node. No volume is touched, and
-//! the command can be repeated after a failure at any step.
+//! the command can be repeated after a failure at any step, and after its success.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -101,7 +101,7 @@ pub(crate) fn main(config: &Config, arguments: &RejoinArguments) -> ExitCode {
     }
 }
 
-/// Returns `None` if an earlier run had joined, and only the files were left to exchange.
+/// Returns `None` if an earlier run had joined.
 fn rejoin(config: &Config, token: &str) -> Result<Option<Volumes>, RejoinError> {
     if UnixStream::connect(&config.api.socket).is_ok() {
         return Err(RejoinError::Running);
@@ -112,32 +112,48 @@ fn rejoin(config: &Config, token: &str) -> Result<Option<Volumes>, RejoinError> 
     let mut volumes = None;
     if NodeFile::read(&staging)?.is_none() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        volumes = Some(runtime.block_on(join_into(&staging, config, &token))?);
+        volumes = runtime.block_on(join_into(&staging, config, &token))?;
+        if volumes.is_none() {
+            fs::remove_dir_all(staging)?;
+            return Ok(None);
+        }
     }
     exchange_files(&staging, data_dir)?;
     Ok(volumes)
 }
 
-async fn join_into(staging: &Path, config: &Config, token: &JoinToken) -> Result<Volumes, RejoinError> {
+/// Returns `None` if the node is already a member. Its log must then stay, because it may have voted.
+async fn join_into(
+    staging: &Path,
+    config: &Config,
+    token: &JoinToken,
+) -> Result<Option<Volumes>, RejoinError> {
     let credentials = KeyFiles::below(&config.storage.data_dir).credentials()?;
     let former = credentials.ok_or(RejoinError::NoMember)?.identity();
     let request = |dry_run| {
-        let rejoin = Rejoin { cluster_id: former.cluster.0.to_vec().into(), node: former.node.0, dry_run };
+        let rejoin = Rejoin {
+            cluster_id: former.cluster.0.to_vec().into(),
+            node: former.node.0,
+            dry_run,
+            serial: former.serial.0,
+        };
         applicant(config).map(|applicant| Applicant { rejoin: Some(rejoin), ..applicant })
     };
     prepare_data_dir(staging)?;
     let files = KeyFiles::below(staging);
     let key = files.next_key()?;
-    request_admission(token, &request(true)?, &key).await?;
+    if request_admission(token, &request(true)?, &key).await?.is_member {
+        return Ok(None);
+    }
     end_all_guests().await?;
     let response = request_admission(token, &request(false)?, &key).await?;
     save_membership(token, &files, &key, &response, staging)?;
     let present = DiskVolumes::new(&config.host.state_dir).local_volumes();
-    Ok(Volumes {
+    Ok(Some(Volumes {
         recorded: response.volumes.into_iter().collect(),
         present: present.iter().map(|(volume, _)| volume.to_string()).collect(),
         images: config.host.state_dir.join("vms"),
-    })
+    }))
 }
 
 /// `node.json` leaves the staging directory last, and `pki` before it, so their presence shows how far an earlier run got.

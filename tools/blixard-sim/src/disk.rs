@@ -63,6 +63,12 @@ impl Disk {
         self.lock().cut = Some((writes, keep));
     }
 
+    /// Replaces the disk with an empty one that is powered off.
+    pub(crate) fn erase(&self) {
+        let mut inner = self.lock();
+        *inner = Inner { powered: inner.powered + 1, ..Inner::default() };
+    }
+
     pub fn is_on(&self) -> bool {
         self.lock().on
     }

@@ -78,6 +78,10 @@ pub enum Violation {
     },
     /// More replicas of a group were stopped on purpose at one time than `update.maxParallel` allows.
     OverBudget { replicas: Vec<String> },
+    /// A server that a recovery has replaced acknowledged a write.
+    SecondCluster { node: NodeId },
+    /// A node that has rejoined leads with a log that ends before its admission.
+    LeadsBeforeAdmission { node: NodeId },
     /// All faults were healed, but writes still fail or the nodes do not converge.
     Stuck { waiting_for: String },
 }
@@ -143,6 +147,12 @@ impl fmt::Display for Violation {
             }
             Self::OverBudget { replicas } => {
                 write!(out, "the replicas {} were stopped together", replicas.join(", "))
+            }
+            Self::SecondCluster { node } => {
+                write!(out, "node {node} acknowledged a write in the replaced cluster")
+            }
+            Self::LeadsBeforeAdmission { node } => {
+                write!(out, "node {node} leads before it has its admission")
             }
             Self::Stuck { waiting_for } => {
                 write!(out, "no progress after all faults were healed: {waiting_for}")

@@ -14,6 +14,7 @@
 //! | `server` | the server code on a node, its clients and watchers |
 //! | `machine`, `host` | the machine under a node, and its host agent |
 //! | `join` | joining a machine to the cluster |
+//! | `recovery` | a run in which the cluster is recovered, and the other servers rejoin |
 //! | `workload` | a client that deploys, stops, starts and moves VMs |
 //! | `event_history` | the complete event history |
 //! | `executions` | checks that no VM runs twice or after its placement has ended |
@@ -35,6 +36,7 @@ mod node;
 mod outages;
 pub mod profile;
 mod records;
+mod recovery;
 pub mod registers;
 pub mod rng;
 mod server;

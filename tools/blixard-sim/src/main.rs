@@ -56,6 +56,10 @@ enum Rule {
     Lease,
     /// Start VMs without checking the epoch tombstone
     Over,
+    /// Campaign before the log has the entry that admitted the node
+    Admission,
+    /// Lead without asking the peers about a recovery
+    Replacement,
 }
 
 impl Rule {
@@ -69,6 +73,8 @@ impl Rule {
             Self::Stop => BrokenRule::StopsTooEarly,
             Self::Lease => BrokenRule::OutlivesItsLease,
             Self::Over => BrokenRule::IgnoresTombstone,
+            Self::Admission => BrokenRule::CampaignsBeforeAdmission,
+            Self::Replacement => BrokenRule::LeadsWithoutAsking,
         }
     }
 }

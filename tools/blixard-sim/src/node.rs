@@ -44,7 +44,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
             let registers = Registers::new(id, shared.invariants.clone());
             (Machine::Registers(Arc::clone(&registers)), registers)
         }
-        Program::Servers | Program::Cluster => {
+        Program::Servers | Program::Cluster | Program::Recovery => {
             let state_store = Arc::new(StateStore::with_digest_interval(DIGEST_INTERVAL));
             (Machine::Server(Arc::clone(&state_store)), state_store)
         }
@@ -135,7 +135,7 @@ async fn run_agent(shared: Shared, host: Host, stops: RestartLeaseRequests) {
     }
 }
 
-fn options(shared: &Shared, id: NodeId) -> RaftOptions {
+pub(crate) fn options(shared: &Shared, id: NodeId) -> RaftOptions {
     let mut options = RaftOptions::new(id, "/data");
     options.peer = match server::address(id).filter(|_| shared.profile.program.hosts()) {
         Some(address) => Peer { name: server::node_name(id), address: address.to_string() },

@@ -75,6 +75,8 @@ pub enum Program {
     Servers,
     /// Like `Servers`, plus leader tasks, host agents and a deployment workload.
     Cluster,
+    /// Servers that go through a recovery. The run follows a script instead of injecting faults.
+    Recovery,
 }
 
 impl Program {
@@ -161,6 +163,10 @@ pub enum BrokenRule {
     ExceedsBudget,
     /// A move leaves out the writes since the comparison of its copy.
     SealsStaleCopy,
+    /// A node that rejoins takes part in elections from its first entry on.
+    CampaignsBeforeAdmission,
+    /// A server does not ask its peers whether a recovery has replaced it.
+    LeadsWithoutAsking,
 }
 
 impl FaultProfile {
@@ -196,7 +202,22 @@ impl FaultProfile {
             Self::surges(),
             Self::moves(),
             Self::clocks(),
+            Self::recovery(1),
+            Self::recovery(2),
+            Self::recovery(3),
         ]
+    }
+
+    /// One server recovers a cluster of one to three voters, and the others rejoin. A single voter has a learner.
+    pub fn recovery(voters: u64) -> Self {
+        let name = match voters {
+            1 => "recovery-1",
+            2 => "recovery-2",
+            _ => "recovery-3",
+        };
+        // Without a checkpoint, a node that rejoins receives the log from its first entry.
+        let base = Self { checkpoint_every: 100_000, ..Self::three_nodes(name, &[]) };
+        Self { nodes: voters.max(2), voters, program: Program::Recovery, ..base }
     }
 
     fn three_nodes(name: &'static str, faults: &[(Fault, u64)]) -> Self {

@@ -94,6 +94,7 @@ pub(crate) fn compose(
         peers,
         leases,
         duty_failures: blixard_server::DutyFailures::default(),
+        old_servers: blixard_server::OldServers::default(),
         keyring: Arc::new(Keyring::open(keys(machine.as_ref())).ok()?),
         address: if machine.is_some() { Some(address(id)?) } else { None },
         disk: outside.clone(),

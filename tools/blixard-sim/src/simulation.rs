@@ -24,7 +24,7 @@ use turmoil::Sim;
 use crate::disk::{Keep, Trouble};
 use crate::invariants::Violation;
 use crate::machine::SimMachine;
-use crate::profile::{BrokenRule, FaultProfile};
+use crate::profile::{BrokenRule, FaultProfile, Program};
 use crate::rng::SeededRng;
 use crate::server::watcher::{self, WATCHERS};
 use crate::shared::{Order, Phase, Shared, Status};
@@ -44,7 +44,7 @@ const RETIRED_AFTER: Duration = Duration::from_secs(4);
 const QUICK_RESTART_MS: u64 = 300;
 
 /// The result of a run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     pub profile: &'static str,
     pub seed: u64,
@@ -117,6 +117,9 @@ impl Report {
 /// Runs a profile with a seed.
 pub fn run(profile: &FaultProfile, seed: u64) -> Report {
     blixard_raft::draw_from_seed(seed);
+    if profile.program == Program::Recovery {
+        return crate::recovery::run(profile, seed);
+    }
     let shared = Shared::new(profile.clone(), seed);
     let mut simulation = Simulation::new(shared.clone(), seed);
     simulation.form();

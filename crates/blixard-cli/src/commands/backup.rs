@@ -287,6 +287,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
                 source: Some(place.of(&vm)),
                 id: id.unwrap_or_default(),
             };
+            session.survive_restarts();
             let begun = client.verify(waiting_call(request, REPOSITORY_WAIT)).await?.into_inner();
             operation::finish(session, begun, wait).await
         }
@@ -305,6 +306,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
                 to_vm: to_vm.to_string(),
                 dry_run,
             };
+            session.survive_restarts();
             let begun = client.restore(waiting_call(request, REPOSITORY_WAIT)).await?.into_inner();
             restore::conclude(session, &to_vm, begun, restore).await
         }

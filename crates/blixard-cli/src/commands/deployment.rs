@@ -179,7 +179,7 @@ fn write_table(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Result<()
             or_nothing(duration(record)),
             or_nothing(some(cell(&record.by))),
             or_nothing(some(cell(&short_commit(&record.commit)))),
-            cell(&record.source),
+            cell(blixard_view::flake_of(record)),
             cell(&record.reason),
         ]);
     }

@@ -47,6 +47,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RebalanceArgs) -> Resu
             .reporter
             .line(format_args!("waiting up to {} for the moved VMs to become healthy", duration(wait)));
     }
+    session.survive_restarts();
     let response = session.placement().rebalance(waiting_call(request, wait)).await?.into_inner();
     let result = Rebalance::from(response);
     match session.format {

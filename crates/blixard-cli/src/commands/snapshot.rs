@@ -176,6 +176,7 @@ async fn delete(
         wait_ms: millis(wait),
         confirm,
     };
+    session.survive_restarts();
     let response = session.snapshots().delete(waiting_call(request, wait)).await?.into_inner();
     if !response.gone && !no_wait {
         let failure = Failure::unfinished(format!(

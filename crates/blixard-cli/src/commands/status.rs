@@ -20,14 +20,26 @@ use crate::session::Session;
 
 pub(super) async fn run(session: &mut Session<'_>) -> Result {
     let mut status = Status::from(read_status(session, StatusRequest::default()).await?);
+    let health = health(session, true).await;
+    let silent_nodes = health.as_ref().map_or(&[][..], |health| &health.silent_nodes);
     // Read the node list from the server's local state, which works without a quorum. If it fails anyway, the cluster's
     // totals are still worth showing.
     for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
-        let state =
-            if session.format == Format::Json { node.state } else { node_status(node.state, node.vms) };
+        let state = match session.format {
+            _ if silent_nodes.contains(&node.node) => "unreachable",
+            Format::Json => node.state,
+            Format::Table => node_status(node.state, node.vms),
+        };
         *status.nodes_by_state.entry(state).or_default() += 1;
     }
-    for vm in vm::read_all(session, None, true).await.iter().flat_map(|list| &list.vms) {
+    let mut vms = vm::read_all(session, None, true).await.map_or_default(|list| list.vms);
+    if let Ok(health) = &health
+        && !health.stale.is_empty()
+    {
+        vm::correct_stale(&mut vms, health);
+        status.vms_healthy = health.vms_healthy;
+    }
+    for vm in &vms {
         *status.vms_by_status.entry(vm.status).or_default() += 1;
     }
     // A server that is too old does not list that as a problem.
@@ -37,7 +49,7 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
         session.reporter.warning(format_args!("{}; {}", error.message(), blixard_model::UPGRADE_STEPS));
     }
     let mut groups = Vec::new();
-    match health(session, true).await {
+    match health {
         Ok(health) => {
             groups = group_problems(health.problems.clone(), session.out.wide);
             status.problems = Some(health.problems.into_iter().map(Problem::from).collect());
@@ -136,7 +148,7 @@ fn write_text(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
         out.field(
             "No backup",
             format!(
-                "the data of {} is on one disk only; set `blixard.vm.backup`, or wait for its first one",
+                "the data of {} is on one disk only; set `blixard.vm.backup`, or see `blixard backup list`",
                 count(number, "VM")
             ),
         )?;

@@ -188,6 +188,7 @@ async fn await_end(
             break;
         }
         let request = WaitTaskRequest { vm: run.vm.clone(), run: run.number, wait_ms: millis(wait).max(1) };
+        session.survive_restarts();
         let round = Box::pin(wait_once(session.tasks(), request, session.poll_interval));
         let next = match console.as_deref_mut() {
             Some(console) => console.print_during(session, round).await?,
@@ -215,7 +216,7 @@ async fn wait_once(
             .map(tonic::Response::into_inner)
             .map_err(Failure::from)
         {
-            Err(failure) if failure.kind == ErrorKind::Unreachable && retries < RETRIES => retries += 1,
+            Err(failure) if failure.is_temporary() && retries < RETRIES => retries += 1,
             Err(failure) if failure.kind == ErrorKind::Unreachable => {
                 return Err(failure.hint(resume_hint(&request.vm, request.run)));
             }

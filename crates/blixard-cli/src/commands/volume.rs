@@ -191,6 +191,7 @@ async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result {
             args.volume
         ));
     }
+    session.survive_restarts();
     let response = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
     let gone = response.gone;
     let deletion = Deletion { volume: Volume::from(response.volume.unwrap_or_default()), gone, dry_run };

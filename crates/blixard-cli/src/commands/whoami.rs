@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::session::{Session, call};
 
 pub(super) async fn run(session: &mut Session<'_>) -> Result {
-    let caller = session.access().who_am_i(call(WhoAmIRequest {})).await?.into_inner();
+    let caller = session.access().who_am_i(call(WhoAmIRequest::default())).await?.into_inner();
     let json = json!({ "name": caller.name, "admin": caller.admin, "roles": caller.roles });
     let roles = if session.quiet { String::new() } else { format!(": {}", one_line(&caller_roles(&caller))) };
     session.print_line(&json, one_line(&caller.name) + &roles)
@@ -19,7 +19,7 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
 /// The tenant of a caller who is no admin, and has a role in exactly one. Such a caller cannot use any other, so a bare
 /// name can have no other meaning.
 pub(super) async fn only_tenant(channel: &Channel) -> Result<Option<TenantName>> {
-    let caller = channel.access().who_am_i(call(WhoAmIRequest {})).await?.into_inner();
+    let caller = channel.access().who_am_i(call(WhoAmIRequest::default())).await?.into_inner();
     let is_limited = !caller.admin && caller.roles.len() == 1;
     Ok(caller.roles.keys().next().filter(|_| is_limited).and_then(|tenant| tenant.parse().ok()))
 }

@@ -1,23 +1,28 @@
-//! A gRPC channel that sends the API token with each call, and waits out short rate limits.
+//! A gRPC channel that sends the API token with each call, and waits out short rate limits and restarts of the daemon.
 //!
 //! The first call of a command fails at once if it exceeds the rate limit, because nothing has happened yet. Later
 //! calls wait, so that a command does not stop halfway. Repeating them is safe: the daemon applies the limit before it
 //! runs a handler.
+//!
+//! A call whose connection breaks may have been executed, so it is repeated only for a command that asks for that.
 
+use std::error::Error;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use blixard_api::restart::{RESUMED, STOPPING};
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::{Request, Response};
+use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::body::Body;
-use tonic::{Status, transport};
+use tonic::{Status, TimeoutExpired, transport};
 use tower::{Service, ServiceExt as _};
 
 use crate::error::RETRY_AFTER;
@@ -29,21 +34,33 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// A call that has sent more bytes than this is not repeated.
 const REPLAY_MAX: usize = 8 << 20;
 
+/// How often a call is repeated while the daemon is away.
+const RESTART_RETRIES: u32 = 120;
+/// A server answers a change within this time, unless it has accepted it and waits for its effect.
+const ACCEPTED_AFTER: Duration = Duration::from_secs(20);
+
 #[derive(Debug, Clone)]
 pub(crate) struct Channel {
     inner: transport::Channel,
     authorization: Option<HeaderValue>,
     waits_for_limit: Arc<AtomicBool>,
+    /// The pause between attempts, if calls survive a restart.
+    restart_delay: Arc<OnceLock<Duration>>,
 }
 
 impl Channel {
     pub(super) fn new(inner: transport::Channel, authorization: Option<HeaderValue>) -> Self {
-        Self { inner, authorization, waits_for_limit: Arc::default() }
+        Self { inner, authorization, waits_for_limit: Arc::default(), restart_delay: Arc::default() }
     }
 
     /// Makes even the first call wait out a rate limit.
     pub(crate) fn wait_for_rate_limit(&self) {
         self.waits_for_limit.store(true, Ordering::Relaxed);
+    }
+
+    /// Repeats every later call that loses the daemon. Each must only read, or have a request ID.
+    pub(crate) fn survive_restarts(&self, retry_delay: Duration) {
+        self.restart_delay.get_or_init(|| retry_delay);
     }
 
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, transport::Error> {
@@ -57,7 +74,22 @@ impl Channel {
         loop {
             let replay = Replay { recording: Arc::clone(&recording), attempt, position: 0 };
             let request = Request::from_parts(head.clone(), Body::new(StreamBody::new(replay)));
-            let response = self.inner.clone().oneshot(request).await?;
+            let sent = Instant::now();
+            let result = self.inner.clone().oneshot(request).await;
+            if let Some(delay) = self.restart_delay.get()
+                && is_daemon_away(&result)
+                && attempt < RESTART_RETRIES
+                && rewind(&recording, attempt + 1)
+            {
+                if sent.elapsed() > ACCEPTED_AFTER {
+                    head.headers.insert(RESUMED, HeaderValue::from_static("1"));
+                }
+                attempt += 1;
+                drop(result);
+                tokio::time::sleep(*delay).await;
+                continue;
+            }
+            let response = result?;
             let Some(pause) = retry_after(response.headers()) else {
                 self.waits_for_limit.store(true, Ordering::Relaxed);
                 return Ok(response);
@@ -72,6 +104,18 @@ impl Channel {
             }
             drop(response);
             tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// A call that has reached its own timeout is not repeated.
+fn is_daemon_away(result: &Result<Response<Body>, transport::Error>) -> bool {
+    match result {
+        Ok(response) => response.headers().contains_key(STOPPING),
+        Err(error) => {
+            let first: &(dyn Error + 'static) = error;
+            !std::iter::successors(Some(first), |&error| error.source())
+                .any(<dyn Error>::is::<TimeoutExpired>)
         }
     }
 }

@@ -276,6 +276,14 @@ impl Nix {
         }
     }
 
+    /// Evaluates the output `blixard.name` of a flake. `None` if that fails, as it does without the output.
+    pub(crate) fn flake_name(&self, flake: &str) -> Option<String> {
+        let copy = self.clean_copy(flake).ok()?;
+        let attribute =
+            format!("{}#blixard.name", copy.as_ref().map_or_else(|| flake.to_owned(), CleanCopy::reference));
+        Some(self.run("nix", &["eval", "--raw", "--no-write-lock-file", &attribute]).ok()?.stdout)
+    }
+
     /// Evaluates the output `blixard.cluster` of a flake. Returns it as JSON, and the warnings of Nix.
     pub(crate) fn policy(&self, flake: &str) -> Result<(String, String)> {
         let copy = self.clean_copy(flake)?;

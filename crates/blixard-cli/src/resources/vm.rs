@@ -197,6 +197,20 @@ pub(crate) async fn read_all(session: &Session<'_>, tenant: Option<&TenantName>,
     Ok(Vms { vms: response.vms.into_iter().map(Vm::from).collect(), read })
 }
 
+/// Corrects the last known state of a cluster without a quorum with what the hosts know.
+pub(crate) fn correct_stale(vms: &mut [Vm], health: &v1::ClusterHealth) {
+    for vm in vms {
+        let is_placed = matches!(vm.status, "healthy" | "running" | "starting");
+        if health.stopped_vms.contains(&vm.vm) {
+            vm.status = "stopped";
+            vm.reason = Some("its host has stopped it, and the cluster has no quorum".to_owned());
+        } else if is_placed && vm.node.as_ref().is_some_and(|node| health.silent_nodes.contains(node)) {
+            vm.status = "unhealthy";
+            vm.reason = Some("its host does not respond".to_owned());
+        }
+    }
+}
+
 /// Adds a hint to a "not found" error if another tenant has a VM of the same name.
 pub(crate) async fn with_similar_names(
     vms: VmServiceClient<Channel>,

@@ -29,7 +29,7 @@ pub(crate) struct RollbackWait {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Scope<'a> {
-    Flake { to: Option<u64> },
+    Flake(&'a RollbackRequest),
     Vm { vm: &'a VmId, generation: Option<u64> },
     Scale { group: &'a VmId, replicas: u32 },
 }
@@ -40,7 +40,7 @@ pub(crate) async fn run(session: &mut Session<'_>, scope: Scope<'_>, wait: Rollb
     let id = request_id()?;
     let mut interrupt = session.take_interrupt();
     let operation = match scope {
-        Scope::Flake { .. } | Scope::Vm { .. } => Operation::Rollback,
+        Scope::Flake(_) | Scope::Vm { .. } => Operation::Rollback,
         Scope::Scale { replicas, .. } => Operation::Scale(replicas),
     };
     let mut progress = RolloutProgress::of(operation, no_wait);
@@ -78,7 +78,7 @@ async fn follow(
     let mut client = session.deployments();
     progress.is_sent = true;
     let events = match scope {
-        Scope::Flake { to } => client.rollback(RollbackRequest { request_id, to }).await,
+        Scope::Flake(request) => client.rollback(RollbackRequest { request_id, ..request.clone() }).await,
         Scope::Scale { group, replicas } => {
             client.scale(ScaleRequest { request_id, group: group.to_string(), replicas }).await
         }

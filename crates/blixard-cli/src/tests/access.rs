@@ -267,7 +267,7 @@ async fn later_calls_wait_out_the_rate_limit() {
     let cluster = Cluster::start().await;
     let target = Target::Api(Box::new(Api { context: None, token: cluster.token.clone() }));
     let mut client = AccessServiceClient::new(connect(&target).await.unwrap());
-    client.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+    client.who_am_i(v1::WhoAmIRequest::default()).await.unwrap();
     cluster.limited.store(2, Ordering::Relaxed);
     let id = "x".repeat(300_000);
     let revoked = client.revoke_token(v1::RevokeApiTokenRequest { id: id.clone() }).await.unwrap();
@@ -279,11 +279,11 @@ async fn channel_reconnects_for_later_calls() {
     let cluster = Cluster::start().await;
     let target = Target::Api(Box::new(Api { context: None, token: cluster.token.clone() }));
     let mut client = AccessServiceClient::new(connect(&target).await.unwrap());
-    client.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+    client.who_am_i(v1::WhoAmIRequest::default()).await.unwrap();
     cluster.hang_up.notify_waiters();
     // This call fails if it is sent before the client notices the closed connection.
-    let _ = client.who_am_i(v1::WhoAmIRequest {}).await;
-    client.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+    let _ = client.who_am_i(v1::WhoAmIRequest::default()).await;
+    client.who_am_i(v1::WhoAmIRequest::default()).await.unwrap();
 }
 
 #[tokio::test]

@@ -150,23 +150,23 @@ async fn rollback_prints_like_deploy() {
 #[tokio::test]
 async fn failed_or_lost_rollback_names_its_record() {
     for (rest, code) in [(ending(Stage::Failed, false), 8), (Vec::new(), 3)] {
-        let ran = rollback(rest, false).blixard("rollback").await;
+        let ran = rollback(rest, false).blixard("rollback --own-flake /").await;
         assert!(ran.code == code && ran.err.contains("`blixard deployment show 8`"), "{ran}");
     }
 }
 
 #[tokio::test]
 async fn unconfirmed_rollback_warns_against_repeating_it() {
-    let ran = Daemon::start(script()).blixard("rollback").await;
+    let ran = Daemon::start(script()).blixard("rollback --own-flake /").await;
     assert!(ran.code == 3 && ran.err.contains("before you run it again"), "{ran}");
 }
 
 #[tokio::test]
 async fn rollback_returns_early_on_request() {
     let daemon = rollback(Vec::new(), true);
-    let ran = daemon.blixard("rollback --no-wait").await;
+    let ran = daemon.blixard("rollback --own-flake / --no-wait").await;
     assert!(ran.code == 0 && ran.err.contains("committed the rollback of 1 VM"), "{ran}");
-    let ran = daemon.blixard("rollback --timeout 1s").await;
+    let ran = daemon.blixard("rollback --own-flake / --timeout 1s").await;
     assert!(ran.code == 8 && ran.err.contains("timed out after 1s"), "{ran}");
 }
 

@@ -46,18 +46,19 @@ async fn lost_connection_is_not_retried() {
     let socket = dir.path().join("blixardd.sock");
     let listener = tokio::net::UnixListener::bind(&socket).unwrap();
     let hang_up = async {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        // It is a lost connection only after the client has sent the HTTP/2 preface (RFC 9113 §3.4).
-        stream.read_exact(&mut [0; 24]).await.unwrap();
-        drop(stream);
-        listener.accept().await.unwrap();
+        // The channel may reconnect once, before it has sent the call.
+        for _ in 0..3 {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            // It is a lost connection only after the client has sent the HTTP/2 preface (RFC 9113 §3.4).
+            stream.read_exact(&mut [0; 24]).await.unwrap();
+        }
     };
     tokio::select! {
         ran = list(&socket) => {
             assert!(ran.err.starts_with("error: lost the connection to blixardd\ncaused by: "), "{ran}");
             assert_eq!(ran.code, 3, "{ran}");
         }
-        () = hang_up => panic!("connected twice"),
+        () = hang_up => panic!("the command keeps connecting"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The preview of `blixard rollback`, and its question.
 
 use blixard_api::v1::deploy_event::{Event, Finished};
-use blixard_api::v1::{DeploymentRecord, DeploymentStep, RollbackPreview};
+use blixard_api::v1::{DeploymentRecord, DeploymentStep, RollbackPreview, ShownRollback};
 
 use super::daemon::{Daemon, Script};
 use super::deploy::event;
@@ -24,6 +24,7 @@ fn script(source: &str) -> Script {
         changes: Vec::new(),
         warnings: Vec::new(),
         steps: vec![step],
+        shown: Some(ShownRollback { from: 7, newest: 7 }),
         not_restored: vec!["blog/old was deleted".to_owned()],
     };
     let events = vec![event(Event::Finished(Finished { good: true }))];
@@ -44,14 +45,14 @@ async fn on_terminal(script: Script, words: &str, answer: &'static str) -> (Run,
 #[tokio::test]
 async fn dry_run_names_the_deployment_and_what_remains() {
     let daemon = Daemon::start(script("path:/blog"));
-    insta::assert_snapshot!(daemon.blixard("rollback --dry-run").await, @"
+    insta::assert_snapshot!(daemon.blixard("rollback --own-flake / --dry-run").await, @"
     would undo deployment 7 of path:/blog (commit abababab, by bob, 0s ago)
     blog/web: generation 3 -> 2
     not restored: blog/old was deleted
     --- exit 0
     ");
     assert_eq!(
-        daemon.blixard("rollback --dry-run --json").await.json()["notRestored"][0],
+        daemon.blixard("rollback --own-flake / --dry-run --json").await.json()["notRestored"][0],
         "blog/old was deleted"
     );
     assert_eq!(daemon.calls(), "");
@@ -60,11 +61,11 @@ async fn dry_run_names_the_deployment_and_what_remains() {
 #[tokio::test]
 async fn another_flake_needs_a_yes_on_a_terminal() {
     for (answer, is_yes) in [("", false), ("\n", false), ("no\n", false), ("y\n", true), ("YES\n", true)] {
-        let (ran, rolled_back) = on_terminal(script("path:/blog"), "rollback -q", answer).await;
+        let (ran, rolled_back) = on_terminal(script("path:/blog"), "rollback --own-flake / -q", answer).await;
         assert!(ran.err.contains("deployment 7 of path:/blog") && ran.err.contains("[y/N]"), "{ran}");
         assert_eq!((rolled_back, ran.code), (is_yes, if is_yes { 0 } else { 6 }), "{answer:?}");
     }
-    assert!(on_terminal(script("path:/blog"), "rollback --yes", "").await.1);
+    assert!(on_terminal(script("path:/blog"), "rollback --own-flake / --yes", "").await.1);
 }
 
 #[tokio::test]
@@ -85,6 +86,32 @@ async fn own_flake_is_rolled_back_without_a_question() {
 
 #[tokio::test]
 async fn script_is_not_asked_and_gets_the_deployment_named() {
-    let ran = Daemon::start(script("path:/blog")).blixard("rollback").await;
+    let ran = Daemon::start(script("path:/blog")).blixard("rollback --own-flake /").await;
     assert!(ran.code == 0 && ran.err.starts_with("undoing deployment 7 of path:/blog"), "{ran}");
+}
+
+#[tokio::test]
+async fn flake_is_chosen_by_directory_or_name_and_never_by_time() {
+    let tree = tempfile::tempdir().unwrap();
+    std::fs::write(tree.path().join("flake.nix"), "").unwrap();
+    let tree = tree.path().display();
+    for (words, expected) in [
+        (format!("rollback --own-flake {tree}"), Some(7)),
+        ("rollback path:/preview".to_owned(), Some(8)),
+        ("rollback --own-flake /".to_owned(), None),
+        ("rollback unknown".to_owned(), None),
+    ] {
+        let mut script = script(&format!("path:{tree}"));
+        script
+            .deployments
+            .insert(0, DeploymentRecord { number: 8, source: "path:/preview".into(), ..Default::default() });
+        let daemon = Daemon::start(script);
+        let ran = daemon.blixard(&words).await;
+        match expected {
+            Some(number) => {
+                assert!(daemon.calls().contains(&format!("of Some({number}), shown 7 to 7")), "{ran}");
+            }
+            None => assert!(daemon.calls().is_empty() && ran.err.contains("path:/preview"), "{ran}"),
+        }
+    }
 }

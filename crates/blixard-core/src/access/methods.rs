@@ -49,6 +49,16 @@ pub fn find(path: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.path == path)
 }
 
+/// Each method that needs more than the role `viewer`, with the tenants in which these grants allow it.
+pub fn permitted(grants: &Grants) -> impl Iterator<Item = (&'static str, Vec<String>)> {
+    METHODS.iter().filter(|method| method.need != VIEWER).filter_map(|method| {
+        let Need::Role(role) = method.need else { return None };
+        let tenants: Vec<_> =
+            grants.roles.keys().filter(|tenant| grants.has(tenant, role)).map(ToString::to_string).collect();
+        (!tenants.is_empty()).then_some((method.path, tenants))
+    })
+}
+
 const VIEWER: Need = Need::Role(TenantRole::Viewer);
 const OPERATOR: Need = Need::Role(TenantRole::Operator);
 const DEPLOYER: Need = Need::Role(TenantRole::Deployer);
@@ -86,6 +96,7 @@ pub static METHODS: &[Method] = &[
     internal("/blixard.v1.PeerService/Announce"),
     internal("/blixard.v1.PeerService/Rotation"),
     internal("/blixard.v1.JoinService/Join"),
+    internal("/blixard.v1.JoinService/Recoveries"),
     internal("/blixard.v1.ClosureService/Manifest"),
     internal("/blixard.v1.ClosureService/Fetch"),
     internal("/blixard.v1.BlockService/Read"),
@@ -143,6 +154,7 @@ pub static METHODS: &[Method] = &[
     change("/blixard.v1.DeploymentService/RollbackVm", DEPLOYER, "vm rollback"),
     change("/blixard.v1.DeploymentService/Scale", DEPLOYER, "vm scale"),
     read("/blixard.v1.DeploymentService/PreviewRollback", DEPLOYER, "rollback"),
+    read("/blixard.v1.DeploymentService/Follow", DEPLOYER, "deployment wait"),
     read("/blixard.v1.BuildService/List", VIEWER, "build list"),
     read("/blixard.v1.BuildService/Log", OPERATOR, "build log"),
     read("/blixard.v1.GitopsService/List", VIEWER, "gitops list"),

@@ -9,18 +9,9 @@ use crate::model::rejection::Rejection;
 use crate::model::timings::LeaseTimings;
 use crate::model::{
     ClusterState, Deadlines, Eligibility, EventKind, Feature, Fence, InPartition, LeaderStamp, Node,
-    Presence, Quarantine, Role, Run, Unplaced, Vm,
+    Presence, Quarantine, Role, Run, Unplaced, Vm, floor_of,
 };
 use crate::time::UnixMillis;
-
-/// How many epochs and certificate serials each cluster incarnation may issue. Each recovery starts a new incarnation.
-/// A number identifies its incarnation, so one issued by an earlier incarnation is never valid in a later one.
-const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
-
-/// The numbers that a cluster incarnation issues, such as epochs, are all above this value.
-pub(super) fn floor_of(incarnation: Incarnation) -> u64 {
-    incarnation.0.saturating_sub(1).saturating_mul(NUMBERS_PER_INCARNATION)
-}
 
 impl ClusterState {
     pub(super) fn fence(

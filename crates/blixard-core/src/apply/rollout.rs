@@ -6,6 +6,7 @@ mod outgoing;
 mod prune;
 mod record;
 mod rename;
+mod retention;
 mod retire;
 mod revert;
 mod scale;
@@ -45,7 +46,8 @@ impl ClusterState {
             RolloutCommand::Advance => Ok(self.advance(context)),
             RolloutCommand::MakeRoom { vms, successor } => Ok(self.make_room(vms, successor, context)),
             RolloutCommand::Control { deployment, control } => self.control(*deployment, *control, context),
-            RolloutCommand::Rollback { to } => self.undo_deployments(*to, context),
+            RolloutCommand::Rollback { to } => self.undo_deployments(None, *to, None, context),
+            RolloutCommand::Undo { of, to, shown } => self.undo_deployments(Some(*of), *to, *shown, context),
             RolloutCommand::RollbackVm { vm, generation } => self.undo_generation(vm, *generation, context),
             RolloutCommand::Scale { group, replicas } if self.has(Feature::Scaling) => {
                 self.scale(group, *replicas, context)

@@ -107,6 +107,7 @@ impl ClusterState {
             at: context.at,
             by: context.by,
             generated: None,
+            origin: None,
         })
     }
 

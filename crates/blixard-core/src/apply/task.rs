@@ -38,7 +38,7 @@ impl ClusterState {
         }
         let in_progress = self.run_result(vm).is_none();
         let change = match command {
-            TaskCommand::Run { .. } if vm.desired == Desired::Stopped => {
+            TaskCommand::Run { .. } if !self.accepts_runs(vm) => {
                 return Err(TaskRejection::Stopped { vm: id.clone() }.into());
             }
             TaskCommand::Run { .. } if in_progress => {
@@ -46,6 +46,9 @@ impl ClusterState {
             }
             TaskCommand::Run { arguments, .. } => {
                 self.check_arguments(id, vm, arguments)?;
+                if let Some(vm) = self.vms.get_mut(id) {
+                    vm.desired = Desired::Running;
+                }
                 let change = self.start_run(id, Trigger::Request, context);
                 if let Some(run) = self.vms.get_mut(id).and_then(|vm| vm.task.current_mut()) {
                     run.arguments.clone_from(arguments);

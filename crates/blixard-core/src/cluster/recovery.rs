@@ -12,7 +12,8 @@ use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 pub use self::tokens::RecoveredTokens;
 use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
-use crate::model::{ClusterState, Deletion, Feature, SourceId, Vm};
+use crate::model::data::LastBackup;
+use crate::model::{ClusterState, Deletion, Feature, LeaderStamp, SourceId, Vm};
 use crate::time::UnixMillis;
 
 /// The date 2020-01-01, in minutes since 1970. Incarnation numbers that are derived from the time count from this date.
@@ -31,7 +32,8 @@ pub struct Recovery {
     pub cut_off: Vec<NodeName>,
     /// Number of placed VMs that will be rescheduled.
     pub placed: usize,
-    /// No VM is placed for this long after the recovery, so that all earlier leases can expire.
+    /// No VM is placed for this long after the recovery, so that all earlier leases can expire. It is 0 if every other
+    /// node is confirmed to be off.
     pub quarantine_ms: u64,
     /// Volumes on the nodes that the recovery excludes from the cluster. Their VMs wait for them.
     pub volumes: Vec<(VolumeId, NodeName)>,
@@ -53,8 +55,8 @@ pub struct Recovery {
     pub has_policy: bool,
     /// The operations and the updates with `rollbackData` that the recovery ends.
     pub ended: Vec<String>,
-    /// The age of each VM's last backup, as far as the state knows.
-    pub backup_ages_ms: BTreeMap<VmId, u64>,
+    /// Each VM's last backup, as far as the state knows.
+    pub backups: BTreeMap<VmId, LastBackup>,
     /// Whether the state is too old to accept changes, so that the recovery first raises its version.
     pub is_outdated: bool,
 }
@@ -107,6 +109,10 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
     });
     let kept = state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && state.outlives_recovery(vm));
     let moves = |vm: &&Vm| vm.run.host().is_some() && !state.outlives_recovery(vm);
+    let last_backup = |id: &VmId| match state.local_backup(id).and_then(|local| gone(local.node)) {
+        Some(host) => LastBackup::OnlyOn(host.to_string()),
+        None => state.last_backup(id, now),
+    };
     Ok(Recovery {
         survivor,
         incarnation: next_incarnation(state.incarnation(), now),
@@ -124,11 +130,7 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
         tokens: RecoveredTokens::of(state, now),
         has_policy: state.access.policy.is_some(),
         ended: open_work(state),
-        backup_ages_ms: state
-            .volumes
-            .keys()
-            .filter_map(|id| Some((id.clone(), state.backup_age_ms(id, now)?)))
-            .collect(),
+        backups: state.volumes.keys().map(|id| (id.clone(), last_backup(id))).collect(),
         is_outdated: !state.machine_version.is_supported(),
     })
 }
@@ -189,6 +191,13 @@ impl Recovery {
             .collect()
     }
 
+    /// The command that follows [`Self::commands`] in the log's `term`, if no other node can hold a lease.
+    #[must_use]
+    pub fn end_of_quarantine(&self, term: u64) -> Option<Command> {
+        let stamp = LeaderStamp { incarnation: self.incarnation, term };
+        (self.quarantine_ms == 0).then_some(Command::Fence(FenceCommand::EndQuarantine { stamp }))
+    }
+
     /// Adds the operator's confirmation that these nodes are off. Fails if a name is unknown, or is the survivor's.
     pub fn with_nodes_off(mut self, state: &ClusterState, names: &[NodeName]) -> Result<Self, CannotRecover> {
         for name in names {
@@ -216,6 +225,9 @@ impl Recovery {
         }
         for off in &mut self.off {
             off.removed = accepts(remove(off.node));
+        }
+        if self.off.len() == self.cut_off.len() {
+            self.quarantine_ms = 0;
         }
         Ok(self)
     }

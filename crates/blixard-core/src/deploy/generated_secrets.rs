@@ -10,7 +10,7 @@ use super::validate::ValidatedVm;
 use crate::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
-use crate::model::{ClusterState, Generated, Vm, managed};
+use crate::model::{ClusterState, Generated, Secret, Vm, managed};
 use crate::time::UnixMillis;
 
 /// The secrets that a deployment creates.
@@ -172,13 +172,22 @@ pub fn check_restore(
 ) -> Result<(), SecretRejection> {
     let is_foreign =
         backup.cluster.is_some() && backup.cluster != state.identity.map(|identity| identity.cluster);
-    check_data(state, vm, backup.taken, is_foreign, stored)
+    check_data(state, vm, |secret| backup.taken < generated_at(secret), is_foreign, stored)
 }
 
 /// Like [`check_restore`], for a snapshot. Snapshots outlive their VM and its volumes.
 pub fn check_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Result<(), SecretRejection> {
     let snapshot = state.data.snapshots.get(vm).and_then(|all| all.get(name));
-    snapshot.map_or(Ok(()), |snapshot| check_data(state, vm, snapshot.taken, false, &[]))
+    let Some(snapshot) = snapshot else { return Ok(()) };
+    let is_older = |secret: &Secret| match secret.origin.and_then(|origin| origin.after) {
+        Some(operation) => snapshot.operation <= operation,
+        None => snapshot.taken < generated_at(secret),
+    };
+    check_data(state, vm, is_older, false, &[])
+}
+
+fn generated_at(secret: &Secret) -> UnixMillis {
+    secret.origin.map_or(secret.at, |origin| origin.at)
 }
 
 /// Like [`check_restore`], for a copy of the data of the VM `source`.
@@ -196,13 +205,13 @@ pub fn check_copy(state: &ClusterState, vm: &VmId, source: &VmId) -> Result<(), 
 fn check_data(
     state: &ClusterState,
     vm: &VmId,
-    taken: UnixMillis,
+    is_older_than: impl Fn(&Secret) -> bool,
     is_foreign: bool,
     stored: &[&str],
 ) -> Result<(), SecretRejection> {
     let is_other_value = |id: &SecretId| {
         state.secrets.values.get(id).is_some_and(|secret| match secret.generated {
-            Some(Generated::BeforeData) => is_foreign || taken < secret.at,
+            Some(Generated::BeforeData) => is_foreign || is_older_than(secret),
             Some(Generated::AfterData) => is_foreign,
             Some(Generated::Replaceable) | None => false,
         })

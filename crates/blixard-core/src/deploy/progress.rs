@@ -127,12 +127,8 @@ fn stage_of_step(
     let live = |generation| stage(state, second.unwrap_or(id), generation, waiting);
     match (step.phase, step.goal()) {
         (StepPhase::Waiting, _) => {
-            let reason = turns.get(id).unwrap_or(&Wait::Turn);
-            Some(Stage::Waiting(if step.reverts {
-                format!("to be reverted; {reason}")
-            } else {
-                reason.to_string()
-            }))
+            let reason = turns.get(id).map_or_else(|| "it is next".to_owned(), ToString::to_string);
+            Some(Stage::Waiting(if step.reverts { format!("to be reverted; {reason}") } else { reason }))
         }
         (StepPhase::Skipped, _) if step.reverts => {
             Some(Stage::Failed(format!("not reverted: {}", failure())))

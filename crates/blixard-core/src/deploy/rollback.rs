@@ -19,14 +19,14 @@ use crate::time::UnixMillis;
 /// discarded. Fails with the rejection that the rollback would get.
 pub fn preview(
     mut state: ClusterState,
-    to: Option<u64>,
+    command: RolloutCommand,
     by: Option<Principal>,
     request: RequestId,
     at: UnixMillis,
 ) -> Result<Option<Deployment>, Rejection> {
     let mut position = state.applied;
     position.index += 1;
-    let command = Command::Rollout(RolloutCommand::Rollback { to });
+    let command = Command::Rollout(command);
     state.apply(&Envelope { request, at, by, command }, position)?;
     let newest = state.rollouts.deployments.last_key_value();
     Ok(newest.map(|(number, record)| Deployment {

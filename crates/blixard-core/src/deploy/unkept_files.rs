@@ -61,10 +61,11 @@ pub(super) fn restarts(state: &ClusterState, next: &ValidatedVm) -> bool {
 pub const fn may_restart_guests(command: &Command) -> bool {
     matches!(
         command,
-        Command::Rollout(RolloutCommand::Rollback { .. } | RolloutCommand::RollbackVm { .. })
-            | Command::Secret(
-                SecretCommand::Set { .. } | SecretCommand::SetWithKey { .. } | SecretCommand::Change(_)
-            )
+        Command::Rollout(
+            RolloutCommand::Rollback { .. } | RolloutCommand::Undo { .. } | RolloutCommand::RollbackVm { .. }
+        ) | Command::Secret(
+            SecretCommand::Set { .. } | SecretCommand::SetWithKey { .. } | SecretCommand::Change(_)
+        )
     )
 }
 

@@ -241,7 +241,7 @@ impl<'a> Trial<'a> {
                 host: stored_name(self.state, pin.node),
                 volumes: pin.volumes.iter().cloned().collect(),
                 reason: self.free_mib(guest, pin.node).err()?,
-                backup_age_ms: None,
+                backup: crate::model::data::LastBackup::Unknown,
             });
         }
         let refusals = self.state.nodes.iter().take(REFUSALS_STORED).filter_map(|(&id, node)| {

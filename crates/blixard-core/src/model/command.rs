@@ -41,7 +41,7 @@ pub use fence::FenceCommand;
 pub use ingress::IngressCommand;
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
-pub use rollout::{Control, DeployData, DeployRollout, Note, RolloutCommand};
+pub use rollout::{Control, DeployData, DeployRollout, Note, RolloutCommand, ShownRollback};
 pub use secret::{SecretCommand, ValueCommand};
 pub use task::TaskCommand;
 pub use volume::VolumeCommand;

@@ -5,6 +5,7 @@ mod backup;
 mod identity;
 mod moves;
 mod operation;
+mod protection;
 mod repository;
 mod snapshot;
 
@@ -27,6 +28,7 @@ pub use operation::{
     CopyProgress, CopySource, Image, Images, Operation, OperationEnd, OperationKind, OperationPhase,
     OperationResult, Rename,
 };
+pub use protection::{LastBackup, LocalBackup, Medium, Unprotected};
 pub use repository::{
     Backend, BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories, Repository, RepositoryCheck,
 };

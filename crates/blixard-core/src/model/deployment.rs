@@ -21,6 +21,8 @@ use crate::time::UnixMillis;
 
 /// Number of finished deployments that are kept.
 pub const DEPLOYMENTS_KEPT: usize = 100;
+/// A flake that has VMs keeps this many in any case.
+pub const DEPLOYMENTS_KEPT_PER_FLAKE: usize = 10;
 /// Older deployments are dropped while the records have more steps than this in total.
 pub const STEPS_KEPT: usize = 20_000;
 
@@ -63,6 +65,9 @@ pub struct Deployment {
     /// Set while VMs wait for their new guards to reach the proxies, and only from version 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard_wait: Option<GuardWait>,
+    /// Whether the later records that were dropped are all of other flakes. Set only from version 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_later_records: bool,
 }
 
 /// The start of the wait for a new guard. It counts only within one term, because no proxy is updated without a leader.

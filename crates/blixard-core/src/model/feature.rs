@@ -3,7 +3,7 @@
 pub use blixard_model::Feature;
 
 use super::command::{
-    AutomationCommand, Command, FenceCommand, GitopsControl, MembershipCommand, VolumeCommand,
+    AutomationCommand, Command, FenceCommand, GitopsControl, MembershipCommand, RolloutCommand, VolumeCommand,
 };
 use super::{ClusterState, VmReport};
 use crate::time::UnixMillis;
@@ -44,6 +44,7 @@ impl Command {
                 control: GitopsControl::Sync { start_empty: true, .. },
                 ..
             }) => Some(Feature::EmptySync),
+            Self::Rollout(RolloutCommand::Undo { .. }) => Some(Feature::CheckedRollback),
             Self::Fence(FenceCommand::Drain { .. })
             | Self::Report { report: VmReport::Diagnosed { .. }, .. } => Some(Feature::Changes),
             Self::InitCluster { .. }

@@ -163,6 +163,12 @@ impl ClusterState {
         };
         first.flake().matches(other.flake()) && (first.source == other.source || shares_tenant())
     }
+
+    /// The number of the newest record of this record's flake.
+    pub fn newest_deployment_like(&self, record: &Deployment) -> Option<u64> {
+        let mut records = self.rollouts.deployments.iter().rev();
+        records.find(|(_, other)| self.is_same_flake(record, other)).map(|(number, _)| *number)
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use blixard_types::network::AddressRange;
 use blixard_types::{OperationId, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
+use super::data::LastBackup;
 use crate::model::data::Operation;
 use crate::model::{NoDevice, NoShare, Shortage};
 use crate::time::UnixMillis;
@@ -25,7 +26,7 @@ pub enum WaitingOn {
         /// Number of ineligible hosts that `refusals` omits.
         others: usize,
     },
-    #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason, *.backup_age_ms))]
+    #[error("the VM's {} on {host}, which is not eligible: {reason}{}", count(.volumes), hint(.vm, .volumes, .reason, .backup))]
     Volume {
         vm: VmId,
         host: String,
@@ -33,8 +34,8 @@ pub enum WaitingOn {
         volumes: Vec<VolumeName>,
         reason: RefusalReason,
         /// `apply` never sets this.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        backup_age_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "LastBackup::is_unknown")]
+        backup: LastBackup,
     },
     /// `apply` never returns this.
     #[error("{reason}")]
@@ -213,21 +214,35 @@ pub fn rough_age(ms: u64) -> String {
 }
 
 /// What the cluster knows of a VM's last backup.
-pub fn backup_note(age_ms: Option<u64>) -> String {
-    age_ms.map_or_else(
-        || "if it has a backup".to_owned(),
-        |ms| format!("its last backup is {} old", rough_age(ms)),
-    )
+pub fn backup_note(backup: &LastBackup) -> String {
+    match backup {
+        LastBackup::Unknown => "if it has a backup".to_owned(),
+        LastBackup::AgeMs(ms) => format!("its last backup is {} old", rough_age(*ms)),
+        LastBackup::OnlyOn(host) => format!("its backups are only on {host}"),
+        LastBackup::LeftOn(host) => format!("its last backup is from before it left {host}"),
+    }
 }
 
 /// The first advice for a lost volume.
-pub fn restore_hint(vm: &VmId, backup_age_ms: Option<u64>) -> String {
-    format!("run `blixard backup restore {vm}` ({})", backup_note(backup_age_ms))
+pub fn restore_hint(vm: &VmId, backup: &LastBackup) -> String {
+    match backup {
+        LastBackup::OnlyOn(host) => {
+            format!("get the disk of {host} back, which has the only backups of {vm}")
+        }
+        _ => format!("run `{}` ({})", restore_command(vm, backup), backup_note(backup)),
+    }
+}
+
+pub fn restore_command(vm: &VmId, backup: &LastBackup) -> String {
+    match backup {
+        LastBackup::LeftOn(host) => format!("blixard backup restore {vm} --node {host}"),
+        _ => format!("blixard backup restore {vm}"),
+    }
 }
 
 /// The advice for a VM that is pinned to a host that may never return. It names each volume, because without a name
 /// `volume forget` would abandon all volumes of the VM on every host.
-fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason, backup_age_ms: Option<u64>) -> String {
+fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason, backup: &LastBackup) -> String {
     let forget = |volume: &VolumeName| format!("`blixard volume forget {vm}:{volume}`");
     match reason {
         RefusalReason::VolumeGoing { volume } => {
@@ -238,7 +253,7 @@ fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason, backup_age_ms
         ),
         RefusalReason::Lost | RefusalReason::NoSession | RefusalReason::Role => format!(
             "; if that host does not return, {}, or start without the data after {}",
-            restore_hint(vm, backup_age_ms),
+            restore_hint(vm, backup),
             volumes.iter().map(forget).collect::<Vec<_>>().join(" and ")
         ),
         _ => String::new(),

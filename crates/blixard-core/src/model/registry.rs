@@ -26,6 +26,21 @@ pub const REMOVED_REMEMBERED: usize = 64;
 /// never arrived.
 pub const CERTIFICATES_KEPT: usize = 2;
 
+/// How many epochs and certificate serials each cluster incarnation may issue. Each recovery starts a new incarnation.
+/// A number identifies its incarnation, so one issued by an earlier incarnation is never valid in a later one.
+const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
+
+/// The numbers that a cluster incarnation issues, such as epochs, are all above this value.
+pub(crate) fn floor_of(incarnation: Incarnation) -> u64 {
+    incarnation.0.saturating_sub(1).saturating_mul(NUMBERS_PER_INCARNATION)
+}
+
+/// The incarnation that has issued a certificate.
+#[must_use]
+pub const fn incarnation_of(serial: CertificateSerial) -> Incarnation {
+    Incarnation(serial.0.saturating_sub(1) / NUMBERS_PER_INCARNATION + 1)
+}
+
 /// Join tokens, removed nodes, and the counters for node IDs and certificate serials.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -124,6 +139,14 @@ impl ClusterState {
     pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         PeerStatus::of(certificates, node, serial, self.registry.highest_node, self.registry.highest_serial)
+    }
+
+    /// Whether a node of this name was cut off or removed, and has not returned.
+    pub fn is_former_node(&self, name: &NodeName) -> bool {
+        match self.node_by_name(name) {
+            Some((_, node)) => self.is_cut_off(node),
+            None => self.registry.removed.iter().any(|removed| removed.name == *name),
+        }
     }
 
     /// Whether a recovery has excluded the node, and it has not rejoined. A node that was not excluded is a server or has a

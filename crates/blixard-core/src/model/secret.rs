@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Revision, SecretId, Sha256Hash, Spec, VmId};
+use blixard_types::{OperationId, Revision, SecretId, Sha256Hash, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Event, EventKind, Feature, Generation, HealthHistory, Vm};
@@ -67,6 +67,18 @@ pub struct Secret {
     /// Set if a deployment has created this version. That needs state machine version 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generated: Option<Generated>,
+    /// Unlike `at`, it stays the same when a generated value becomes current again. Set only from version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<SecretOrigin>,
+}
+
+/// Where in the cluster's history a value was generated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SecretOrigin {
+    pub at: UnixMillis,
+    /// The last operation before it, which orders it among snapshots without a clock. `None` if version 12 generated it.
+    pub after: Option<OperationId>,
 }
 
 /// Which data can have been written with a generated value.

@@ -121,6 +121,8 @@ pub enum PeerRefusal {
     /// The message is for another node, because an address was reassigned.
     #[error("this is node {this}, the message is for node {meant}")]
     NotThisNode { this: NodeId, meant: NodeId },
+    #[error("this node takes no part in elections until it has the log up to its admission")]
+    NotAdmitted,
     #[error("cannot decode the Raft message: {reason}")]
     BadMessage { reason: String },
     /// A snapshot was incomplete or corrupt, or could not be written.

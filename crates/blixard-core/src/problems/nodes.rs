@@ -18,11 +18,6 @@ use crate::status::ingress::{certificate_problem, ingress_problems, sign_in_prob
 use crate::time::CLOCKS_DIFFER_MS;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
-    if let Some(reason) = &view.observed.stale {
-        found.add(
-            Problem::new(Kind::Quorum, Subject::Cluster, reason, "cluster status").with(Severity::Critical),
-        );
-    }
     found.open.extend(failover(view));
     unsupported(view, found);
     bridged_twins(view, found);
@@ -31,7 +26,9 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     }
     for (id, node) in &view.state.nodes {
         if view.is_down(*id) {
-            found.add(down(view, *id, node));
+            if !view.observed.old_servers.contains_key(&node.name) {
+                found.add(down(view, *id, node));
+            }
             found.undecided(Kind::Replication, &node.name);
         } else if view.observed.unreplicated.contains(id) {
             let address = node.address.as_ref().map_or_default(|address| format!(" at {address}"));
@@ -92,7 +89,8 @@ pub(super) fn host_networks(view: &ClusterView<'_>, measured: &Measurements, fou
     // A bridge can have a problem while the cluster network is off, and `network check` then refuses.
     let command = if view.state.network.range.is_some() { "network check" } else { "doctor" };
     for (id, node) in &view.state.nodes {
-        let Some(measured) = measured.get(id) else {
+        // Without a quorum, the missing nodes also look like faults of the tunnel.
+        let Some(measured) = measured.get(id).filter(|_| view.observed.stale.is_none()) else {
             found.undecided(Kind::Network, &node.name);
             continue;
         };

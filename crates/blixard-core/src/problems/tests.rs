@@ -69,8 +69,7 @@ fn cluster() -> Cluster {
 #[test]
 fn observed_problems_last_as_long_as_their_observation() {
     let cluster = cluster();
-    let observed = Observation {
-        stale: Some("no quorum".to_owned()),
+    let mut observed = Observation {
         leader: Some(NodeId(1)),
         silent: [NodeId(2)].into(),
         unreplicated: [NodeId(1), NodeId(2)].into(),
@@ -100,8 +99,41 @@ fn observed_problems_last_as_long_as_their_observation() {
         (Kind::Network, "node n1 has a network problem: no route"),
         (Kind::Volume, "VM default/web has only 0 MiB free on volume data"),
     ] {
+        observed.stale = (kind == Kind::Quorum).then(|| "no quorum".to_owned());
         assert_eq!(cluster.observed(kind, &observed, &measured), [expected]);
         assert_eq!(cluster.problems(kind), [""; 0]);
+    }
+}
+
+#[test]
+fn outage_names_the_stopped_vms_and_the_recovery() {
+    let cluster = cluster();
+    let observed = Observation {
+        stale: Some("no quorum".to_owned()),
+        voters: vec![NodeId(2)],
+        silent: [NodeId(2)].into(),
+        ..Observation::default()
+    };
+    let [quorum] = cluster.found(Kind::Quorum, &observed, &[].into()).try_into().unwrap();
+    assert!(quorum.summary.contains("start n2"), "{quorum:?}");
+    assert_eq!(quorum.command, "systemctl stop blixardd && blixardd recover --node-off n2");
+    let running = |vms: &[&str]| {
+        let running = Some(vms.iter().map(|name| vm(name)).collect());
+        [(NodeId(1), NodeMeasurement { running, ..NodeMeasurement::default() })].into()
+    };
+    assert!(cluster.observed(Kind::Vm, &observed, &running(&[])).concat().contains("has stopped on n1"));
+    assert_eq!(cluster.observed(Kind::Vm, &observed, &running(&["web"])), [""; 0]);
+}
+
+#[test]
+fn old_server_is_called_idle_only_if_it_says_so() {
+    let mut cluster = cluster();
+    let removed = crate::model::RemovedNode { node: NodeId(3), name: "n3".parse().unwrap(), at: cluster.at };
+    cluster.state.registry.removed.extend([removed]);
+    for (is_replaced, words) in [(true, "runs no VM"), (false, "may run the same VMs")] {
+        let old_servers = [("n3".parse().unwrap(), is_replaced)].into();
+        let observed = Observation { old_servers, ..Observation::default() };
+        assert!(cluster.observed(Kind::Node, &observed, &[].into()).concat().contains(words));
     }
 }
 

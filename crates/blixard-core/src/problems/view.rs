@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{NodeId, Subnet, TenantName, VmId};
+use blixard_types::{NodeId, NodeName, Subnet, TenantName, VmId};
 
 use super::Severity;
 use crate::access::redact::redact;
@@ -21,7 +21,10 @@ pub struct Observation {
     /// Why this server's state may be out of date.
     pub stale: Option<String>,
     pub leader: Option<NodeId>,
+    pub voters: Vec<NodeId>,
     pub silent: BTreeSet<NodeId>,
+    /// The servers from before a recovery that are running, and whether each knows that it is replaced.
+    pub old_servers: BTreeMap<NodeName, bool>,
     /// The servers that do not acknowledge the leader's messages.
     pub unreplicated: BTreeSet<NodeId>,
     /// The last error of each duty of the leader that keeps failing, by its name.
@@ -37,6 +40,8 @@ pub type Measurements = BTreeMap<NodeId, NodeMeasurement>;
 
 #[derive(Debug, Default)]
 pub struct NodeMeasurement {
+    /// The guests, by their names on the host. `None` if the node did not measure them.
+    pub running: Option<BTreeSet<VmId>>,
     /// Named by a directory.
     pub disks: Vec<Space>,
     /// Named `TENANT/VM:VOLUME`.
@@ -114,7 +119,11 @@ impl ClusterView<'_> {
             let problem = match status {
                 VmStatus::Failed if !self.state.is_task(vm) => Some(Severity::Critical),
                 VmStatus::Failed | VmStatus::Unhealthy | VmStatus::Paused => Some(Severity::Warning),
-                VmStatus::Pending if self.waiting.contains_key(id) => Some(Severity::Warning),
+                VmStatus::Pending => match self.waiting.get(id) {
+                    // An operation that is stuck has a problem of its own.
+                    None | Some(WaitingOn::Operation { .. }) => None,
+                    Some(_) => Some(Severity::Warning),
+                },
                 VmStatus::Healthy => vm
                     .diagnosis()
                     .and_then(|diagnosis| diagnosis.problems().next())

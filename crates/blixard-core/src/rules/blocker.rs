@@ -82,7 +82,7 @@ impl ClusterState {
         let reason = match blocker {
             Blocker::Hold(Hold::ForeignBackup(taken)) => format!(
                 "only another cluster has backups of it; run `blixard backup restore {id}` ({}), or `{choose} --empty`",
-                backup_note(Some(now.since(*taken)))
+                backup_note(&crate::model::data::LastBackup::AgeMs(now.since(*taken)))
             ),
             Blocker::Hold(Hold::InterruptedRestore) => format!(
                 "its restore has ended early, so its volumes may be incomplete or may not fit its generation; restore again, or run `{choose} --current`"

@@ -62,6 +62,13 @@ pub(crate) fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<
 }
 
 impl ClusterState {
+    /// Whether `task run` may start this task. Starting a stopped one would also resume its schedule.
+    pub fn accepts_runs(&self, vm: &Vm) -> bool {
+        let has_schedule = self.target_spec(vm).is_some_and(|spec| spec.schedule.is_some());
+        vm.desired != crate::model::Desired::Stopped
+            || !has_schedule && self.has(crate::model::Feature::RunWhileStopped)
+    }
+
     /// The result of a task's latest run, or `None` while it is in progress.
     pub(crate) fn run_result(&self, vm: &Vm) -> Option<RunResult> {
         match &vm.run {

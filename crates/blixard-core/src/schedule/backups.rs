@@ -27,6 +27,8 @@ pub enum BackupHealth {
     /// The latest attempt has failed.
     Failed,
     Overdue,
+    /// The last backup is on time, but would be lost with the volumes, or cannot be reached.
+    Unprotected,
 }
 
 /// The first due time that no backup covers. If the age of the last backup is unknown, the next is due at once.
@@ -84,7 +86,10 @@ pub fn health_of(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Bac
         protected.settings.backup.as_ref()?.schedule.as_ref().filter(|_| state.volumes.contains_key(id));
     let is_running =
         state.data.operations.get(id).is_some_and(|open| matches!(open.kind, OperationKind::Backup { .. }));
-    Some(health(schedule, &protected.backups, is_running, now))
+    Some(match health(schedule, &protected.backups, is_running, now) {
+        BackupHealth::Current if state.unprotected(id).is_some() => BackupHealth::Unprotected,
+        health => health,
+    })
 }
 
 /// `None` if the policy schedules no backup of the cluster.

@@ -151,8 +151,8 @@ impl Planner {
                 let victims = victims.map_or_default(Vec::as_slice);
                 let given = reasons == Reasons::Given;
                 let mut waiting = given.then(|| self.refusals_given(state, &id, victims)).flatten();
-                if let Some(WaitingOn::Volume { backup_age_ms, .. }) = &mut waiting {
-                    *backup_age_ms = state.backup_age_ms(&id, now);
+                if let Some(WaitingOn::Volume { backup, .. }) = &mut waiting {
+                    *backup = state.last_backup(&id, now);
                 }
                 self.reserve_capacity(state, &id, vm, victims);
                 waiting
@@ -315,7 +315,7 @@ impl Planner {
                 host: stored_name(state, pin.node),
                 volumes,
                 reason,
-                backup_age_ms: None,
+                backup: crate::model::data::LastBackup::Unknown,
             });
         }
         let refusal = |(&node, of): (&NodeId, &Node)| {

@@ -41,10 +41,10 @@ pub fn vm_status(
         let role = if vm.wanted() { "next" } else { "earlier" };
         reason = format!("the {role} instance of {}", state.owner_of(id));
     }
-    let backup_age_ms = now.and_then(|now| state.backup_age_ms(id, now));
+    let backup = now.map_or_default(|now| state.last_backup(id, now));
     if status == VmStatus::Failed {
         // A host that misses an image knows nothing of the VM's backups.
-        reason = reason.replacen("run `blixard backup restore`", &restore_hint(id, backup_age_ms), 1);
+        reason = reason.replacen("run `blixard backup restore`", &restore_hint(id, &backup), 1);
     }
     let Some(host) = state.may_run_on_lost_host(vm).map(|host| state.name_of(host)) else {
         return (status, reason);
@@ -54,7 +54,7 @@ pub fn vm_status(
     let restore = state
         .volumes_of(id)
         .next()
-        .map_or_default(|_| format!("; if its disk is lost, then {}", restore_hint(id, backup_age_ms)));
+        .map_or_default(|_| format!("; if its disk is lost, then {}", restore_hint(id, &backup)));
     let reason = format!(
         "{host} is lost and may still be running it; if {host} is powered off, run `blixard node lost {host} --confirm`{restore}"
     );

@@ -13,6 +13,7 @@ use openraft::raft::WriteOption;
 use tokio::sync::{Notify, mpsc};
 
 use super::{Inner, NodeStopped, Proposals, RaftNode, Teardown};
+use crate::admission;
 use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
 use crate::compaction::{self, Compaction, Due};
@@ -159,6 +160,7 @@ pub(super) async fn open(
     let network = PeerNetwork::new(options.transport.clone(), node, options.answer_limit);
     let log_file = options.data_dir.join(LOG_FILE);
     let elections = options.elections;
+    let admitted_at = options.admitted_at;
     let (files, offload) = (options.files.clone(), options.offload.clone());
     let parts = {
         let stop = stop.clone();
@@ -182,11 +184,15 @@ pub(super) async fn open(
     let (raft_statuses, notify) = StatusSource::new(raft.metrics(), tail, stop);
     executor.spawn(notify);
     executor.spawn(ticks::run(raft.clone()));
+    if admitted_at > 0 {
+        executor.spawn(admission::campaign_once_admitted(raft.clone(), admitted_at));
+    }
     let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
         proposals,
         raft,
         peer,
+        admitted_at,
         raft_statuses,
         checkpoints,
         log_file,
@@ -220,7 +226,7 @@ impl RaftNode {
         let me = *raft.node_id();
         let alone =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([me]));
-        alone.await.map_err(|fatal| self.stopped(&fatal))
+        Ok(alone.await.map_err(|fatal| self.stopped(&fatal))? && self.is_admitted())
     }
 }
 

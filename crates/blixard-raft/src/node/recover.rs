@@ -43,7 +43,7 @@ pub enum ForceSingleVoterError {
 pub(super) fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
-    decide: impl FnOnce() -> C,
+    decide: impl FnOnce(u64) -> C,
 ) -> Result<(), ForceSingleVoterError> {
     let path = options.data_dir.join(LOG_FILE);
     // Check that the log file exists and is not empty. Opening would initialise an empty file as a new log, which would
@@ -58,7 +58,7 @@ pub(super) fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
 pub(super) fn stand_alone_on<C: IntoIterator<Item = Vec<u8>>>(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
-    decide: impl FnOnce() -> C,
+    decide: impl FnOnce(u64) -> C,
     disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
 ) -> Result<(), ForceSingleVoterError> {
     let OnDisk { found, meta, .. } = OnDisk::read(options, machine, disk)?;
@@ -74,15 +74,15 @@ pub(super) fn stand_alone_on<C: IntoIterator<Item = Vec<u8>>>(
     let me = members.get_node(&node).cloned().ok_or(ForceSingleVoterError::NoMember)?;
     let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, me)]));
     let alone = alone.map_err(|_| ForceSingleVoterError::NoMember)?;
+    let last = newest(found.last(), meta.last_log_id);
+    let cast = found.vote().map_or(0, |vote| vote.leader_id.term());
+    let term = 1 + cast.max(last.map_or(0, |id| position(id).term));
     let mut payloads: Vec<_> =
-        decide().into_iter().map(|command| EntryPayload::Normal(Cmd(Bytes::from(command)))).collect();
+        decide(term).into_iter().map(|command| EntryPayload::Normal(Cmd(Bytes::from(command)))).collect();
     if payloads.is_empty() {
         return Ok(());
     }
     payloads.push(EntryPayload::Membership(alone));
-    let last = newest(found.last(), meta.last_log_id);
-    let cast = found.vote().map_or(0, |vote| vote.leader_id.term());
-    let term = 1 + cast.max(last.map_or(0, |id| position(id).term));
     let next = last.map_or(0, |id| id.index + 1);
     let entry = |(index, payload)| Entry { log_id: log_id(term, index), payload };
     let entries: Vec<_> = (next..).zip(payloads).map(entry).collect();

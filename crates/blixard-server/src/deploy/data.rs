@@ -143,7 +143,10 @@ impl Resolved {
             let Some(newest) = all.max_by_key(|backup| (backup.cluster == cluster, backup.taken)) else {
                 continue;
             };
-            let restore = restore_hint(id, Some(self.server.clock.wall().since(newest.taken)));
+            let restore = restore_hint(
+                id,
+                &blixard_core::model::data::LastBackup::AgeMs(self.server.clock.wall().since(newest.taken)),
+            );
             if newest.cluster == cluster {
                 found.doubt(
                     id,

@@ -41,6 +41,7 @@ impl Flake {
                 at: UnixMillis(0),
                 by: None,
                 generated: None,
+                origin: None,
             });
         }
         projected

@@ -128,7 +128,7 @@ async fn token_use_is_proposed_once_per_interval() {
     let mut proposals_after_calls = async || {
         for _ in 0..3 {
             // The later calls exceed the rate limit, and count too.
-            let _ = client.who_am_i(with_token(&token, WhoAmIRequest {})).await;
+            let _ = client.who_am_i(with_token(&token, WhoAmIRequest::default())).await;
         }
         settle().await;
         bench.elsewhere.commands()
@@ -157,7 +157,7 @@ async fn only_a_server_may_claim_a_user_name() {
         (HOST, "3/1000", "bob", Ok(("uid 1000 on n3", false))),
         (2, "2/0", "root", Ok(("root on n2", false))),
     ] {
-        let mut request = tonic::Request::new(WhoAmIRequest {});
+        let mut request = tonic::Request::new(WhoAmIRequest::default());
         request.extensions_mut().insert(CallingNode(NodeId(node)));
         request.metadata_mut().insert(PRINCIPAL, principal.parse().unwrap());
         request.metadata_mut().insert(LOGIN, login.parse().unwrap());
@@ -172,7 +172,7 @@ async fn rate_limit_is_per_user_and_spares_root() {
     let (bench, _) = cluster();
     let mut client = AccessServiceClient::new(guarded(&bench, Listener::Socket));
     let mut call = async |uid, login: &str| {
-        let mut request = tonic::Request::new(WhoAmIRequest {});
+        let mut request = tonic::Request::new(WhoAmIRequest::default());
         request.extensions_mut().insert(LocalUser(uid));
         request.extensions_mut().insert(LocalLogin(login.to_owned()));
         client.who_am_i(request).await.err()

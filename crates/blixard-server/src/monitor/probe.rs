@@ -90,8 +90,12 @@ async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
         unreplicated: report.silent.into_iter().map(NodeId).collect(),
         failing_duties: report.failing_duties.into_iter().collect(),
         unproven_duties: server.duty_failures.unproven(),
+        old_servers: (report.old_servers.into_iter().chain(server.old_servers.running()))
+            .filter_map(|(name, is_replaced)| Some((name.parse().ok()?, is_replaced)))
+            .collect(),
         stale,
         leader,
+        voters: server.log.raft_status().voters,
         silent: liveness.silent(),
         free_bytes: free_bytes.filter(|(_, free)| *free > 0).collect(),
     }
@@ -104,6 +108,7 @@ pub(crate) fn leader_report(server: &Server) -> ReplicationResponse {
     ReplicationResponse {
         silent: silent.map(|progress| progress.member.node.0).collect(),
         failing_duties: server.duty_failures.lasting().into_iter().collect(),
+        old_servers: server.old_servers.running().into_iter().collect(),
     }
 }
 

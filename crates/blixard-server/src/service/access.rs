@@ -35,7 +35,14 @@ impl AccessService for AccessApi {
         let caller = self.server.caller(&request)?;
         let name = self.server.state.read(|state| caller.principal().map(|by| by.named(state)));
         let roles = caller.grants().roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string()));
+        let permitted = request
+            .get_ref()
+            .lists_permissions
+            .then(|| blixard_core::access::methods::permitted(caller.grants()));
+        let permission =
+            |(method, tenants): (&str, _)| blixard_api::v1::Permission { method: method.to_owned(), tenants };
         Ok(Response::new(WhoAmIResponse {
+            permissions: permitted.into_iter().flatten().map(permission).collect(),
             name: name.unwrap_or_default(),
             admin: caller.grants().admin,
             roles: roles.collect(),

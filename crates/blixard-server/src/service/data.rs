@@ -2,6 +2,7 @@
 
 mod backup;
 mod backup_secrets;
+mod capacity;
 mod copy;
 mod export;
 mod files;
@@ -107,9 +108,22 @@ impl Server {
         self.wait(PROGRESS_INTERVAL_MS, is_over).await?;
         self.operation(caller, id)
     }
+}
+
+impl DataApi {
+    async fn begin(
+        &self,
+        caller: &Caller,
+        id: &[u8],
+        vm: &VmId,
+        request: OperationRequest,
+    ) -> Result<v1::Operation, Status> {
+        self.refresh_capacity(vm, &request).await;
+        self.server.begin(caller, id, vm, request).await
+    }
 
     /// Describes a restore, and begins it unless this is a dry run.
-    async fn restore(
+    async fn begin_restore(
         &self,
         caller: &Caller,
         id: &[u8],
@@ -117,8 +131,9 @@ impl Server {
         request: OperationRequest,
         is_dry_run: bool,
     ) -> Result<v1::Restore, Status> {
-        let now = self.clock.wall();
-        let planned = self.state.read(|state| {
+        self.refresh_capacity(vm, &request).await;
+        let now = self.server.clock.wall();
+        let planned = self.server.state.read(|state| {
             let operation = state.plan_operation(vm, &request)?;
             let taken = match &operation.source {
                 CopySource::Snapshot { name } => state.known_snapshot(vm, name)?.taken,
@@ -152,7 +167,7 @@ impl Server {
             return planned.map_err(refused);
         }
         // `apply` decides, so that a repeated request gets the operation that it has begun.
-        let operation = Some(self.begin(caller, id, vm, request).await?);
+        let operation = Some(self.server.begin(caller, id, vm, request).await?);
         Ok(v1::Restore { operation, ..planned.unwrap_or_default() })
     }
 }
@@ -212,7 +227,7 @@ impl OperationService for DataApi {
         let moved = if request.leave_shares {
             self.server.move_without_shares(&caller, request).await
         } else {
-            self.server.move_vm(&caller, request, OperationRequest::Move).await
+            self.move_vm(&caller, request).await
         };
         moved.map(Response::new)
     }

@@ -22,7 +22,7 @@ use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::StepPhase;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Note;
-use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand};
+use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand, VmChange};
 use blixard_core::model::{ClusterState, Deployment};
 use blixard_types::spec::REPLICAS_MAX;
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
@@ -129,17 +129,16 @@ impl DeploymentService for DeploymentApi {
         &self,
         request: Request<RollbackRequest>,
     ) -> Result<Response<Self::RollbackStream>, Status> {
-        let (RollbackRequest { request_id, to }, caller) = self.server.called(request)?;
-        let request = self.begin(&request_id).await?;
+        let (asked, caller) = self.server.called(request)?;
+        let (request, to) = (self.begin(&asked.request_id).await?, asked.to);
         if let Some(number) = to {
             caller.describe("rollback", &format!("to deployment {number}"));
-            self.server.state.read(|state| require_deployer(state, &caller, number))?;
         }
-        let command = Command::Rollout(RolloutCommand::Rollback { to });
+        let command = Command::Rollout(preview::command(&self.server, &caller, &asked).await?);
         let outcome = match self.server.ask_for(request, caller.principal(), command).await {
             // The preview's refusal also names what a rollback cannot restore.
             Err(refused) if refused.code() == Code::FailedPrecondition => {
-                let explained = preview::run(&self.server, &caller, to).await.err();
+                let explained = preview::run(&self.server, &caller, &asked).await.err();
                 return Err(explained.filter(|status| status.code() == refused.code()).unwrap_or(refused));
             }
             outcome => outcome?,
@@ -148,19 +147,36 @@ impl DeploymentService for DeploymentApi {
         if let (None, Outcome::Deployed { vms, .. }) = (to, &outcome) {
             caller.acts_on(audit_object(&caller, vms.iter().map(|deployed| &deployed.vm)));
         }
-        self.follow(request, caller, outcome)
+        self.announce(request, caller, outcome)
     }
 
     async fn preview_rollback(
         &self,
         request: Request<RollbackRequest>,
     ) -> Result<Response<RollbackPreview>, Status> {
-        let (RollbackRequest { to, .. }, caller) = self.server.called(request)?;
+        let (asked, caller) = self.server.called(request)?;
         self.begin(&[]).await?;
-        if let Some(number) = to {
-            self.server.state.read(|state| require_deployer(state, &caller, number))?;
-        }
-        preview::run(&self.server, &caller, to).await.map(Response::new)
+        preview::run(&self.server, &caller, &asked).await.map(Response::new)
+    }
+
+    type FollowStream = ResponseStream<DeployEvent>;
+
+    async fn follow(
+        &self,
+        request: Request<GetDeploymentRequest>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let (GetDeploymentRequest { number, stale }, caller) = self.server.called(request)?;
+        self.server.linearize_unless(stale).await?;
+        let vms = self.server.state.read(|state| {
+            require_deployer(state, &caller, number)?;
+            let deployed = find(state, number)?.steps.iter().map(|(vm, step)| DeployedVm {
+                vm: vm.clone(),
+                generation: step.after,
+                change: if step.is_update() { VmChange::Changed } else { VmChange::Added },
+            });
+            Ok::<_, Status>(deployed.collect())
+        })?;
+        Ok(self.stream(caller, Vec::new(), vms))
     }
 
     type RollbackVmStream = ResponseStream<DeployEvent>;
@@ -178,7 +194,7 @@ impl DeploymentService for DeploymentApi {
         let request = self.begin(&request_id).await?;
         let command = RolloutCommand::RollbackVm { vm, generation: generation.map(GenerationNumber) };
         let outcome = self.server.ask_for(request, caller.principal(), Command::Rollout(command)).await?;
-        self.follow(request, caller, outcome)
+        self.announce(request, caller, outcome)
     }
 
     type ScaleStream = ResponseStream<DeployEvent>;
@@ -193,7 +209,7 @@ impl DeploymentService for DeploymentApi {
         self.server.wait_for_surplus_replicas(&wanted.collect()).await;
         let command = Command::Rollout(RolloutCommand::Scale { group, replicas });
         let outcome = self.server.ask_for(request, caller.principal(), command).await?;
-        self.follow(request, caller, outcome)
+        self.announce(request, caller, outcome)
     }
 }
 
@@ -246,7 +262,7 @@ impl DeploymentApi {
     }
 
     /// Streams the progress of a committed rollback or scaling.
-    fn follow(
+    fn announce(
         &self,
         request: RequestId,
         caller: Caller,
@@ -291,20 +307,31 @@ impl DeploymentApi {
         if let Some(Event::Accepted(accepted)) = &mut accepted.event {
             accepted.number = number;
         }
+        let notes =
+            notes.into_iter().map(|text| DeployEvent { event: Some(Event::Message(Message { text })) });
+        Ok(self.stream(caller, std::iter::once(accepted).chain(notes).collect(), vms))
+    }
+
+    /// Sends the `first` events, and then the progress of the VMs.
+    fn stream(
+        &self,
+        caller: Caller,
+        first: Vec<DeployEvent>,
+        vms: Vec<DeployedVm>,
+    ) -> Response<ResponseStream<DeployEvent>> {
         let server = self.server.clone();
         let hosts = Arc::clone(&self.hosts);
         let grants = caller.grants().clone();
         let events = answers(EVENTS_QUEUED, move |events| async move {
-            // Ignore a failed send: a caller that disconnects also drops this future.
-            let _ = events.send(accepted).await;
-            for text in notes {
-                let _ = events.send(DeployEvent { event: Some(Event::Message(Message { text })) }).await;
+            for event in first {
+                // Ignore a failed send: a caller that disconnects also drops this future.
+                let _ = events.send(event).await;
             }
             deploy::follow(&server, &*hosts, &grants, &vms, &events).await
         });
         let server = self.server.clone();
         let redacted = events.map(move |event| event.map(|event| deploy::redact(&server, &caller, event)));
-        Ok(Response::new(Box::pin(redacted)))
+        Response::new(Box::pin(redacted))
     }
 }
 
@@ -404,6 +431,7 @@ mod tests {
             notes: Vec::new(),
             is_resolved: false,
             guard_wait: None,
+            has_later_records: false,
             kind: DeploymentKind::Deploy,
             source: "git+https://example.org/infra".parse().unwrap(),
             named: None,

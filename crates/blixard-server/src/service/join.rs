@@ -1,15 +1,17 @@
-//! `JoinService`: admits a machine that has a join token. This is the only service open to unauthenticated peers.
+//! `JoinService`: admits a machine that has a join token, and tells replaced servers of a recovery. This is the only service open to unauthenticated peers.
 
 use blixard_api::hint::with_hint;
 use blixard_api::v1::join_service_server::JoinService;
-use blixard_api::v1::{JoinRequest, JoinResponse, PeerAddress, Rejoin};
+use blixard_api::v1::{
+    JoinRequest, JoinResponse, PeerAddress, RecoveriesRequest, RecoveriesResponse, Rejoin,
+};
 use blixard_convert::{node_address, node_name, roles_from};
 use blixard_core::model::command::{AdmitNode, Command, MembershipCommand, Outcome};
 use blixard_core::model::rejection::MembershipRejection;
-use blixard_core::model::{ClusterState, Principal, Role};
+use blixard_core::model::{ClusterState, PeerStatus, Principal, Role};
 use blixard_core::time::UnixMillis;
 use blixard_pki::{SigningRequest, TokenSecret};
-use blixard_types::{NodeId, NodeName, Sha256Hash};
+use blixard_types::{CertificateSerial, NodeId, NodeName, Sha256Hash};
 use tonic::{Request, Response, Status};
 
 use crate::keyring::issue::{issue, no_key};
@@ -44,6 +46,9 @@ impl JoinService for JoinApi {
         }
         let authority = self.server.keyring.authority().ok_or_else(no_key)?;
         if let Some(rejoin) = &request.rejoin {
+            if self.server.state.read(|state| is_member(state, rejoin)) {
+                return Ok(Response::new(JoinResponse { is_member: true, ..JoinResponse::default() }));
+            }
             let now = self.server.clock.wall();
             self.server.state.read(|state| check_rejoin(state, &admit, rejoin, now))?;
             if rejoin.dry_run {
@@ -55,7 +60,7 @@ impl JoinService for JoinApi {
         let command = Command::Membership(MembershipCommand::AdmitNode(admit));
         let outcome = proposer.submit(command).await?;
         let certificate = issue(&self.server, &outcome, &signing)?;
-        let Outcome::Certified { node, .. } = outcome else { return Err(no_key()) };
+        let Outcome::Certified { node, revision, .. } = outcome else { return Err(no_key()) };
         tracing::info!(%node, %name, ?roles, "node joined the cluster");
         let (cluster_id, servers) = self.server.state.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
@@ -72,7 +77,18 @@ impl JoinService for JoinApi {
             root: authority.root().der().to_vec().into(),
             servers,
             volumes: self.server.state.read(|state| volumes_on(state, node)),
+            admitted_at: revision.0,
+            is_member: false,
         }))
+    }
+
+    async fn recoveries(
+        &self,
+        request: Request<RecoveriesRequest>,
+    ) -> Result<Response<RecoveriesResponse>, Status> {
+        let Server { old_servers, state, keyring, .. } = &self.server;
+        let response = old_servers.answer(state, keyring.files(), request.get_ref());
+        response.map(Response::new).map_err(|_| Status::internal("cannot read this server's recoveries"))
     }
 }
 
@@ -84,6 +100,12 @@ pub(super) fn new_node_name(text: &str) -> Result<NodeName, Status> {
         return Err(with_hint(Status::invalid_argument(text), "choose another `node.name` for the machine"));
     }
     Ok(name)
+}
+
+/// Whether the machine has already rejoined, or was never cut off.
+fn is_member(state: &ClusterState, rejoin: &Rejoin) -> bool {
+    state.identity.is_some_and(|identity| identity.cluster.0 == *rejoin.cluster_id)
+        && state.peer_status(NodeId(rejoin.node), CertificateSerial(rejoin.serial)) == PeerStatus::Member
 }
 
 fn check_rejoin(

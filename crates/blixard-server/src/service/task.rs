@@ -151,6 +151,7 @@ impl<'a> Views<'a> {
             time_zone: schedule.map_or_default(|schedule| schedule.time_zone.clone()),
             next_due_ms: next_due.map(|due| due.0),
             skipped: vm.task.skipped,
+            needs_start: !self.state.accepts_runs(vm),
             runs: vm.task.runs.iter().map(|run| self.run(id, run)).collect(),
         }
     }

@@ -216,18 +216,20 @@ impl VmService for VmApi {
     }
 
     async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
+        let is_resumed = request.metadata().contains_key(blixard_api::restart::RESUMED);
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         let id = self.server.request_id(&request.request_id)?;
-        let epoch = |state: &ClusterState| state.vms.get(&vm).map(|vm| vm.last_epoch);
-        let before = self.server.state.read(epoch);
         let requested = self.server.state.read(|state| state.applied.revision());
-        let command = Command::RestartVm { vm: vm.clone() };
-        self.server.ask_for(id, caller.principal(), command).await?;
-        // A restart places the VM again with a higher epoch, so wait until the VM runs with a higher one.
-        let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
-        let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
+        if is_resumed {
+            self.server.linearize().await?;
+        } else {
+            self.server.ask_for(id, caller.principal(), Command::RestartVm { vm: vm.clone() }).await?;
+        }
+        // The request stays in the state until the VM's placement has ended.
+        let arrived =
+            |vm: &VmState| !vm.wanted() || vm.restart == Restart::No && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
         let kill_reason = self.server.state.read(|state| kill_since(state, &vm, requested));
         Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller).await? }))

@@ -12,6 +12,7 @@ use blixard_api::v1::{
 use blixard_convert::{encode_json, vm_id, volume_id, volume_view};
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
+use blixard_core::model::data::LastBackup;
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Desired, Phase, Run};
@@ -84,7 +85,7 @@ fn next_start_warnings(
     vm: &VmId,
     abandoned: &[ForgottenVolume],
     share_host: Option<&str>,
-    backup_age_ms: Option<u64>,
+    backup: &LastBackup,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(host) = share_host {
@@ -93,11 +94,11 @@ fn next_start_warnings(
              them, also run `blixard vm move {vm} --leave-directories`"
         ));
     }
-    if backup_age_ms.is_some() {
+    if !backup.is_unknown() {
         let keeps_files = share_host.is_some()
             || abandoned.iter().any(|volume| Backing::decode(&volume.image).is_in_place());
         let fact = if keeps_files { "has a backup" } else { "will start empty" };
-        warnings.push(format!("{vm} {fact}; to get its data back, {}", restore_hint(vm, backup_age_ms)));
+        warnings.push(format!("{vm} {fact}; to get its data back, {}", restore_hint(vm, backup)));
     }
     warnings
 }
@@ -225,9 +226,9 @@ impl VolumeService for VolumeApi {
             let host = state.name_of(state.placement_ended_by_forget(&vm)?.0);
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
         });
-        let age_ms = self.server.state.read(|state| state.backup_age_ms(&vm, self.server.clock.wall()));
+        let backup = self.server.state.read(|state| state.last_backup(&vm, self.server.clock.wall()));
         let share_host = self.server.state.read(|state| share_host_after_forget(state, &vm, name.as_ref()));
-        let next_start = next_start_warnings(&vm, &volumes, share_host.as_deref(), age_ms);
+        let next_start = next_start_warnings(&vm, &volumes, share_host.as_deref(), &backup);
         if !request.dry_run {
             let request_id = self.server.request_id(&request.request_id)?;
             let command = VolumeCommand::Forget { vm, volume: name };
@@ -247,11 +248,13 @@ mod tests {
     #[test]
     fn vm_pinned_by_shares_does_not_start_empty() {
         let vm: VmId = "shop/doc".parse().unwrap();
-        for backup_age_ms in [None, Some(1)] {
-            let text = next_start_warnings(&vm, &[], Some("n3"), backup_age_ms).concat();
+        for backup in [LastBackup::Unknown, LastBackup::AgeMs(1)] {
+            let text = next_start_warnings(&vm, &[], Some("n3"), &backup).concat();
             assert!(text.contains("only on n3") && text.contains("--leave-directories"), "{text}");
             assert!(!text.contains("start empty"), "{text}");
         }
-        assert!(next_start_warnings(&vm, &[], None, Some(1)).concat().contains("will start empty"));
+        assert!(
+            next_start_warnings(&vm, &[], None, &LastBackup::AgeMs(1)).concat().contains("will start empty")
+        );
     }
 }

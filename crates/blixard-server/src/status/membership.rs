@@ -20,7 +20,7 @@ pub(super) fn rejection(rejection: &MembershipRejection) -> Status {
         | MembershipRejection::TokenExpired
         | MembershipRejection::TokenUsed => with_hint(
             Status::permission_denied(text),
-            "create a new token on a server with `blixard cluster token create`",
+            "create a new token on a server with `blixard cluster token create`, and for a rejoin add `--node NAME`",
         ),
         MembershipRejection::TokenRoles { .. } => precondition(
             "create a token with `--role` for each role, or change `node.roles` in blixardd.toml on the \

@@ -24,6 +24,11 @@ pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
         Why::RolledBackMeanwhile { number, .. } => {
             format!("check `blixard deployment show {number}`; deploy again to undo that rollback")
         }
+        Why::ChangedSincePreview { number } => {
+            format!(
+                "check `blixard deployment show {number}`, which may have done the same, before you roll back again"
+            )
+        }
         Why::OfSecrets { .. } => {
             "use `blixard secret rollback`, or choose a deployment of a flake".to_owned()
         }

@@ -12,6 +12,7 @@ mod delta;
 mod download;
 mod hashes;
 pub(super) mod manifest;
+pub(crate) mod medium;
 pub(crate) mod qcow2;
 mod shares;
 mod staging;
@@ -22,11 +23,13 @@ use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use crate::places::{MountTable, SHARES};
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
+use blixard_core::model::data::Image;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_core::time::UnixMillis;
@@ -170,6 +173,16 @@ impl DiskCopies {
         .await
     }
 
+    /// A path on the file system of each volume.
+    fn volume_paths(&self, job: &Job) -> Vec<PathBuf> {
+        let path = |image: &Image| match image.backing() {
+            backing if backing.is_in_place() => backing.path().into(),
+            backing if backing.is_directory() => self.volumes.state_dir.join(SHARES),
+            _ => self.volumes.state_dir.join("vms"),
+        };
+        job.order.volumes.values().map(path).collect()
+    }
+
     pub(super) async fn upload(&self, job: &Job, upload: &Upload) -> Result<PhaseResult, CopyError> {
         let (work, kept) = (self.work_dir(job), self.dir_of(&job.vm).join(CHAIN));
         let mut record: Record = read_json(&work.join(RECORD))
@@ -199,7 +212,13 @@ impl DiskCopies {
             if matches!(result, Err(CopyError::Incomplete)) {
                 remove(&kept.join(RECORD))?;
             }
-            record.result = Some(result?);
+            let mut result = result?;
+            if let Some(uploaded) = result.uploaded.as_mut().filter(|_| upload.history.reports_medium) {
+                let mounts = MountTable::read().unwrap_or_default();
+                uploaded.medium =
+                    medium::of(&repository_of(job)?.repository, &self.volume_paths(job), &mounts);
+            }
+            record.result = Some(result);
         }
         let (root, is_extra, vm) = (self.root(), upload.history.is_extra, job.vm.clone());
         blocking(move || {

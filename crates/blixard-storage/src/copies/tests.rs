@@ -3,7 +3,7 @@
 mod deferred;
 
 use std::assert_matches;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
@@ -287,13 +287,12 @@ async fn restore_recreates_a_lost_image() {
 async fn capture_follows_no_link_that_a_runner_has_planted() {
     let disk = Disk::with_snapshot().await;
     let ([image, _], [other, _]) = (disk.images(), disk.snapshot("one"));
-    // The runner has this test's account. Another account's link would already be refused as replaced data.
-    let account = image.metadata().unwrap().uid();
     let register = Register::read(disk.dir.path(), &vm()).unwrap();
-    register.record_origin(&"data".parse().unwrap(), &image, Some(account)).unwrap();
     for link in [std::os::unix::fs::symlink::<&Path, &Path>, fs::hard_link] {
         fs::remove_file(&image).unwrap();
         link(&other, &image).unwrap();
+        // Otherwise the link would already be refused as replaced data.
+        register.record_origin(&"data".parse().unwrap(), &image, None).unwrap();
         let error = disk.copies.run(job(3, 4, capture())).await.unwrap_err();
         assert!(error.to_string().contains("is not a regular file"), "{error}");
     }

@@ -15,6 +15,8 @@ pub(crate) struct Mounted {
     root: String,
     pub(crate) point: String,
     pub(crate) kind: String,
+    /// The device or the dataset.
+    source: String,
     /// On btrfs, the subvolume that contains `root`.
     pub(crate) subvolume: Option<String>,
 }
@@ -40,12 +42,18 @@ impl Mounted {
             root: unescape(mount.next()?),
             point: unescape(mount.next()?),
             kind: file_system.next()?.to_owned(),
+            source: file_system.next()?.to_owned(),
             subvolume: file_system
-                .nth(1)?
+                .next()?
                 .split(',')
                 .find_map(|key| key.strip_prefix("subvol="))
                 .map(unescape),
         })
+    }
+
+    /// Equal for file systems that fail together, as the datasets of a ZFS pool do.
+    pub(crate) fn disk(&self) -> &str {
+        if self.kind == "zfs" { self.source.split('/').next().unwrap_or_default() } else { &self.device }
     }
 
     /// Where a path below the mount point is in its file system.

@@ -34,7 +34,8 @@ fn fingerprint(path: &Path) -> Option<Fingerprint> {
 /// A copy either keeps an earlier modification time, or gets its owner and its name after its last write.
 fn is_copy(path: &Path) -> bool {
     let Ok(file) = path.symlink_metadata() else { return false };
-    let has_earlier_time = matches!((file.modified(), file.created()), (Ok(modified), Ok(created)) if modified <= created);
+    let has_earlier_time =
+        matches!((file.modified(), file.created()), (Ok(modified), Ok(created)) if modified <= created);
     has_earlier_time || (file.mtime(), file.mtime_nsec()) < (file.ctime(), file.ctime_nsec())
 }
 

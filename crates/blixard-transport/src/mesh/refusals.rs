@@ -38,7 +38,8 @@ impl Refusals {
             tracing::error!(
                 %by,
                 "other nodes reject this node's certificate: it was removed from the cluster or replaced. \
-                 Stop blixardd on this machine, or move its data directory away and join again"
+                 After a recovery, run `blixardd rejoin`. Otherwise stop blixardd on this machine, or move its data \
+                 directory away and join again"
             );
         }
     }
@@ -50,7 +51,7 @@ impl Refusals {
         {
             tracing::error!(
                 %with,
-                "another node has another certificate authority. If this node is not in `blixard node list`, it was removed from the \
+                "another node has another certificate authority. After a recovery, run `blixardd rejoin`. If this node is not in `blixard node list`, it was removed from the \
                  cluster: stop blixardd on this machine, or move its data directory away and join again"
             );
         }

@@ -23,13 +23,11 @@ fn event_table(events: &[Event]) -> Markup {
 
 /// The latest events of a VM or a node.
 pub(super) async fn recent(visit: &Visit, vm: &str, node: &str) -> Result<Markup, Status> {
-    let request = RecentEventsRequest {
-        vm: vm.to_owned(),
-        node: node.to_owned(),
-        limit: RECENT_EVENTS,
-        ..Default::default()
-    };
-    let events = visit.api().monitoring().recent_events(request).await?.into_inner().events;
+    let request = RecentEventsRequest { vm: vm.to_owned(), node: node.to_owned(), ..Default::default() };
+    let mut events = visit.api().monitoring().recent_events(request).await?.into_inner().events;
+    // Prefetching would crowd out the events of a crashing VM.
+    events.retain(|event| !["standby-set", "copied"].contains(&event.kind.as_str()));
+    events.truncate(RECENT_EVENTS as usize);
     Ok(html! {
         @if !events.is_empty() {
             .toolbar { h2 { "Recent events" } a href={ "events?q=" (vm) (node) } { "Show all" } }

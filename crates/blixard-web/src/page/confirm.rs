@@ -1,108 +1,59 @@
 //! The confirmation of an action. With JavaScript it is shown as a dialog, and otherwise as a page.
 
-use axum::extract::{Path, Request};
+use axum::extract::{Path, Query, Request};
 use axum::http::StatusCode;
 use axum::response::Redirect;
-use blixard_api::v1::{GenerationOutcome, GetVmRequest, MoveVmRequest, Restore, RollbackRequest};
-use blixard_view::{move_route, restore_preview};
 use maud::html;
-use tonic::{Response, Status};
+use tonic::Status;
 
+use super::preview::{self, Preview};
 use super::{Context, Page, PageResult, Visit, no_such_page};
-use crate::action::{Action, restore_backup, restore_snapshot};
+use crate::action::{Action, Shown};
 use crate::view::widget;
 use crate::{error, login};
 
 pub(super) async fn ask(visit: Context, Path(path): Path<String>) -> PageResult {
     let action = Action::parse(&path).ok_or_else(no_such_page)?;
     visit.check_allowed(&action).await?;
-    Ok(form(&visit, &action, &warnings(&visit, &action).await.unwrap_or_default(), None))
-}
-
-/// What the user should know before a rollback, a move or a restore. If that cannot be read, the action itself reports the error.
-async fn warnings(visit: &Visit, action: &Action) -> Option<Vec<String>> {
-    match action {
-        Action::RollBackVm(vm, number) => {
-            let vm = visit.api().vms().get(GetVmRequest { vm: vm.to_string(), stale: true }).await.ok()?;
-            let problem = match vm
-                .get_ref()
-                .generations
-                .iter()
-                .find(|generation| generation.number == *number)?
-                .outcome()
-            {
-                GenerationOutcome::Failed => "has failed before",
-                GenerationOutcome::Reverted => "was reverted",
-                GenerationOutcome::Unproven => "has never been healthy",
-                _ => return None,
-            };
-            Some(vec![format!("Generation {number} {problem}.")])
-        }
-        Action::Move(vm) => {
-            let request = MoveVmRequest { vm: vm.to_string(), dry_run: true, ..MoveVmRequest::default() };
-            let plan = match visit.api().operations().r#move(request).await {
-                Ok(plan) => plan.into_inner(),
-                Err(status) => return Some(vec![status.message().to_owned()]),
-            };
-            let why = Some(plan.why_not_live).filter(|why| !why.is_empty());
-            let why = why.map(|why| format!("It cannot move live, because {why}."));
-            Some(
-                [format!("It would move {}.", move_route(&plan.operation?))].into_iter().chain(why).collect(),
-            )
-        }
-        Action::RollBackTo(number) => {
-            let request = RollbackRequest { to: Some(*number), ..RollbackRequest::default() };
-            let preview = visit.api().deployments().preview_rollback(request).await.ok()?.into_inner();
-            Some(preview.not_restored.iter().map(|change| format!("Not restored: {change}.")).collect())
-        }
-        Action::RestoreSnapshot(vm, name) => {
-            consequences(restore_snapshot(visit.api(), vm, name, true).await)
-        }
-        Action::RestoreBackup(vm, id) => consequences(restore_backup(visit.api(), vm, id, true).await),
-        _ => None,
-    }
-}
-
-fn consequences(planned: Result<Response<Restore>, Status>) -> Option<Vec<String>> {
-    let restore = match planned {
-        Ok(restore) => restore.into_inner(),
-        Err(status) => return Some(vec![status.message().to_owned()]),
-    };
-    let sentence = |line: &String| {
-        line.trim().split_at_checked(1).map(|(first, rest)| format!("{}{rest}.", first.to_uppercase()))
-    };
-    restore_preview(&restore, restore.operation.as_ref()?).iter().skip(1).map(sentence).collect()
+    Ok(form(&visit, &action, preview::of(&visit, &action).await.as_ref()))
 }
 
 pub(super) async fn run(
     visit: Context,
     Path(path): Path<String>,
+    Query(shown): Query<Shown>,
     request: Request,
 ) -> Result<Redirect, Page> {
     let action = Action::parse(&path).ok_or_else(|| error::page(&no_such_page()))?;
-    let failed = |status| form(&visit, &action, &[], Some(&status));
+    let failed = |status| form(&visit, &action, Err(&status));
     visit.session.check_form(request).await.map_err(failed)?;
-    Ok(login::redirect(&visit.url, &action.run(visit.api()).await.map_err(failed)?))
+    Ok(login::redirect(&visit.url, &action.run(visit.api(), &shown).await.map_err(failed)?))
 }
 
-fn form(visit: &Visit, action: &Action, warnings: &[String], error: Option<&Status>) -> Page {
+/// An action that the server has refused, or would refuse, gets no button.
+fn form(visit: &Visit, action: &Action, preview: Result<&Preview, &Status>) -> Page {
     let (verb, object, effect) = describe(action);
+    let path = visit.location.split('?').next().unwrap_or_default();
+    let query = preview.map_or_default(|preview| preview.shown.query());
+    let lines = preview.map_or(&[][..], |preview| &preview.lines);
+    let command =
+        preview.ok().and_then(|preview| preview.command.clone()).unwrap_or_else(|| action.command());
     let content = html! {
-        form.card.panel data-part method="post" action={ "." (visit.location) } {
+        form.card.panel data-part method="post" action={ "." (path) (query) } {
             h1 #question { (verb) " " (object) "?" }
             p.muted { (effect) }
-            @if !warnings.is_empty() { .notice.warning { @for warning in warnings { p { (warning) } } } }
-            (widget::command(&action.command()))
-            @if let Some(error) = error { (widget::error(error)) }
+            @if !lines.is_empty() { .notice.warning { @for line in lines { p { (line.trim_start()) } } } }
+            (widget::command(&command))
+            @if let Err(error) = preview { (widget::error(error)) }
             input type="hidden" name="csrf" value=(visit.session.csrf.as_str());
             .actions {
                 a.button href=(action.subject_page()) data-close autofocus { "Back" }
-                button.button.primary { (verb) }
+                @if preview.is_ok() { button.button.primary { (verb) } }
             }
         }
     };
     Page {
-        status: error.map_or(StatusCode::OK, error::http_status),
+        status: preview.map_or_else(error::http_status, |_| StatusCode::OK),
         is_live: false,
         ..Page::new(verb, content)
     }
@@ -175,6 +126,11 @@ fn describe(action: &Action) -> (&'static str, String, &'static str) {
             "Abort",
             deployment(number),
             "The updated VMs return to their previous generations. If they are already returning, that stops.",
+        ),
+        Action::Undo(_) => (
+            "Roll back",
+            "the flake's latest deployment".to_owned(),
+            "Its VMs return to their earlier generations. Volumes are not restored. The next deployment applies the flake again.",
         ),
         Action::RollBackTo(number) => (
             "Roll back",

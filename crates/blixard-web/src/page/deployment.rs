@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{Context, Page, PageResult, Visit};
+use crate::action::Action;
 use crate::view::format::{self, message};
 use crate::view::status;
 use crate::view::widget::{self, cells, optional, vm_link, vm_name};
@@ -66,7 +67,7 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
     let mut record =
         visit.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?.into_inner();
     record.steps.sort_by_key(|step| step.wave.max(1));
-    let all = records(&visit).await?;
+    let rollbacks = rollbacks(&visit, &record).await;
     let (steps, total) =
         visit.listing.select(&record.steps, |step| format!("{} {}", step.vm, step.status().label()));
     let took = time_taken(record.started_at_ms, record.ended_at_ms);
@@ -75,7 +76,7 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
         header.heading {
             a.parent href="deployments" { "Deployments" }
             h1 { (title) } (status::of(record.status()))
-            .actions { (actions(&visit, &record, &all)) }
+            .actions { (controls(&visit, &record)) (rollbacks) }
         }
         @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
         (widget::facts(&[
@@ -108,42 +109,43 @@ pub(super) async fn rollout(visit: &Visit, number: u64, vms: &[&VmSummary]) -> R
             a href={ "deployments/" (number) } { "#" (number) " " (record.kind().label()) }
             (status::of(record.status()))
             span.muted { (format::time(record.started_at_ms)) @if !record.by.is_empty() { " by " (record.by) } }
-            @if record.ended_at_ms.is_none() { .actions { (actions(visit, &record, &[])) } }
+            @if record.ended_at_ms.is_none() { .actions { (controls(visit, &record)) } }
         }
         @if !record.reason.is_empty() { .notice.bad { (message(&record.reason)) } }
         @if !steps.is_empty() { (waves(&steps)) }
     })
 }
 
-/// Rollbacks name their target, so that a deployment made after the page was drawn cannot change what they restore.
-fn actions(visit: &Visit, record: &DeploymentRecord, all: &[DeploymentRecord]) -> Markup {
-    if !visit.may_control(record) {
-        return Markup::default();
-    }
-    let number = record.number;
-    let status = record.status();
-    let shares_tenant =
-        |other: &DeploymentRecord| other.tenants.iter().any(|tenant| record.tenants.contains(tenant));
-    let mut related = all.iter().filter(|other| {
-        flake_of(other) == flake_of(record) && (other.source == record.source || shares_tenant(other))
-    });
-    let is_latest = related.next().is_none_or(|latest| latest.number == number);
-    let target = if is_latest {
-        related.find(|other| other.status() == DeploymentStatus::Succeeded)
-    } else {
-        (status == DeploymentStatus::Succeeded).then_some(record)
-    };
-    let target = target.filter(|target| visit.may_control(target)).map(|target| target.number);
+fn controls(visit: &Visit, record: &DeploymentRecord) -> Markup {
+    let (number, status) = (record.number, record.status());
     html! {
-        @if record.ended_at_ms.is_none() {
+        @if record.ended_at_ms.is_none() && visit.may_control(record) {
             @if status == DeploymentStatus::AwaitingPromotion { (visit.action("Promote", "promote", number)) }
             @if status == DeploymentStatus::Paused { (visit.action("Resume", "resume", number)) }
             @if status == DeploymentStatus::Running { (visit.action("Pause", "pause", number)) }
             (visit.action("Abort", "abort", number))
-        } @else if let Some(target) = target {
-            (visit.action(&format!("Roll back to #{target}"), "rollback", target))
         }
     }
+}
+
+/// The rollbacks that the server's previews accept: the flake's next one on its newest page and on that of the deployment
+/// that it undoes, and otherwise the return to this deployment.
+async fn rollbacks(visit: &Visit, record: &DeploymentRecord) -> Markup {
+    let number = record.number;
+    if record.ended_at_ms.is_none() || !visit.may_control(record) {
+        return Markup::default();
+    }
+    let preview = |action: Action| async move {
+        Some(visit.api().deployments().preview_rollback(action.rollback(None)).await.ok()?.into_inner())
+    };
+    if let Some(shown) = preview(Action::Undo(number)).await.and_then(|preview| preview.shown)
+        && [shown.from, shown.newest].contains(&number)
+    {
+        return visit.action(&format!("Roll back #{}", shown.from), "undo", number);
+    }
+    preview(Action::RollBackTo(number))
+        .await
+        .map_or_default(|_| visit.action(&format!("Roll back to #{number}"), "rollback", number))
 }
 
 fn waves(steps: &[&DeploymentStep]) -> Markup {

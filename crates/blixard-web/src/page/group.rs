@@ -135,7 +135,7 @@ pub(super) async fn show(visit: Context, Path(path): Path<(String, String)>) -> 
     let content = html! {
         @if !group.vms.is_empty() { (page.facts()) }
         .toolbar #replicas { h2 { "Replicas" } (visit.listing.search_box("Search by name, node or status")) }
-        (visit.listing.results(total, &vm::summaries(shown), &widget::empty("No replicas", "The group is scaled to 0.")))
+        (visit.listing.results(total, &vm::summaries(&visit, shown), &widget::empty("No replicas", "The group is scaled to 0.")))
         (rollout)
     };
     Ok(page.tab("Summary", "blixard vm show", &content))

@@ -108,10 +108,17 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
     let vms =
         vm::table(&visit, &name, &widget::empty("No VMs", "No VM of your tenants is on this node.")).await?;
     let events = activity::recent(&visit, "", &name).await?;
+    let staying = match node.state() {
+        NodeState::Draining => {
+            within(PART_TIMEOUT, super::preview::staying(&visit, &name)).await.unwrap_or_default()
+        }
+        _ => Vec::new(),
+    };
     let labels = facts.terms.as_ref().map_or_default(|terms| terms.labels.clone());
     let settings = blixard_view::host_settings(&HostSettings::decode(&labels));
     let content = html! {
         header.heading { a.parent href="nodes" { "Nodes" } h1 { (name) } (status::node(&overview)) (actions(&visit, &node)) }
+        @if !staying.is_empty() { .notice.warning { strong { "These VMs cannot restart on another host" } @for line in &staying { p { (line) } } } }
         .card.meters {
             (meter("Memory allocated", overview.memory_mib, size_of_mib))
             (meter("vCPUs allocated", overview.vcpus, |count| count.to_string()))

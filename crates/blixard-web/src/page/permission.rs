@@ -1,4 +1,4 @@
-//! Decides which actions and links a user is offered. The server checks each call regardless.
+//! Offers the actions and links whose methods the server has listed as permitted. It checks each call regardless.
 
 use std::fmt::Display;
 
@@ -11,15 +11,13 @@ use tonic::Status;
 use super::Visit;
 use crate::action::Action;
 
-/// The least role that a call needs.
-#[derive(Clone, Copy)]
-enum Role {
-    Operator,
-    Deployer,
+pub(super) fn not_allowed(command: &str) -> Status {
+    let refusal = Status::permission_denied(format!("your roles do not allow `{command}`"));
+    with_hint(refusal, "`blixard whoami` lists your roles; an admin can change them")
 }
 
 impl Visit {
-    /// A link to the confirmation of an action, or nothing if the user's roles forbid it. See [`Action::parse`].
+    /// A link to the confirmation of an action, or nothing if the user's roles forbid it or there is no quorum. See [`Action::parse`].
     pub(super) fn action(&self, label: &str, verb: &str, subject: impl Display) -> Markup {
         let path = format!("{verb}/{subject}");
         let is_allowed = Action::parse(&path).is_some_and(|action| self.may_run(&action));
@@ -34,11 +32,16 @@ impl Visit {
 
     /// Refuses the confirmation of an action that no page would link to, because its address can be typed or shared.
     pub(super) async fn check_allowed(&self, action: &Action) -> Result<(), Status> {
+        if !self.health.stale.is_empty() {
+            return Err(with_hint(
+                Status::unavailable(&self.health.stale),
+                "the overview says how to end the outage",
+            ));
+        }
         if self.may_run(action) && self.may_control_subject(action).await? {
             return Ok(());
         }
-        let refusal = Status::permission_denied(format!("your roles do not allow `{}`", action.command()));
-        Err(with_hint(refusal, "`blixard whoami` lists your roles; an admin can change them"))
+        Err(not_allowed(&action.command()))
     }
 
     async fn may_control_subject(&self, action: &Action) -> Result<bool, Status> {
@@ -47,6 +50,7 @@ impl Visit {
             | Action::Pause(number)
             | Action::Resume(number)
             | Action::Abort(number)
+            | Action::Undo(number)
             | Action::RollBackTo(number) => {
                 let record =
                     self.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?;
@@ -64,59 +68,38 @@ impl Visit {
 
     /// `tenants` lacks those that the user cannot see.
     pub(super) fn may_control(&self, record: &DeploymentRecord) -> bool {
-        !record.control_denied && record.tenants.iter().all(|tenant| self.has(tenant, Role::Deployer))
+        !record.control_denied
+            && record.tenants.iter().all(|tenant| self.may_call("DeploymentService/Rollback", Some(tenant)))
     }
 
     pub(super) fn may_read_logs(&self, vm: &str) -> bool {
-        vm.parse::<VmId>().is_ok_and(|vm| self.has(vm.tenant().as_str(), Role::Operator))
+        vm.parse::<VmId>().is_ok_and(|vm| self.may_call("VmService/Logs", Some(vm.tenant().as_str())))
     }
 
     pub(super) fn may_open_terminal(&self, vm: &str) -> bool {
-        vm.parse::<VmId>().is_ok_and(|vm| self.has(vm.tenant().as_str(), Role::Deployer))
+        vm.parse::<VmId>().is_ok_and(|vm| self.may_call("GuestService/Session", Some(vm.tenant().as_str())))
     }
 
     pub(super) fn may_read_build_logs(&self) -> bool {
-        self.has_anywhere(Role::Operator)
+        self.may_call("BuildService/Log", None)
     }
 
-    /// Follows the server's permission table for the method that [`Action::run`] calls.
-    fn may_run(&self, action: &Action) -> bool {
-        match action {
-            Action::Start(vm)
-            | Action::Stop(vm)
-            | Action::Restart(vm)
-            | Action::Move(vm)
-            | Action::RunTask(vm)
-            | Action::CancelTask(vm)
-            | Action::Snapshot(vm)
-            | Action::BackUp(vm)
-            | Action::Verify(vm, _) => self.has(vm.tenant().as_str(), Role::Operator),
-            Action::RollBackVm(vm, _) | Action::RestoreSnapshot(vm, _) | Action::RestoreBackup(vm, _) => {
-                self.has(vm.tenant().as_str(), Role::Deployer)
-            }
-            Action::Cordon(_) | Action::Uncordon(_) | Action::Drain(_) | Action::MoveVolumes(_) => {
-                self.user.admin
-            }
-            // These name no tenant, so their pages also check `control_denied`.
-            Action::Promote(_)
-            | Action::Pause(_)
-            | Action::Resume(_)
-            | Action::Abort(_)
-            | Action::RollBackTo(_)
-            | Action::Sync(_)
-            | Action::ResumeGitops(_) => self.has_anywhere(Role::Deployer),
-        }
+    /// An action without a VM names no tenant, so its page also checks `control_denied`.
+    pub(super) fn may_run(&self, action: &Action) -> bool {
+        let (method, vm) = action.call();
+        self.health.stale.is_empty() && self.may_call(method, vm.map(|vm| vm.tenant().as_str()))
     }
 
-    fn has(&self, tenant: &str, needed: Role) -> bool {
-        match self.role_in(tenant) {
-            Some("admin" | "deployer") => true,
-            Some("operator") => matches!(needed, Role::Operator),
-            _ => false,
-        }
-    }
-
-    fn has_anywhere(&self, needed: Role) -> bool {
-        self.user.admin || self.user.roles.keys().any(|tenant| self.has(tenant, needed))
+    /// Without a tenant, any will do.
+    fn may_call(&self, method: &str, tenant: Option<&str>) -> bool {
+        let permission = self
+            .user
+            .permissions
+            .iter()
+            .find(|permission| permission.method.strip_prefix("/blixard.v1.") == Some(method));
+        self.user.admin
+            || permission.is_some_and(|permission| {
+                tenant.is_none_or(|tenant| permission.tenants.iter().any(|other| other == tenant))
+            })
     }
 }

@@ -34,6 +34,8 @@ pub(super) async fn list(visit: Context) -> PageResult {
             optional(task.next_due_ms.map(format::time)),
             if is_running {
                 visit.action("Cancel run", "cancel", &task.vm)
+            } else if task.needs_start {
+                html! { (status::badge(status::IDLE, "stopped")) " " (visit.action("Start", "start", &task.vm)) }
             } else {
                 visit.action("Run", "run", &task.vm)
             },

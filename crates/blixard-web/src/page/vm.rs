@@ -17,7 +17,8 @@ use maud::{Markup, html};
 use serde_json::Value;
 use tonic::Status;
 
-use super::{Context, Page, PageResult, Visit, no_such_page, node};
+use super::{Context, Page, PageResult, Visit, no_such_page, node, preview};
+use crate::action::Action;
 use crate::error::PageError;
 use crate::view::format::message;
 use crate::view::listing::PAGE_SIZE;
@@ -38,15 +39,15 @@ pub(super) async fn table(visit: &Visit, node: &str, empty: &Markup) -> Result<M
     let (search, offset) = (visit.listing.search.clone(), visit.listing.offset());
     let request = SearchVmsRequest { search, node: node.to_owned(), offset, limit: PAGE_SIZE };
     let found = visit.api().monitoring().search_vms(request).await?.into_inner();
-    Ok(visit.listing.results(found.total, &summaries(&found.vms), empty))
+    Ok(visit.listing.results(found.total, &summaries(visit, &found.vms), empty))
 }
 
-pub(super) fn summaries<'a>(vms: impl IntoIterator<Item = &'a VmSummary>) -> Markup {
+pub(super) fn summaries<'a>(visit: &Visit, vms: impl IntoIterator<Item = &'a VmSummary>) -> Markup {
     let rows = vms.into_iter().map(|vm| {
         let size = format!("{} vCPU · {}", vm.vcpus, mebibytes(vm.memory_mib));
         cells![
             vm_link(&vm.vm),
-            status::vm(vm.status(), vm.host_down),
+            visit.vm_badge(&vm.vm, vm.status(), vm.host_down),
             node_link(&vm.node),
             vm.generation,
             size,
@@ -57,6 +58,14 @@ pub(super) fn summaries<'a>(vms: impl IntoIterator<Item = &'a VmSummary>) -> Mar
     widget::table(["VM", "Status", "Node", "Generation", "Size", "Address", "Detail"], rows)
 }
 
+impl Visit {
+    /// Without a quorum, the state does not know of the VMs that their hosts have stopped.
+    fn vm_badge(&self, vm: &str, recorded: VmStatus, is_host_down: bool) -> status::Badge {
+        let is_stopped = self.health.stopped_vms.iter().any(|stopped| stopped == vm);
+        status::vm(if is_stopped { VmStatus::Stopped } else { recorded }, is_host_down)
+    }
+}
+
 /// The VM that a request's path names.
 pub(crate) struct VmPage {
     pub(super) visit: Arc<Visit>,
@@ -64,6 +73,8 @@ pub(crate) struct VmPage {
     /// Untyped, so that the known parts of a newer daemon's spec are still shown.
     spec: Value,
     is_host_down: bool,
+    /// Whether the server would move the VM now.
+    can_move: bool,
 }
 
 impl FromRequestParts<()> for VmPage {
@@ -80,7 +91,14 @@ impl FromRequestParts<()> for VmPage {
             .into_inner();
         let may_be_down = visit.health.nodes_down > 0 && vm.running_generation.is_some();
         let is_host_down = may_be_down && node::find(&visit, &vm.node).await.is_ok_and(|host| host.down);
+        let can_move = match vm.vm.parse().map(Action::Move) {
+            Ok(action) if visit.health.nodes > 1 && visit.may_run(&action) => {
+                preview::of(&visit, &action).await.is_ok()
+            }
+            _ => false,
+        };
         Ok(Self {
+            can_move,
             spec: serde_json::from_str(&vm.spec).unwrap_or_default(),
             vm,
             visit: visit.0,
@@ -114,14 +132,14 @@ impl VmPage {
                 @else { (visit.action("Cancel run", "cancel", &vm.vm)) }
                 (visit.action("Stop", "stop", &vm.vm))
             }
-            @if visit.health.nodes > 1 { (visit.action("Move", "move", &vm.vm)) }
+            @if self.can_move { (visit.action("Move", "move", &vm.vm)) }
         }
     }
 
     /// Puts the content of a tab below the VM's heading. `command` is the equivalent one, without the VM's name.
     pub(super) fn tab(&self, current: &str, command: &str, content: &Markup) -> Page {
         let (vm, name) = (&self.vm, vm_name(&self.vm.vm));
-        let status = status::vm(vm.status(), self.is_host_down);
+        let status = self.visit.vm_badge(&vm.vm, vm.status(), self.is_host_down);
         let others = ["Runs", "Logs", "Terminal", "Data", "Backups", "Generations", "Placement"].into_iter();
         let others = others.filter(|&tab| match tab {
             "Runs" => self.is_task(),

@@ -193,24 +193,41 @@ async fn vm_on_a_dead_host_is_not_shown_as_healthy() {
 }
 
 #[tokio::test]
-async fn rollback_targets_the_last_success_of_the_same_flake() {
-    use DeploymentStatus::{Failed, Succeeded};
-    let mut client = Client::signed_in().await;
-    client.api.returns("AccessService/WhoAmI", &message!(WhoAmIResponse { admin: true }));
-    let records = [(4_u64, "a", Succeeded), (3, "b", Succeeded), (2, "a", Failed), (1, "a", Succeeded)].map(
-        |(number, source, status)| message!(DeploymentRecord { number, source, status, ended_at_ms: 1_u64 }),
-    );
-    client.api.returns("DeploymentService/List", &ListDeploymentsResponse { deployments: records.to_vec() });
-    for (record, target) in records.iter().zip([Some("1"), None, None, Some("1")]) {
-        client.api.returns("DeploymentService/Get", record);
+async fn deployment_offers_only_the_rollback_that_the_server_accepts() {
+    let mut client = Client::admin().await;
+    let shown = blixard_api::v1::ShownRollback { from: 4, newest: 4 };
+    let latest = message!(DeploymentRecord { flake_name: "shop" });
+    let preview = message!(RollbackPreview { shown, deployment: latest });
+    for (number, is_accepted, offered) in
+        [(4_u64, true, Some("undo/4")), (1, true, Some("rollback/1")), (4, false, None)]
+    {
+        let record =
+            message!(DeploymentRecord { number, status: DeploymentStatus::Succeeded, ended_at_ms: 1_u64 });
+        client.api.returns("DeploymentService/Get", &record);
+        client.api.returns("DeploymentService/PreviewRollback", &preview);
+        if is_accepted {
+            client.shows("/actions/undo/4", "blixard rollback shop").await;
+        } else {
+            client.api.fails("DeploymentService/PreviewRollback", Status::failed_precondition("no"));
+        }
         let page = client.get("/deployments/9").await.into_body();
         assert_eq!(
-            page.split_once("actions/rollback/").map(|(_, rest)| &rest[..1]),
-            target,
-            "{}",
-            record.number
+            page.split_once("actions/").and_then(|(_, rest)| rest.split('"').next()),
+            offered,
+            "{number}"
         );
     }
+}
+
+#[tokio::test]
+async fn outage_shows_stopped_vms_and_no_actions() {
+    let mut client = Client::admin().await;
+    let health = message!(ClusterHealth { stale: "no quorum", stopped_vms: ["a/b".to_owned()] });
+    client.api.returns("MonitoringService/Health", &health);
+    client.api.returns("VmService/Get", &message!(Vm { vm: "a/b", status: VmStatus::Healthy }));
+    let page = client.get("/vms/a/b").await.into_body();
+    assert!(page.contains(">stopped<") && !page.contains("data-action"), "{page}");
+    assert!(!client.get("/actions/stop/a/b").await.into_body().contains("button primary"));
 }
 
 #[tokio::test]
@@ -240,7 +257,7 @@ async fn rollback_dialog_names_what_is_not_restored() {
     let mut client = Client::admin().await;
     let preview = message!(RollbackPreview { not_restored: ["a/b was deleted".to_owned()] });
     client.api.returns("DeploymentService/PreviewRollback", &preview);
-    client.shows("/actions/rollback/7", "Not restored: a/b was deleted.").await;
+    client.shows("/actions/rollback/7", "not restored: a/b was deleted").await;
 }
 
 #[tokio::test]
@@ -320,7 +337,15 @@ async fn with_role(role: &str) -> Client {
     let client = Client::signed_in().await;
     let api = &client.api;
     let roles = [("a".to_owned(), role.to_owned())];
-    api.returns("AccessService/WhoAmI", &message!(WhoAmIResponse { admin: role == "admin", roles }));
+    let granted = serde_json::from_value(serde_json::json!({ "a": role })).unwrap_or_default();
+    let grants = blixard_core::model::access::Grants { admin: false, roles: granted };
+    let permissions: Vec<_> = blixard_core::access::methods::permitted(&grants)
+        .map(|(method, tenants)| Permission { method: method.to_owned(), tenants })
+        .collect();
+    api.returns(
+        "AccessService/WhoAmI",
+        &message!(WhoAmIResponse { admin: role == "admin", roles, permissions }),
+    );
     let generations = [message!(Generation { number: 1_u64 })];
     api.returns("VmService/Get", &message!(Vm { vm: "a/b", generations }));
     let snapshots = vec![message!(Snapshot { vm: "a/b", name: "c" })];

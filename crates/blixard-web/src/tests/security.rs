@@ -132,7 +132,9 @@ async fn many_sign_ins_end_only_the_same_users_session() {
 
 #[tokio::test]
 async fn only_the_terminal_allows_inline_styles() {
-    let mut client = Client::signed_in().await;
+    let mut client = Client::admin().await;
+    let vm = blixard_api::v1::Vm { vm: "a/b".to_owned(), ..Default::default() };
+    client.api.returns("VmService/Get", &vm);
     for path in ["/", "/missing", "/assets/logo.svg", "/vms/a/b/logs", "/vms/a/b/terminal"] {
         let policy = client.get(path).await.headers()["content-security-policy"].to_str().unwrap().to_owned();
         assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
+use blixard_api::v1::WhoAmIResponse;
 use blixard_view::caller_roles;
 use blixard_view::sanitize::escape_bidi;
 use maud::{DOCTYPE, Markup, html};
@@ -77,7 +78,7 @@ pub(crate) fn framed(visit: &Visit, page: &Page) -> Response {
         a.skip href={ "." (visit.location) "#main" } { "Skip to content" }
         #offline.notice.bad role="alert" hidden { "The connection is lost, so this page is out of date. Retrying…" }
         #app data-live[page.is_live] {
-            (sidebar(visit, page.is_live))
+            (sidebar(visit, page))
             main #main tabindex="-1" {
                 @if !visit.health.stale.is_empty() {
                     .notice.warning { strong { "This page may be out of date" } p { (message(&visit.health.stale)) } }
@@ -90,7 +91,7 @@ pub(crate) fn framed(visit: &Visit, page: &Page) -> Response {
     document(&visit.url, page.status, &page.title, &body)
 }
 
-fn sidebar(visit: &Visit, is_live: bool) -> Markup {
+fn sidebar(visit: &Visit, page: &Page) -> Markup {
     let current = visit.location.split(['/', '?']).nth(1);
     let current = current.map(|path| if matches!(path, "secrets" | "tokens") { "tenants" } else { path });
     html! {
@@ -108,11 +109,14 @@ fn sidebar(visit: &Visit, is_live: bool) -> Markup {
                     }
                 }
             }
-            @if is_live { button #pause type="button" data-keep title="Pause or resume updates" { "Live" } }
+            @if page.is_live {
+                @let is_offline = page.status.is_server_error();
+                button #pause.paused[is_offline] type="button" data-keep title="Pause or resume updates" { @if is_offline { "Offline" } @else { "Live" } }
+            }
             form.account method="post" action="logout" {
                 div {
                     strong { (visit.user.name) }
-                    span.muted { (caller_roles(&visit.user)) }
+                    @if visit.user != WhoAmIResponse::default() { span.muted { (caller_roles(&visit.user)) } }
                 }
                 input type="hidden" name="csrf" value=(visit.session.csrf.as_str());
                 button aria-label="Sign out" title="Sign out" { (icon("M10 4H5v16h5M10 12h10M16 8l4 4-4 4")) }

@@ -36,7 +36,8 @@ fn named(status: &str) -> Badge {
             WARNING
         }
         "failed" | "unhealthy" | "paused" | "reverted" | "aborted" | "removed" | "lost" | "unreachable"
-        | "critical" | "overdue" | "build-failed" | "fetch-failed" | "refused" | HOST_DOWN => BAD,
+        | "critical" | "overdue" | "unprotected" | "build-failed" | "fetch-failed" | "refused"
+        | HOST_DOWN => BAD,
         _ => IDLE,
     };
     badge(tone, status)

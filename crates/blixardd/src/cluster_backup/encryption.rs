@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
 
-const MAGIC: &[u8] = b"age-encryption.org/";
+pub(super) const MAGIC: &[u8] = b"age-encryption.org/";
 
 /// Why a backup cannot be encrypted. The messages never quote a key, because the caller may have passed a private one.
 #[derive(Debug, thiserror::Error)]

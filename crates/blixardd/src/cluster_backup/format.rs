@@ -12,7 +12,7 @@ use blixard_core::time::UnixMillis;
 use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
-const MAGIC: &[u8; 16] = b"blixard-backup\n\0";
+pub(super) const MAGIC: &[u8; 16] = b"blixard-backup\n\0";
 /// The newest backup file format version. It adds the other keys that a cluster uses after a rotation.
 const VERSION: u32 = 3;
 /// The format version of a backup whose only key is the cluster key.

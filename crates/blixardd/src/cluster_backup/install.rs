@@ -8,13 +8,12 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use blixard_core::cluster::recovery::CannotRecover;
+use blixard_core::cluster::recovery::{CannotRecover, Recovery};
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
-use blixard_pki::{Authority, ClusterKey, KeyFiles, NodeKey, Subject};
+use blixard_pki::{Authority, ClusterKey, FileError, KeyFiles, NodeKey, Subject};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::StateStore;
-use blixard_types::NodeId;
 
 use super::restore::Cause;
 use crate::compose::write_log_marker;
@@ -34,7 +33,7 @@ pub(super) struct Keys {
 pub(super) fn install(
     data_dir: &Path,
     state_store: &StateStore,
-    node: NodeId,
+    recovery: &Recovery,
     keys: &Keys,
     now: UnixMillis,
 ) -> Result<(), Cause> {
@@ -43,7 +42,7 @@ pub(super) fn install(
         fs::remove_dir_all(&staging)?;
     }
     prepare_data_dir(&staging)?;
-    stage(&staging, state_store, node, keys, now)?;
+    stage(&staging, state_store, recovery, keys, now)?;
     write_log_marker(data_dir)?;
     if CLUSTER_FILES.iter().any(|name| data_dir.join(name).exists()) {
         let aside = data_dir.join(format!("before-restore-{}", now.0));
@@ -57,10 +56,11 @@ pub(super) fn install(
 fn stage(
     staging: &Path,
     state_store: &StateStore,
-    node: NodeId,
+    recovery: &Recovery,
     keys: &Keys,
     now: UnixMillis,
 ) -> Result<(), Cause> {
+    let node = recovery.survivor;
     let (identity, applied, serial) =
         state_store.read(|state| (state.identity, state.applied, state.registry.highest_serial));
     let cluster = identity.ok_or(CannotRecover::NoCluster)?.cluster;
@@ -76,7 +76,18 @@ fn stage(
     let certificate =
         authority.issue(&key.signing_request()?, Subject { node, cluster, serial, server: true }, now)?;
     files.save_authority(authority)?;
-    Ok(files.save_credentials(&key, &certificate)?)
+    files.save_credentials(&key, &certificate)?;
+    Ok(record_recovery(&files, state_store, recovery)?)
+}
+
+/// Stores the notice for the servers that the recovery has replaced.
+pub(crate) fn record_recovery(
+    files: &KeyFiles,
+    state_store: &StateStore,
+    recovery: &Recovery,
+) -> Result<(), FileError> {
+    let name = state_store.read(|state| state.nodes.get(&recovery.survivor).map(|node| node.name.clone()));
+    name.map_or(Ok(()), |name| files.record_recovery(recovery.incarnation, name))
 }
 
 /// Moves a file or directory, if it exists.

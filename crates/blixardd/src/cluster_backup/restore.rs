@@ -25,12 +25,15 @@ use blixard_types::{LogPosition, NodeId, NodeName, RequestId, chain};
 use super::encryption::decrypt;
 use super::format::{Backup, StoredAuthority};
 use super::install::{Keys, install};
+use super::{encryption, format};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, new_node_name};
 use crate::system::KernelEntropy;
 
 /// Maximum size of a backup file. A device such as /dev/zero never ends.
 const FILE_MAX_BYTES: u64 = 1 << 30;
+/// Enough to recognize a backup.
+const START_BYTES: u64 = 64;
 
 pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -114,7 +117,8 @@ pub(crate) fn restore(
         Ok::<_, CannotRecover>(recovery.with_backup(state, source))
     })?;
     recovery.tokens.revoke = options.revoke_tokens;
-    recovery.commands().into_iter().try_for_each(apply)?;
+    let term = state_store.read(|state| state.applied.term);
+    recovery.commands().into_iter().chain(recovery.end_of_quarantine(term)).try_for_each(apply)?;
     if keys.authority.is_some() {
         // A node's two newest certificates are valid. Issue two new ones, so that all certificates of the machine that
         // this one replaces are revoked.
@@ -123,7 +127,7 @@ pub(crate) fn restore(
     }
     if options.confirm {
         let data_dir = &config.storage.data_dir;
-        let installed = install(data_dir, &state_store, node, &keys, options.now);
+        let installed = install(data_dir, &state_store, &recovery, &keys, options.now);
         installed.map_err(|cause| RestoreError::Write(data_dir.clone(), cause))?;
     }
     Ok(recovery)
@@ -136,13 +140,22 @@ struct Loaded {
     created: UnixMillis,
 }
 
-fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
-    let mut file = Vec::new();
-    File::open(options.file)?.take(FILE_MAX_BYTES + 1).read_to_end(&mut file)?;
-    if file.len() as u64 > FILE_MAX_BYTES {
-        return Err(io::Error::other("the file is larger than the limit of 1 GiB").into());
+/// A pipe or a device has no size, so reading stops early unless it begins like a backup.
+pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let too_large = || io::Error::other("the file is larger than the limit of 1 GiB");
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    if file.metadata()?.len() > FILE_MAX_BYTES {
+        return Err(too_large());
     }
-    let Backup { header, state } = Backup::decode(&decrypt(file, options.identity)?)?;
+    file.by_ref().take(START_BYTES).read_to_end(&mut bytes)?;
+    if bytes.starts_with(format::MAGIC) || bytes.starts_with(encryption::MAGIC) {
+        file.take(FILE_MAX_BYTES).read_to_end(&mut bytes)?;
+    }
+    if bytes.len() as u64 > FILE_MAX_BYTES { Err(too_large()) } else { Ok(bytes) }
+}
+
+fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
+    let Backup { header, state } = Backup::decode(&decrypt(read(options.file)?, options.identity)?)?;
     let state_store = StateStore::default();
     state_store.restore(&state)?;
     let authority = match header.authority {
@@ -176,7 +189,7 @@ fn check_machine(config: &Config) -> Result<(), RestoreError> {
     }
     let node: NodeId = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
     let state_store = StateStore::default();
-    match RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &state_store, || None) {
+    match RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &state_store, |_| None) {
         Ok(()) | Err(ForceSingleVoterError::NoLog(_) | ForceSingleVoterError::NoMember) => {}
         Err(ForceSingleVoterError::Open(blixard_raft::OpenError::InUse { .. })) => {
             return Err(RestoreError::Running);

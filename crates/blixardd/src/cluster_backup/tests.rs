@@ -176,6 +176,14 @@ fn unusable_files_change_nothing() {
 }
 
 #[test]
+fn oversized_and_endless_files_are_not_read() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(2 << 30).unwrap();
+    assert!(super::restore::read(file.path()).unwrap_err().to_string().contains("limit of 1 GiB"));
+    assert_eq!(super::restore::read("/dev/zero".as_ref()).unwrap().len(), 64);
+}
+
+#[test]
 fn encrypted_file_needs_its_key() {
     let (mut owner, mut other) = (Machine::named("fresh"), Machine::named("fresh"));
     let file = backup(2, &[owner.new_key()]);

@@ -114,6 +114,12 @@ pub(super) async fn local(
     Ok(())
 }
 
+/// Decides which nodes may connect, and publishes the TLS configuration.
+pub(super) struct PeerTls {
+    pub(super) sender: Tls,
+    pub(super) gate: Arc<StateGate>,
+}
+
 /// Serves the gRPC API to other nodes, once this node has a TLS certificate.
 pub(super) async fn cluster(
     server: Server,
@@ -121,10 +127,10 @@ pub(super) async fn cluster(
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,
-    tls: Tls,
+    tls: PeerTls,
 ) -> Result<(), RunError> {
-    let peers = Arc::new(StateGate(Arc::clone(&server.state)));
-    let (incoming, accept) = cluster::listen(&server.keyring, peers, &tls, listen, async {}).await?;
+    let (incoming, accept) =
+        cluster::listen(&server.keyring, tls.gate, &tls.sender, listen, async {}).await?;
     let for_users = apis.for_users();
     let Apis { gate, services, agent, state_dir, usage, .. } = apis;
     let (guests, network, operations) =
@@ -171,7 +177,7 @@ fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
 #[cfg(test)]
 mod tests {
     use blixard_api::v1::join_service_client::JoinServiceClient;
-    use blixard_api::v1::{JoinRequest, JoinResponse};
+    use blixard_api::v1::{JoinRequest, JoinResponse, RecoveriesRequest, RecoveriesResponse};
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
     use tokio_stream::wrappers::TcpListenerStream;
@@ -186,6 +192,13 @@ mod tests {
     impl JoinService for Joins {
         async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
             Ok(Response::new(JoinResponse::default()))
+        }
+
+        async fn recoveries(
+            &self,
+            _: Request<RecoveriesRequest>,
+        ) -> Result<Response<RecoveriesResponse>, Status> {
+            Ok(Response::new(RecoveriesResponse::default()))
         }
     }
 

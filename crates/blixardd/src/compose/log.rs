@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus;
+use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, OpenError, Place, RaftNode, RaftOptions};
 use blixard_server::StateStore;
 use blixard_transport::mesh::Mesh;
@@ -76,6 +77,7 @@ pub(super) async fn open(
     let machine = Arc::clone(state_store);
     let mut options = RaftOptions::new(node, &config.storage.data_dir);
     options.transport = Arc::new(mesh.transport());
+    options.admitted_at = KeyFiles::below(&config.storage.data_dir).admission()?;
     options.place = Place::OwnThread;
     options.elections = config.fencing.elections();
     let opened = RaftNode::open(options, machine).await;
@@ -127,7 +129,7 @@ pub(super) async fn bootstrap_raft(raft: &RaftNode, node: NodeId) -> Result<bool
 }
 
 pub(super) fn is_alone(raft: &RaftNode, node: NodeId) -> bool {
-    raft.raft_status().voters == [node]
+    raft.raft_status().voters == [node] && raft.is_admitted()
 }
 
 /// Waits until this node is the leader and has applied its whole log.

@@ -70,6 +70,12 @@ impl<'a> NodeMetrics<'a> {
         self.sources.local.push(watchdog.clone());
         self.usage.add_guests(Arc::new(host.guests.clone()));
         self.usage.add_network(Arc::new(host.network.clone()));
+        if let Some(gauge) = host.gauge.clone() {
+            self.usage.add_capacity(Box::new(move || {
+                let gauge = Arc::clone(&gauge);
+                Box::pin(async move { gauge.disk_mib().await })
+            }));
+        }
         if let Some(places) = host.operations.places() {
             self.usage.add_places(places);
         }

@@ -11,9 +11,9 @@ use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::leader::duties::{self, DutyPorts};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, Server, Services, StateStore,
-    access_service, auto_gc, bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services,
-    store_service,
+    AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, ReplacementCheck, Server, Services,
+    StateStore, access_service, auto_gc, bootstrap, fetch_authority, leader, roots, run_certificate_renewal,
+    services, store_service,
 };
 use blixard_systemd::Systemd;
 use blixard_transport::mesh::Mesh;
@@ -22,17 +22,18 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::agent::{AgentDeps, agent};
+use super::api::PeerTls;
 use super::live_join::LocalApi;
 use super::metrics::NodeMetrics;
 use super::nix::nix;
 use super::shutdown::Shutdown;
-use super::{Next, RunError, api, background, log, member, remote_api, standard_services, web};
+use super::{Next, RunError, api, background, log, member, remote_api, replaced, standard_services, web};
 use crate::binary_cache::BinaryCache;
 use crate::cluster_backup::{self, LastBackup};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::net::cluster;
-use crate::net::cluster::{ClusterAccess, MeshChannels, Tls};
+use crate::net::cluster::{ClusterAccess, MeshChannels, StateGate};
 use crate::net::servers::NodeDirectoryCache;
 use crate::net::socket::listen;
 use crate::notify;
@@ -52,14 +53,26 @@ pub(super) async fn run(
     let mesh = Mesh::new(tls_of_mesh, member::addresses(config, member.as_ref(), &state_store))
         .with_keepalive(config.fencing.keepalive());
     let raft = log::open(config, member.as_ref(), &state_store, &mesh).await?;
+    let node = member.as_ref().map_or(FIRST_NODE, |member| member.node);
+    let check = ReplacementCheck {
+        node,
+        state: Arc::clone(&state_store),
+        peers: Arc::new(MeshChannels(mesh.clone())),
+        files: KeyFiles::below(&config.storage.data_dir),
+    };
+    if let Some(notice) = check.at_start(raft.is_only_voter().await?).await? {
+        raft.shutdown().await;
+        return replaced::run(config, &check, &notice, stop_signal).await.map(|()| Next::Exit);
+    }
     let local_api = LocalApi::new(config, member.is_none().then(|| Arc::clone(&state_store)));
-    let node = member.map_or(FIRST_NODE, |member| member.node);
-    let opened = Opened { raft: &raft, state_store, node, mesh, tls };
+    let gate = Arc::new(StateGate::new(Arc::clone(&state_store), &check.files, member.as_ref())?);
+    let opened = Opened { raft: &raft, state_store, node, mesh, tls: PeerTls { sender: tls, gate } };
     let shutdown = Shutdown::default();
     let ended = tokio::select! {
         ended = serve(config, opened, Arc::clone(&local_api), &shutdown) => ended.map(|()| Next::Exit),
         () = shutdown.after(stop_signal) => Ok(Next::Exit),
         () = local_api.restart_requested() => Ok(Next::Restart),
+        _ = check.watch(&raft) => Ok(Next::Restart),
     };
     tracing::info!("shutting down; VMs keep running");
     raft.shutdown().await;
@@ -72,7 +85,15 @@ struct Opened<'a> {
     state_store: Arc<StateStore>,
     node: NodeId,
     mesh: Mesh,
-    tls: Tls,
+    tls: PeerTls,
+}
+
+/// A new server can take over only with the CA key, so it does not look ready before it has that.
+async fn with_authority<T>(server: Server, has_joined: bool, serve: impl Future<Output = T>) -> T {
+    if has_joined {
+        blixard_server::await_authority(server).await;
+    }
+    serve.await
 }
 
 /// Runs all tasks of a server. The daemon stops when the first one ends.
@@ -150,7 +171,8 @@ async fn serve(
         let guarded = apis.gate.guard(Listener::Api, for_users.clone());
         parts.spawn(background(web::serve(address, config.web.url.clone(), guarded)));
     }
-    parts.spawn(api::local(apis.clone(), for_users, listener, socket_access));
+    let local = api::local(apis.clone(), for_users, listener, socket_access);
+    parts.spawn(with_authority(server.clone(), !log::is_alone(raft, node), local));
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(server.clone(), apis, closures, raft.clone(), listen_on, tls));
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
@@ -224,6 +246,7 @@ fn make_server(
         peers,
         leases,
         duty_failures: blixard_server::DutyFailures::default(),
+        old_servers: blixard_server::OldServers::default(),
         keyring: Arc::new(Keyring::open(KeyFiles::below(data_dir))?),
         address: config.cluster.address().cloned(),
         disk: Arc::new(DataDisk(data_dir.clone())),

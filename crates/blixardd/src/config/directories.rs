@@ -24,23 +24,6 @@ pub(crate) struct SharedDirectory {
     pub(crate) same_on_all_hosts: Option<bool>,
 }
 
-/// The types of file systems that several hosts mount at once.
-const NETWORK_TYPES: [&str; 13] = [
-    "nfs",
-    "nfs4",
-    "cifs",
-    "smb3",
-    "ceph",
-    "fuse.ceph-fuse",
-    "fuse.glusterfs",
-    "fuse.sshfs",
-    "fuse.juicefs",
-    "lustre",
-    "beegfs",
-    "gfs2",
-    "ocfs2",
-];
-
 /// The writable directories that keep no VM on this host. `mounts` is the text of `/proc/mounts`, which can be read while a
 /// file server is down.
 pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: &str) -> BTreeSet<String> {
@@ -51,7 +34,7 @@ pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: 
         });
         let nearest =
             mounted.filter(|(at, _)| Path::new(path).starts_with(at)).max_by_key(|(at, _)| at.len());
-        nearest.is_some_and(|(_, kind)| NETWORK_TYPES.contains(&kind))
+        nearest.is_some_and(|(_, kind)| blixard_storage::NETWORK_FILE_SYSTEMS.contains(&kind))
     };
     let found = directories.iter().filter(|(path, directory)| {
         directory.writable && directory.same_on_all_hosts.unwrap_or_else(|| is_on_network(path))

@@ -163,7 +163,7 @@ async fn ask(
 fn handshake(error: &JoiningError) -> String {
     let mut text = blixard_types::chain(error);
     if text.contains("UnknownIssuer") {
-        text += " (the server does not belong to the token's cluster)";
+        text += " (the server does not belong to the token's cluster, or the token is older than a rotation of the CA)";
     }
     text
 }
@@ -191,6 +191,7 @@ pub(crate) fn save_membership(
         servers.collect::<Result<_, blixard_convert::ConvertError>>().map_err(ResponseError::from)?;
     files.save_root(&root)?;
     files.save_credentials(key, &response.certificate)?;
+    files.save_admission(response.admitted_at)?;
     let file = NodeFile { version: NodeFile::VERSION, node, cluster, servers };
     file.write(data_dir)?;
     files.remove_next_key()?;

@@ -100,6 +100,7 @@ impl FakeNode {
             leases,
             audit: AuditLog::open(&dir.join("audit"), FIRST).unwrap(),
             duty_failures: blixard_server::DutyFailures::default(),
+            old_servers: blixard_server::OldServers::default(),
             keyring: Arc::new(Keyring::open(KeyFiles::below(&dir)).unwrap()),
             address: None,
             disk: Arc::new(DataDisk(dir)),

@@ -9,6 +9,7 @@ mod hosts;
 mod linearizability;
 mod log_matching;
 mod membership;
+mod recovery;
 mod watches;
 
 use std::ops::RangeInclusive;

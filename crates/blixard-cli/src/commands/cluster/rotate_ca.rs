@@ -54,6 +54,7 @@ async fn follow(session: &mut Session<'_>, progress: &mut RotateCaResponse) -> R
             session.reporter.line(&line);
             printed = line;
         }
+        session.survive_restarts();
         tokio::time::sleep(session.poll_interval).await;
         let request = RotateCaRequest { status_only: true, ..RotateCaRequest::default() };
         match session.cluster().rotate_ca(call(request)).await.map_err(Failure::from) {

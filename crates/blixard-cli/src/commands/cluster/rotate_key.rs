@@ -83,6 +83,7 @@ async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> 
         session.reporter.line(format_args!("re-encrypting {}", count(progress.waiting_for.len(), "secret")));
     }
     while !progress.waiting_for.is_empty() {
+        session.survive_restarts();
         tokio::time::sleep(session.poll_interval).await;
         let request = RotateKeyRequest { status_only: true, ..RotateKeyRequest::default() };
         match session

@@ -17,7 +17,11 @@ use crate::session::Session;
 pub(super) async fn run(session: &mut Session<'_>, digest: bool) -> Result {
     let request = StatusRequest { members: true, digest, stale: false };
     let status = Cluster::from(read_status(session, request).await?);
-    session.print(&status, |out| write_text(out, &status))
+    session.print(&status, |out| write_text(out, &status))?;
+    if status.stale.is_some() {
+        session.reporter.line("`blixard status` says how to end the outage");
+    }
+    Ok(())
 }
 
 /// The JSON output of `blixard cluster status`.

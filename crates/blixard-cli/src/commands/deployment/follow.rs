@@ -41,6 +41,7 @@ pub(super) async fn get(session: &Session<'_>, number: Option<u64>, stale: bool)
 
 /// Waits until the record differs from `known`.
 async fn next(session: &Session<'_>, known: &DeploymentRecord, stale: bool) -> Result<DeploymentRecord> {
+    session.survive_restarts();
     let mut retries = 0;
     loop {
         tokio::time::sleep(session.poll_interval).await;

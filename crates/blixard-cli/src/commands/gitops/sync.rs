@@ -116,6 +116,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
 
 /// Returns when the repository changes, or after the poll interval, because a step's reason changes without that.
 async fn next(session: &Session<'_>, known: &GitopsRepository) -> Result<GitopsRepository> {
+    session.survive_restarts();
     let (wait, mut retries) = (session.poll_interval, 0);
     loop {
         let request = GetGitopsRequest {

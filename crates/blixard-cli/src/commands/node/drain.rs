@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_api::v1::node_verdict::Verdict;
 use blixard_api::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
 use blixard_model::alike;
-use blixard_view::{cell, count, duration};
+use blixard_view::{cell, count, drain_target, duration};
 use clap::Args;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -204,6 +203,7 @@ struct DrainProgress<'a> {
 
 impl DrainProgress<'_> {
     async fn follow(&mut self, session: &mut Session<'_>) -> Result<End> {
+        session.survive_restarts();
         loop {
             match self.poll(session).await {
                 Ok(Some(end)) => return Ok(end),
@@ -285,30 +285,12 @@ async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove>
     }
     let request = ExplainVmRequest { vm: vm.vm.clone(), stale: false };
     let verdicts = session.vms().explain(call(request)).await?.into_inner().verdicts;
-    let mut refusals = Vec::new();
-    // The scheduler lists eligible nodes first, by descending score, so the first eligible one is the best.
-    for other in verdicts.into_iter().filter(|other| other.name != node) {
-        match other.verdict {
-            Some(Verdict::Refusal(refusal)) => refusals.push((other.name, refusal)),
-            _ => return Ok(PlannedMove { vm: vm.vm.clone(), to: Some(other.name), reason: None }),
-        }
-    }
     let shows_all = session.out.wide || session.format == Format::Json;
-    Ok(stays(describe_refusals(refusals, shows_all)))
-}
-
-/// Each refusal is a node's name and its reason.
-fn describe_refusals(refusals: Vec<(String, String)>, shows_all: bool) -> String {
-    if refusals.is_empty() {
-        return "there is no other node".to_owned();
-    }
-    let mut parts = Vec::new();
-    for group in alike::group(refusals, shows_all, |(_, reason)| alike::pattern(reason, &[])) {
-        let others = group.others_text(|(node, _)| node).map(|others| format!(" ({others})"));
-        let (node, reason) = group.first;
-        parts.push(format!("{node}: {reason}{}", others.unwrap_or_default()));
-    }
-    parts.join("; ")
+    Ok(drain_target(verdicts, node, shows_all).map_or_else(stays, |to| PlannedMove {
+        vm: vm.vm.clone(),
+        to: Some(to),
+        reason: None,
+    }))
 }
 
 /// Runs `node drain --dry-run`, which shows where each VM of the node would move.

@@ -45,6 +45,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result 
             args.node
         ));
     }
+    session.survive_restarts();
     let response = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
     if response.keys_rotated {
         session.reporter.line(format_args!(

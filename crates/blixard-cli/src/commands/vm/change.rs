@@ -69,7 +69,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Ac
     };
     let is_done = |vm: &&Vm| args.no_wait || action.is_done(vm);
     let mut vms = Vec::new();
-    let mut failures = Vec::new();
+    let mut errors = Vec::new();
     let mut skipped: Vec<String> = Vec::new();
     // The groups with a replica that did not come back. Restarting more of their replicas could stop them all.
     let mut halted: BTreeSet<String> = BTreeSet::new();
@@ -84,10 +84,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Ac
             }
             match result {
                 Ok(vm) => vms.push(vm),
-                Err(status) => failures.push(status.into()),
+                Err(status) => errors.push((target.id.to_string(), status)),
             }
         }
     }
+    let has_several = errors.len() + vms.len() > 1;
+    let mut failures = targets::failures(errors, action.verb(), has_several);
     failures.extend(vms.iter().filter(|vm| !is_done(vm)).map(|vm| unfinished(vm, action)));
     if !skipped.is_empty() {
         let skipped = skipped.join(", ");

@@ -67,16 +67,17 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     // The VMs are already deleted, so a failure to list their volumes must not fail the command.
     let kept = if args.volumes { Vec::new() } else { volumes(session, args).await.unwrap_or_default() };
     let mut deleted = Vec::new();
-    let mut failures = Vec::new();
+    let mut errors = Vec::new();
     for (target, result) in targets.iter().zip(results) {
         match result.map(tonic::Response::into_inner) {
             Ok(response) => {
-                warn_of_references(session, args, &target.id, &response.warnings);
+                warn_of_references(session, &targets, &target.id, &response.warnings);
                 deleted.push(outcome(&target.id, response, &kept));
             }
-            Err(status) => failures.push(status.into()),
+            Err(status) => errors.push((target.id.to_string(), status)),
         }
     }
+    let mut failures = targets::failures(errors, "delete", targets.len() > 1);
     let kept_files = deleted.iter().filter_map(kept_lines).collect();
     for lines in condense_equal(kept_files, session.out.wide) {
         lines.lines().for_each(|line| session.reporter.line(line));
@@ -102,9 +103,10 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
 }
 
 /// A warning begins with the VM or group that refers to this one. It is void if the command also deletes that.
-fn warn_of_references(session: &mut Session<'_>, args: &DeleteArgs, vm: &VmId, warnings: &[String]) {
-    let is_void =
-        |warning: &str| args.change.vms.iter().any(|other| warning.starts_with(&format!("{other} ")));
+fn warn_of_references(session: &mut Session<'_>, deleted: &[Target], vm: &VmId, warnings: &[String]) {
+    let names =
+        || deleted.iter().flat_map(|target| target.group.iter().cloned().chain([target.id.to_string()]));
+    let is_void = |warning: &str| names().any(|other| warning.starts_with(&format!("{other} ")));
     for warning in warnings.iter().filter(|warning| !is_void(warning)) {
         session.reporter.warning(format_args!("{vm}: {}", one_line(warning)));
     }
@@ -187,9 +189,9 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
     let targets = targets::resolve(session, &args.change, false).await?;
     warn_of_snapshots(session, args, &targets).await?;
-    for target in targets {
+    for target in &targets {
         let vm = vm::get(session, &target.id, false).await?;
-        warn_of_references(session, args, &target.id, &vm.deletion_warnings);
+        warn_of_references(session, &targets, &target.id, &vm.deletion_warnings);
         let prefix = format!("{}:", target.id);
         vms.push((
             vm.into(),

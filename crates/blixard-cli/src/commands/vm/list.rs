@@ -43,6 +43,11 @@ pub(crate) struct ListArgs {
 
 async fn read_filtered(session: &Session<'_>, args: &ListArgs) -> Result<Vms> {
     let mut list = read_all(session, args.tenant.as_ref(), args.stale.stale).await?;
+    if args.stale.stale
+        && let Ok(health) = crate::resources::status::health(session, false).await
+    {
+        crate::resources::vm::correct_stale(&mut list.vms, &health);
+    }
     if let Some(name) = &args.node {
         // If no VM matches the node filter by name, look the node up: the filter may be a node ID, a node without VMs,
         // or a typo.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_model::alike::{self, Alike};
 use blixard_types::{TenantName, VmId};
 use blixard_view::{count, duration};
 use clap::Args;
@@ -169,6 +170,7 @@ pub(super) async fn call_all<T: Send + 'static>(
     targets: &[Target],
     calls: Vec<impl Future<Output = Result<T, Status>> + Send + 'static>,
 ) -> Result<Vec<Result<T, Status>>> {
+    session.survive_restarts();
     let mut queued = targets.iter().zip(calls).enumerate();
     let mut running = JoinSet::new();
     let mut waiting = BTreeMap::new();
@@ -189,6 +191,24 @@ pub(super) async fn call_all<T: Send + 'static>(
         waiting.remove(&index);
         results.insert(index, result);
     }
+}
+
+/// Turns the errors of calls into failures that name their VMs. Equal errors become one.
+pub(super) fn failures(errors: Vec<(String, Status)>, verb: &str, has_several: bool) -> Vec<Failure> {
+    let describe = |group: Alike<(String, Status)>| {
+        let (vm, status) = group.first;
+        if group.others.is_empty() && (!has_several || status.message().contains(&vm)) {
+            return Failure::from(status);
+        }
+        let names: Vec<&str> =
+            std::iter::once(&vm).chain(group.others.iter().map(|(vm, _)| vm)).map(String::as_str).collect();
+        let subject = match names.len() {
+            1 => vm.clone(),
+            number => format!("{} ({})", count(number, "VM"), alike::abridge(&names)),
+        };
+        Failure::from(status).context(format!("cannot {verb} {subject}"))
+    };
+    alike::group_always(errors, |(_, status)| status.message().to_owned()).into_iter().map(describe).collect()
 }
 
 /// A call for one VM that is in flight, and whose progress is being reported.

@@ -60,8 +60,11 @@ impl DeploymentService for Services {
         &self,
         request: Request<RollbackRequest>,
     ) -> Result<Response<Self::RollbackStream>, Status> {
-        let RollbackRequest { request_id, to } = request.into_inner();
+        let RollbackRequest { request_id, to, of, shown } = request.into_inner();
         self.record(format!("rollback to {to:?}, id of {} bytes", request_id.len()));
+        if let Some(shown) = shown {
+            self.record(format!("of {of:?}, shown {} to {}", shown.from, shown.newest));
+        }
         Ok(self.rolled_back())
     }
 
@@ -70,6 +73,12 @@ impl DeploymentService for Services {
         _: Request<RollbackRequest>,
     ) -> Result<Response<RollbackPreview>, Status> {
         Ok(Response::new(self.script.preview.clone().unwrap_or_default()))
+    }
+
+    type FollowStream = Streamed<DeployEvent>;
+
+    async fn follow(&self, _: Request<GetDeploymentRequest>) -> Result<Response<Self::FollowStream>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     type ScaleStream = Streamed<DeployEvent>;

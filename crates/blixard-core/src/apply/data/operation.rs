@@ -5,8 +5,8 @@ use blixard_types::VmId;
 use super::{ApplyContext, cut};
 use crate::model::command::{Outcome, PhaseResult, PhaseStatus};
 use crate::model::data::{
-    CopyProgress, OPERATIONS_KEPT, Operation, OperationEnd, OperationKind, OperationPhase, OperationResult,
-    StoredBackup,
+    CopyProgress, LocalBackup, OPERATIONS_KEPT, Operation, OperationEnd, OperationKind, OperationPhase,
+    OperationResult, StoredBackup,
 };
 use crate::model::rejection::DataRejection as Refused;
 use crate::model::{ClusterState, DataChange, EventKind, Feature, Restart, Vm};
@@ -40,6 +40,12 @@ impl ClusterState {
         match (&operation.kind, &result) {
             (_, OperationResult::Succeeded) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Ok(operation.copied.unwrap_or(context.at)), context);
+                if let (OperationKind::Backup { uploaded, .. }, Some(protected)) =
+                    (&operation.kind, self.data.protected.get_mut(id))
+                {
+                    let place = operation.node.zip(uploaded.as_ref().and_then(|uploaded| uploaded.medium));
+                    protected.backups.local = place.map(|(node, medium)| LocalBackup { node, medium });
+                }
             }
             (_, OperationResult::Failed(reason)) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Err(reason.clone()), context);

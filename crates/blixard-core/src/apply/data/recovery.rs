@@ -4,8 +4,8 @@
 use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::apply::ApplyContext;
-use crate::apply::fence::floor_of;
 use crate::model::data::{FoundVolume, Hold, Operation, OperationKind, OperationResult, Rename};
+use crate::model::floor_of;
 use crate::model::{ClusterState, Creation, DataChange, Files, Volume, VolumeDisposition};
 
 impl ClusterState {

@@ -10,8 +10,8 @@ use blixard_types::{GenerationNumber, VmId};
 use super::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, VmChange};
 use crate::model::{
-    ClusterState, DEPLOYMENTS_KEPT, DataChange, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult,
-    Failure, Feature, FlakeIdentity, RolloutChange, STEPS_KEPT, Step, StepPhase, Vm,
+    ClusterState, DataChange, Deployment, DeploymentEnd, DeploymentKind, DeploymentResult, Failure, Feature,
+    FlakeIdentity, RolloutChange, Step, StepPhase, Vm,
 };
 use crate::rules::order;
 
@@ -57,6 +57,7 @@ pub(super) fn new_record(
         notes: Vec::new(),
         is_resolved: false,
         guard_wait: None,
+        has_later_records: false,
     }
 }
 
@@ -248,20 +249,6 @@ impl ClusterState {
         self.drop_old_deployments();
         if waits {
             self.advance(context);
-        }
-    }
-
-    fn drop_old_deployments(&mut self) {
-        let deployments = &mut self.rollouts.deployments;
-        let ended: Vec<u64> =
-            deployments.iter().filter(|(_, record)| !record.is_open()).map(|(&number, _)| number).collect();
-        let mut steps: usize = deployments.values().map(|record| record.steps.len()).sum();
-        for (dropped, number) in ended.iter().enumerate() {
-            if ended.len() - dropped < DEPLOYMENTS_KEPT && steps <= STEPS_KEPT {
-                break;
-            }
-            steps -= deployments.remove(number).map_or(0, |record| record.steps.len());
-            self.rollouts.forgotten = self.rollouts.forgotten.max(*number);
         }
     }
 

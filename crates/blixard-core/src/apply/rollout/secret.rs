@@ -10,7 +10,7 @@ use super::record::{new_record, new_step};
 use crate::apply::deploy::add_generation;
 use crate::model::{
     ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Feature, FlakeIdentity, GENERATIONS_KEPT,
-    Generation, HealthHistory, Secret, SecretChange, SourceId, StepPhase,
+    Generation, HealthHistory, Secret, SecretChange, SecretOrigin, SourceId, StepPhase,
 };
 
 /// Why the values of secrets change.
@@ -41,8 +41,9 @@ impl ClusterState {
             let vms = users.get(&id).into_iter().flatten().filter(|vm| points.contains_key(vm)).cloned();
             let is_revert = matches!(reason, Reason::Revert(_));
             let change = SecretChange { since: context.revision, vms: vms.collect(), is_revert };
+            let origin = self.origin_of(&value, reason);
             let version =
-                self.secrets.replace(&id, Secret { at: context.at, by: context.by, ..value }, change);
+                self.secrets.replace(&id, Secret { at: context.at, by: context.by, origin, ..value }, change);
             self.retry_certificates(&id);
             self.note(context, EventKind::SecretSet { secret: id, version });
         }
@@ -55,6 +56,14 @@ impl ClusterState {
         let kind = DeploymentKind::Secret { goes_back: *reason != Reason::Set };
         let record = new_record(kind, FlakeIdentity { source: &source, named: None }, context);
         self.record_secret_steps(record, points, context);
+    }
+
+    fn origin_of(&self, value: &Secret, reason: &Reason) -> Option<SecretOrigin> {
+        if value.generated.is_none() || !self.has(Feature::SecretOrigin) {
+            return None;
+        }
+        let after = (*reason == Reason::Set).then_some(self.data.last_operation);
+        value.origin.or(Some(SecretOrigin { at: value.at, after }))
     }
 
     /// The generation to which each VM would be reverted. A VM that does not work with its present values has none.

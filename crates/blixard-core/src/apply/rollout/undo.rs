@@ -6,7 +6,7 @@ use blixard_types::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use super::record::{new_record, new_step};
-use crate::model::command::{DeployedVm, Outcome, VmChange};
+use crate::model::command::{DeployedVm, Outcome, ShownRollback, VmChange};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
     ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Feature, Generation, HealthHistory,
@@ -79,13 +79,12 @@ impl ClusterState {
 
     pub(super) fn undo_deployments(
         &mut self,
+        of: Option<u64>,
         to: Option<u64>,
+        shown: Option<ShownRollback>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let (from, anchor) = match to {
-            Some(number) => (number.saturating_add(1), self.return_point(number, context)?),
-            None => self.last_to_undo(context)?,
-        };
+        let (from, anchor) = self.start_of_rollback(of, to, shown, context)?;
         let is_related = |record: &&Deployment| self.is_same_flake(record, anchor);
         let deployments = &self.rollouts.deployments;
         let mut points: BTreeMap<&VmId, Option<GenerationNumber>> = BTreeMap::new();
@@ -148,9 +147,37 @@ impl ClusterState {
         }
     }
 
+    /// The first number that a rollback undoes, and a record of its flake.
+    fn start_of_rollback(
+        &self,
+        of: Option<u64>,
+        to: Option<u64>,
+        shown: Option<ShownRollback>,
+        context: ApplyContext,
+    ) -> Result<(u64, &Deployment), Rejection> {
+        let find =
+            |number| self.rollouts.deployments.get(&number).ok_or(RolloutRejection::Unknown { number });
+        let flake = of.map(find).transpose()?;
+        if let Some((shown, flake)) = shown.zip(flake)
+            && let Some(number) = self.newest_deployment_like(flake).filter(|newest| *newest != shown.newest)
+        {
+            return Err(RolloutRejection::ChangedSincePreview { number }.into());
+        }
+        let (from, anchor) = match to {
+            Some(number) => (number.saturating_add(1), self.return_point(number, context)?),
+            None => self.last_to_undo(flake, context)?,
+        };
+        match shown {
+            // An earlier rollback has failed meanwhile.
+            Some(shown) if shown.from != from => {
+                Err(RolloutRejection::ChangedSincePreview { number: shown.newest }.into())
+            }
+            _ => Ok((from, anchor)),
+        }
+    }
+
     fn return_point(&self, number: u64, context: ApplyContext) -> Result<&Deployment, Rejection> {
-        // All later records are needed, because each has only the VMs that it changed.
-        let found = self.rollouts.deployments.get(&number).filter(|_| number > self.rollouts.forgotten);
+        let found = self.rollouts.deployments.get(&number).filter(|_| self.has_later_deployments(number));
         let deployment = found.ok_or(RolloutRejection::Unknown { number })?;
         self.check_deployer(deployment.vms(), context.by)?;
         if matches!(deployment.kind, DeploymentKind::Secret { .. }) {
@@ -162,11 +189,16 @@ impl ClusterState {
         }
     }
 
-    /// The latest deployment that the caller may change, and that no rollback has undone.
-    fn last_to_undo(&self, context: ApplyContext) -> Result<(u64, &Deployment), RolloutRejection> {
-        let (mut below, mut anchor) = (u64::MAX, None::<&Deployment>);
-        for (&number, deployment) in self.rollouts.deployments.range(self.rollouts.forgotten..).rev() {
+    /// The latest deployment that the caller may change, and that no rollback has undone. With an `anchor`, it is of that flake.
+    fn last_to_undo<'a>(
+        &'a self,
+        mut anchor: Option<&'a Deployment>,
+        context: ApplyContext,
+    ) -> Result<(u64, &'a Deployment), RolloutRejection> {
+        let mut below = u64::MAX;
+        for (&number, deployment) in self.rollouts.deployments.iter().rev() {
             let is_related = deployment.kind.is_of_flake()
+                && self.has_later_deployments(number)
                 && anchor.is_none_or(|anchor| self.is_same_flake(anchor, deployment));
             if number >= below || !is_related || self.check_deployer(deployment.vms(), context.by).is_err() {
                 continue;

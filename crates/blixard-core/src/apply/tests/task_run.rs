@@ -96,7 +96,7 @@ fn run_continues_after_host_loss() {
 }
 
 #[test]
-fn run_needs_task_that_is_not_running_or_stopped() {
+fn run_needs_task_that_is_not_running_and_starts_a_stopped_one() {
     let refused =
         |mut cluster: Cluster, why: TaskRejection| assert_eq!(cluster.apply(run()), Err(why.into()));
     refused(deployed(spec(100)), TaskRejection::NotATask { vm: vm("job") });
@@ -104,7 +104,9 @@ fn run_needs_task_that_is_not_running_or_stopped() {
     let mut stopped = deployed(task());
     stopped.ok(desired("job", Desired::Stopped));
     assert_eq!(results(&stopped), [Some(RunResult::Cancelled)]);
-    refused(stopped, TaskRejection::Stopped { vm: vm("job") });
+    stopped.ok(run());
+    assert_eq!(results(&stopped), [Some(RunResult::Cancelled), None]);
+    assert_eq!(stopped.vm("job").desired, Desired::Running);
 }
 
 #[test]

@@ -57,9 +57,21 @@ fn confirmed_node_is_removed_unless_it_has_volumes() {
     assert!(steps[5].starts_with("#   blixard volume forget default/db:data --confirm"), "{steps:?}");
     assert_eq!(steps[6], "#   blixard node remove n3");
     assert!(
-        steps[7].starts_with("blixard deploy ") && steps[7].ends_with("default/db, default/kept"),
+        steps[8].starts_with("blixard deploy ") && steps[8].ends_with("default/db, default/kept"),
         "{steps:?}"
     );
+}
+
+#[test]
+fn quarantine_is_skipped_only_if_every_other_node_is_off() {
+    for (off, expected) in [(&["n2"][..], Quarantine::Waiting), (&["n2", "n3"], Quarantine::Over)] {
+        let mut cluster = cluster();
+        let recovery = recover(&mut cluster, off).unwrap();
+        if let Some(command) = recovery.end_of_quarantine(cluster.state.applied.term) {
+            cluster.ok(command);
+        }
+        assert_eq!(cluster.state.fencing.quarantine, expected, "{off:?}");
+    }
 }
 
 #[test]

@@ -7,7 +7,8 @@ use blixard_types::text::count;
 use blixard_types::{NodeName, VmId, VolumeId};
 
 use super::{BackupSource, Recovery};
-use crate::model::pending::{backup_note, restore_hint};
+use crate::model::data::LastBackup;
+use crate::model::pending::{backup_note, restore_command, restore_hint};
 
 fn list<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
     names.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
@@ -32,12 +33,15 @@ impl fmt::Display for Recovery {
                  may run without a deadline, so every other machine of the cluster must be off or disconnected."
             )?;
         }
-        writeln!(
-            out,
-            "{} will be rescheduled, at the earliest {} s after this server becomes the leader.",
-            count(self.placed, "VM"),
-            self.quarantine_ms.div_ceil(1000)
-        )?;
+        let placed = count(self.placed, "VM");
+        match self.quarantine_ms.div_ceil(1000) {
+            0 => writeln!(out, "{placed} will be rescheduled at once, because no other node is running.")?,
+            seconds => writeln!(
+                out,
+                "{placed} will be rescheduled, at the earliest {seconds} s after this server becomes the leader. \
+                 With --node-off for every other node, there is no wait."
+            )?,
+        }
         for (vm, node) in self.kept.iter().filter(|(_, node)| !self.is_off(node)) {
             writeln!(
                 out,
@@ -80,6 +84,11 @@ impl Recovery {
         self.off.iter().any(|node| node.name == *name)
     }
 
+    fn backup_of(&self, vm: &VmId) -> &LastBackup {
+        static UNKNOWN: LastBackup = LastBackup::Unknown;
+        self.backups.get(vm).unwrap_or(&UNKNOWN)
+    }
+
     fn write_source(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(BackupSource { age_ms, name, replaces }) = &self.backup else {
             let newest = self
@@ -101,7 +110,7 @@ impl Recovery {
              machine is running as {name}."
         )?;
         self.own_volumes.iter().try_for_each(|volume| {
-            let restore = restore_hint(&volume.vm, self.backup_ages_ms.get(&volume.vm).copied());
+            let restore = restore_hint(&volume.vm, self.backup_of(&volume.vm));
             writeln!(out, "Volume {volume} must be on this machine. If it is lost, {restore}. Otherwise `blixard volume forget {volume}` gives its VM an empty one.")
         })
     }
@@ -120,11 +129,11 @@ impl Recovery {
             let lost = format!("blixard node lost {node} --confirm  # only once {node} is off");
             let volumes = self.volumes.iter().filter(|(_, on)| on == node);
             let vms: BTreeSet<&VmId> = volumes.clone().map(|(volume, _)| &volume.vm).collect();
-            let restores = vms.into_iter().map(|vm| {
-                format!(
-                    "blixard backup restore {vm}  # {}",
-                    backup_note(self.backup_ages_ms.get(vm).copied())
-                )
+            let restores = vms.into_iter().map(|vm| match self.backup_of(vm) {
+                backup @ LastBackup::OnlyOn(_) => {
+                    format!("# {vm} cannot be restored: {}", backup_note(backup))
+                }
+                backup => format!("{}  # {}", restore_command(vm, backup), backup_note(backup)),
             });
             let forget = |(volume, _): &(VolumeId, _)| {
                 format!(
@@ -140,7 +149,7 @@ impl Recovery {
                 // The steps that abandon data are comments, so that pasting the whole list loses nothing.
                 steps.push(format!("blixard cluster token create --node {node}"));
                 steps.push(format!(
-                    "# On {node}, which keeps its volumes: systemctl stop blixardd; blixardd rejoin TOKEN"
+                    "# On {node}, which keeps its volumes: systemctl stop blixardd; blixardd rejoin TOKEN; systemctl start blixardd"
                 ));
                 steps.push(format!("# Only if the disks of {node} are lost, instead:"));
                 steps.extend(removal.map(|step| format!("#   {step}")));
@@ -149,13 +158,21 @@ impl Recovery {
                 steps.extend(removal);
             }
         }
+        for node in self.off.iter().filter(|node| node.removed) {
+            steps.push(format!(
+                "# If {0} is repaired, boot it, and follow `blixard status` on {0} and here.",
+                node.name
+            ));
+        }
         for (flake, vms) in &self.flakes {
             // A flake at the same local path on another node counts as a different flake, so deploying it needs
             // `--take-over`.
             let flag = if flake.is_local() { " --take-over" } else { "" };
+            // Waiting for a VM whose host has not rejoined would fail.
+            let wait = if self.volumes.is_empty() { "" } else { " --no-wait" };
             let vms: Vec<String> = vms.iter().map(ToString::to_string).collect();
             let quoted = flake.as_str().replace('\'', r"'\''");
-            steps.push(format!("blixard deploy '{quoted}'{flag}  # rebuilds {}", vms.join(", ")));
+            steps.push(format!("blixard deploy '{quoted}'{flag}{wait}  # rebuilds {}", vms.join(", ")));
         }
         steps
     }

@@ -122,7 +122,10 @@ fn restore_of_data_from_before_the_value_waits_until_the_secret_is_set() {
         cluster.deploy("app", "a", app(false).spec);
         let ours = cluster.state.identity.map(|identity| identity.cluster);
         let at = UnixMillis(1000);
-        cluster.state.secrets.values.get_mut(&id()).unwrap().at = at;
+        let secret = cluster.state.secrets.values.get_mut(&id()).unwrap();
+        secret.origin.as_mut().unwrap().at = at;
+        // As after a change that was reverted.
+        secret.at = UnixMillis(5000);
         let backups =
             [backup(ours, at), backup(ours, UnixMillis(999)), backup(Some(ClusterId([99; 16])), at)];
         let refused = |cluster: &Cluster| {

@@ -190,6 +190,7 @@ pub struct Upload {
 }
 
 /// How a backup relates to the earlier ones of its VM.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct History {
@@ -201,6 +202,9 @@ pub struct History {
     pub is_extra: bool,
     /// Whether the cluster knows of an earlier backup, so that a missing repository is not a new one.
     pub has_backups: bool,
+    /// Whether every server can read `Uploaded::medium`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reports_medium: bool,
     /// The incarnation of a cluster that has been recovered.
     pub recovery: Option<u64>,
 }
@@ -415,6 +419,7 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         series: state.backup_series(id),
         is_pinned: *is_pinned,
         is_extra,
+        reports_medium: state.has(crate::model::Feature::LocalBackups),
         recovery: Some(state.incarnation().0).filter(|number| *number > 1),
         has_backups: settings.is_some() && state.backup_age_ms(id, operation.started).is_some(),
     };

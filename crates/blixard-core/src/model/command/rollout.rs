@@ -108,6 +108,12 @@ pub enum RolloutCommand {
     Rollback {
         to: Option<u64>,
     },
+    /// Like `Rollback`, for the flake of the deployment `of`. It is rejected unless it does what a preview has `shown`.
+    Undo {
+        of: u64,
+        to: Option<u64>,
+        shown: Option<ShownRollback>,
+    },
     /// Returns a VM or a group to a generation, by default the previous one that was healthy. The outcome is
     /// `Deployed`.
     RollbackVm {
@@ -125,6 +131,16 @@ pub enum RolloutCommand {
         vms: Vec<VmId>,
         successor: VmId,
     },
+}
+
+/// The part of a flake's history that a preview of a rollback has covered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ShownRollback {
+    /// The first number that is undone.
+    pub from: u64,
+    /// The flake's newest record.
+    pub newest: u64,
 }
 
 /// An operator's request for a deployment in progress.

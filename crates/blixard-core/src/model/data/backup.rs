@@ -6,7 +6,7 @@ use blixard_types::spec::Protection;
 use blixard_types::{RepositoryName, VmId};
 use serde::{Deserialize, Serialize};
 
-use crate::model::data::Identities;
+use crate::model::data::{Identities, LocalBackup, Medium};
 use crate::time::UnixMillis;
 
 /// A VM's settings for its data, from its latest deployment.
@@ -36,6 +36,9 @@ pub struct BackupStatus {
     /// The backups on which the VM was most recently healthy, oldest first: the beginning of each ID, and the time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verified: Vec<(String, UnixMillis)>,
+    /// Set if only one host has the newest backup. Recorded from state machine version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<LocalBackup>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,4 +105,7 @@ pub struct Uploaded {
     pub id: String,
     /// How much the repository has grown.
     pub added_bytes: u64,
+    /// Set if only this host has the repository, and only from state machine version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub medium: Option<Medium>,
 }

@@ -39,6 +39,8 @@ pub enum RolloutRejection {
     NotSucceeded { number: u64 },
     #[error("VM {vm} was rolled back by deployment {number} after this deployment began")]
     RolledBackMeanwhile { vm: VmId, number: u64 },
+    #[error("deployment {number} has changed the flake's history since the preview; nothing was rolled back")]
+    ChangedSincePreview { number: u64 },
     #[error("there is no deployment to undo")]
     NoDeployment,
     #[error(

@@ -39,7 +39,7 @@ fn force_single_voter(
     let done = stand_alone_on(
         &member(number, left),
         machine.as_ref(),
-        || decided,
+        |_| decided,
         move |_| Ok::<_, OpenError>(Box::new(disk)),
     );
     (done, machine.commands())
@@ -101,12 +101,14 @@ async fn recovery_can_be_repeated() {
 #[test]
 fn recovery_without_log_fails() {
     let directory = tempfile::tempdir().unwrap();
-    let refused = RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), || None);
+    let refused =
+        RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), |_| None);
     assert_matches!(refused, Err(ForceSingleVoterError::NoLog(_)));
 
     let empty = directory.path().join(LOG_FILE);
     std::fs::write(&empty, "").unwrap();
-    let refused = RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), || None);
+    let refused =
+        RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), |_| None);
     assert_matches!(refused, Err(ForceSingleVoterError::NoLog(_)));
     assert_eq!(std::fs::metadata(empty).unwrap().len(), 0, "the empty file was initialised as a log");
 }

@@ -298,7 +298,7 @@ fn lost_disk_hint(state: &ClusterState, node: NodeId, now: UnixMillis) -> Option
         .iter()
         .filter(|(_, volumes)| volumes.values().any(|volume| volume.stored_on() == Some(node)));
     let restores: Vec<String> =
-        vms.take(3).map(|(id, _)| restore_hint(id, state.backup_age_ms(id, now))).collect();
+        vms.take(3).map(|(id, _)| restore_hint(id, &state.last_backup(id, now))).collect();
     let confirm = if state.vms.on(node).is_empty() {
         String::new()
     } else {

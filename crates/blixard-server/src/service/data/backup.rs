@@ -128,7 +128,7 @@ impl VolumeBackupService for DataApi {
         } else {
             OperationRequest::Backup { repository, initializes: request.init }
         };
-        self.server.begin(&caller, &request.request_id, &vm, backup).await.map(Response::new)
+        self.begin(&caller, &request.request_id, &vm, backup).await.map(Response::new)
     }
 
     async fn list(
@@ -214,7 +214,7 @@ impl VolumeBackupService for DataApi {
         let found = reader.find(&all, &request.id)?;
         let downloads = reader.downloads(found).await?;
         let verify = self.choose(&vm, downloads.into_iter().map(OperationRequest::Verify))?;
-        self.server.begin(&caller, &request.request_id, &vm, verify).await.map(Response::new)
+        self.begin(&caller, &request.request_id, &vm, verify).await.map(Response::new)
     }
 
     async fn restore(&self, request: Request<RestoreBackupRequest>) -> Result<Response<v1::Restore>, Status> {
@@ -247,8 +247,7 @@ impl VolumeBackupService for DataApi {
         if !request.dry_run {
             secrets.create(&self.server, &caller).await?;
         }
-        self.server
-            .restore(&caller, &request.request_id, &vm, restore, request.dry_run)
+        self.begin_restore(&caller, &request.request_id, &vm, restore, request.dry_run)
             .await
             .map(Response::new)
     }

@@ -41,6 +41,6 @@ impl DataApi {
             })
         };
         let copy = self.choose(&vm, nodes.into_iter().map(on))?;
-        self.server.restore(&caller, &request.request_id, &vm, copy, request.dry_run).await
+        self.begin_restore(&caller, &request.request_id, &vm, copy, request.dry_run).await
     }
 }

@@ -40,8 +40,7 @@ impl DataApi {
         caller.acts_on(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         let VolumeId { vm, name: volume } = id;
-        let begun =
-            self.server.begin(&caller, &[], &vm, OperationRequest::Export { volume, snapshot }).await?;
+        let begun = self.begin(&caller, &[], &vm, OperationRequest::Export { volume, snapshot }).await?;
         let guard = CancelOnDrop {
             server: self.server.clone(),
             tasks: self.tasks.clone(),

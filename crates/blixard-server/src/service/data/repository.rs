@@ -28,6 +28,8 @@ pub(super) struct Reader {
     series: Vec<NameSpan>,
     cluster: ClusterId,
     status: BackupStatus,
+    /// Another usable host that alone has the last backup.
+    last_host: Option<String>,
     opened: UnixMillis,
     pub(super) name: RepositoryName,
     pub(super) repository: OpenRepository,
@@ -118,10 +120,13 @@ impl Reader {
                 "{node} finds no backup {prefix}{}of VM {vm} in the repository {name}",
                 if prefix.is_empty() { "" } else { " " }
             );
-            with_hint(
-                Status::not_found(text),
-                &format!("run `blixard backup list {vm}`; for a directory, name its host with `--node`"),
-            )
+            let hint = match &self.last_host {
+                Some(host) => format!("its last backup is on {host}; add `--node {host}`"),
+                None => {
+                    format!("run `blixard backup list {vm}`; for a directory, name its host with `--node`")
+                }
+            };
+            with_hint(Status::not_found(text), &hint)
         })
     }
 
@@ -244,7 +249,12 @@ impl DataApi {
             .state
             .read(|state| Some(state.data.protected.get(&vm)?.backups.clone()))
             .unwrap_or_default();
+        let last_host = server.state.read(|state| {
+            let host = status.local?.node;
+            (host != node && state.data_host(&vm, host).is_ok()).then(|| state.name_of(host))
+        });
         Ok(Reader {
+            last_host,
             vm,
             series,
             cluster,

@@ -29,8 +29,7 @@ impl SnapshotService for DataApi {
         let (vm, name) = (vm_id(&request.vm)?, parse_optional(&request.name)?);
         caller.describe("snapshot create", &request.name);
         caller.require_on(&vm, TenantRole::Operator)?;
-        self.server
-            .begin(&caller, &request.request_id, &vm, OperationRequest::Snapshot { name })
+        self.begin(&caller, &request.request_id, &vm, OperationRequest::Snapshot { name })
             .await
             .map(Response::new)
     }
@@ -94,12 +93,7 @@ impl SnapshotService for DataApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         server.linearize().await?;
         let (name, generation) = match source {
-            Source::Snapshot(name) => {
-                let name = snapshot_name(&name)?;
-                let usable = server.state.read(|state| generated_secrets::check_snapshot(state, &vm, &name));
-                usable.map_err(|refusal| status::rejection(&refusal.into()))?;
-                (name, None)
-            }
+            Source::Snapshot(name) => (snapshot_name(&name)?, None),
             Source::Rollback(rollback) => {
                 let found = server.state.read(|state| {
                     state.snapshot_for_rollback(&vm, rollback.generation.map(GenerationNumber))
@@ -107,7 +101,11 @@ impl SnapshotService for DataApi {
                 found.map(|(name, generation)| (name, Some(generation))).map_err(refused)?
             }
         };
+        let usable = server.state.read(|state| generated_secrets::check_snapshot(state, &vm, &name));
+        usable.map_err(|refusal| status::rejection(&refusal.into()))?;
         let restore = OperationRequest::RestoreSnapshot { name, generation };
-        server.restore(&caller, &request.request_id, &vm, restore, request.dry_run).await.map(Response::new)
+        self.begin_restore(&caller, &request.request_id, &vm, restore, request.dry_run)
+            .await
+            .map(Response::new)
     }
 }

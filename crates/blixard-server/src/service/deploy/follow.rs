@@ -119,7 +119,7 @@ async fn until_final(
             return Ok(stages.iter().all(|(_, stage, _)| stage.is_good()));
         }
         if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await {
-            return Err(Status::unavailable("this server has stopped"));
+            return Err(blixard_api::restart::stopping("this server has stopped"));
         }
     }
 }

@@ -3,26 +3,62 @@
 use std::collections::BTreeMap;
 
 use blixard_api::hint::with_hint;
-use blixard_api::v1::{DeploymentRecord, RollbackPreview};
+use blixard_api::v1::{self, DeploymentRecord, RollbackPreview, RollbackRequest};
 use blixard_core::deploy::rollback::{self, Undone};
+use blixard_core::model::command::{RolloutCommand, ShownRollback};
 use blixard_core::model::rejection::{Rejection, RolloutRejection};
-use blixard_core::model::{ClusterState, Deployment};
+use blixard_core::model::{ClusterState, Deployment, Feature};
 use blixard_types::RequestId;
 use tonic::Status;
 
-use super::{find, view};
+use super::{find, require_deployer, view};
 use crate::{Caller, Server, status};
+
+fn command_of(request: &RollbackRequest) -> RolloutCommand {
+    let shown = request.shown.map(|shown| ShownRollback { from: shown.from, newest: shown.newest });
+    match request.to.or(request.of).or(shown.map(|shown| shown.from)) {
+        Some(of) if request.of.is_some() || shown.is_some() => {
+            RolloutCommand::Undo { of, to: request.to, shown }
+        }
+        _ => RolloutCommand::Rollback { to: request.to },
+    }
+}
+
+fn check_access(server: &Server, caller: &Caller, request: &RollbackRequest) -> Result<(), Status> {
+    let Some(number) = request.to.or(request.of) else { return Ok(()) };
+    server.state.read(|state| require_deployer(state, caller, number))
+}
+
+/// The command for a rollback. Until every server can apply `Undo`, this server makes its checks, and `Rollback` serves
+/// if it chooses the same deployments.
+pub(super) async fn command(
+    server: &Server,
+    caller: &Caller,
+    request: &RollbackRequest,
+) -> Result<RolloutCommand, Status> {
+    check_access(server, caller, request)?;
+    let command = command_of(request);
+    let plain = RollbackRequest { to: request.to, ..RollbackRequest::default() };
+    if command == command_of(&plain) || server.state.read(|state| state.has(Feature::CheckedRollback)) {
+        return Ok(command);
+    }
+    let wanted = run(server, caller, request).await?.shown;
+    let is_same = run(server, caller, &plain).await.is_ok_and(|preview| preview.shown == wanted);
+    Ok(if is_same { command_of(&plain) } else { command })
+}
 
 pub(super) async fn run(
     server: &Server,
     caller: &Caller,
-    to: Option<u64>,
+    request: &RollbackRequest,
 ) -> Result<RollbackPreview, Status> {
+    check_access(server, caller, request)?;
+    let command = command_of(request);
     let (request, now) = (RequestId(server.entropy.id()), server.clock.wall());
     // The checks of a rollback visit every VM, so they must not block `apply`.
     let (state, caller) = (server.state.read(ClusterState::clone), caller.clone());
     let previewed = tokio::task::spawn_blocking(move || {
-        match rollback::preview(state.clone(), to, caller.principal(), request, now) {
+        match rollback::preview(state.clone(), command, caller.principal(), request, now) {
             Ok(record) => describe(&state, &caller, record.as_ref()),
             Err(rejection) => Err(refusal(&state, &caller, &rejection)),
         }
@@ -39,6 +75,7 @@ fn describe(
         .and_then(|record| Some((record, Undone::by(record)?)))
         .ok_or_else(|| Status::internal("the preview of the rollback has no record"))?;
     let (number, waiting) = (undone.named(), BTreeMap::new());
+    let newest = state.newest_deployment_like(find(state, number)?);
     let named = view(state, caller, number, find(state, number)?, &waiting);
     let visible = undone.records(state).filter(|(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())));
     let mut left = not_restored(state, caller, undone);
@@ -51,6 +88,7 @@ fn describe(
         undone: visible.map(|(number, _)| number).collect(),
         steps: view(state, caller, 0, record, &waiting).steps,
         not_restored: left,
+        shown: newest.map(|newest| v1::ShownRollback { from: undone.from, newest }),
         changes: rollback::changes(state, record).into_iter().collect(),
         warnings: warnings.map(|(vm, warning)| format!("{vm}: {warning}")).collect(),
     })
@@ -101,7 +139,7 @@ mod tests {
         bench.deployed("web", 64);
         bench.deployed("web", 128);
         let before = bench.server.state.read(ClusterState::clone);
-        let preview = run(&bench.server, &Caller::unrestricted(), None).await.unwrap();
+        let preview = run(&bench.server, &Caller::unrestricted(), &RollbackRequest::default()).await.unwrap();
         assert_eq!((preview.deployment.unwrap().number, preview.undone), (2, vec![2]));
         assert_eq!((preview.steps[0].generation_before, preview.steps[0].generation), (Some(2), 1));
         assert!(bench.server.state.read(|state| *state == before));
@@ -112,7 +150,8 @@ mod tests {
         let bench = Bench::elected(None);
         bench.deployed_on(OPEN);
         let vm = bench.deployed("new", 64);
-        let refused = run(&bench.server, &Caller::unrestricted(), None).await.unwrap_err();
+        let refused =
+            run(&bench.server, &Caller::unrestricted(), &RollbackRequest::default()).await.unwrap_err();
         assert!(refused.message().ends_with(&format!(":\n{vm} was added, and is not deleted")), "{refused}");
     }
 }

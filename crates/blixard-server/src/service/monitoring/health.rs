@@ -21,17 +21,21 @@ pub(super) fn health(
         total.add(node, used.get(id).copied().unwrap_or_default());
     }
     let vms: Vec<_> = view.vms().collect();
+    let stopped = problems::stopped_vms(view, measured);
     let is_healthy = |row: &&VmRow<'_>| {
         !row.host_down
+            && !stopped.contains(row.id)
             && (row.status == VmStatus::Healthy || row.status == VmStatus::Running && state.is_task(row.vm))
     };
     let is_idle = |row: &&VmRow<'_>| matches!(row.status, VmStatus::Stopped | VmStatus::Succeeded);
     let lacks_copy = |row: &&VmRow<'_>| {
-        let has_backup =
-            state.data.protected.get(row.id).is_some_and(|protected| protected.backups.last.is_some());
-        !has_backup && state.volumes_of(row.id).any(|(_, volume)| volume.rbd.is_none())
+        !state.is_backed_up(row.id) && state.volumes_of(row.id).any(|(_, volume)| volume.rbd.is_none())
     };
     let problems = problems::derive(view, measured).open;
+    let silent_nodes = match view.observed.stale {
+        Some(_) => view.observed.silent.iter().map(|node| state.name_of(*node)).collect(),
+        None => Vec::new(),
+    };
     let limit = if request.all_problems { usize::MAX } else { PROBLEMS_MAX };
     ClusterHealth {
         stale: view.observed.stale.clone().unwrap_or_default(),
@@ -47,6 +51,8 @@ pub(super) fn health(
         disk_mib: Some(total.disk_mib),
         problems_total: problems.len() as u64,
         problems: problems.into_iter().take(limit).map(blixard_convert::problem_view).collect(),
+        stopped_vms: stopped.iter().map(ToString::to_string).collect(),
+        silent_nodes,
         revision: state.applied.revision().0,
     }
 }

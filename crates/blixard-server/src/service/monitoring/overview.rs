@@ -61,6 +61,9 @@ fn node_matches(search: &Search, node: &Node) -> bool {
 }
 
 pub(super) fn vm_matches(view: &ClusterView<'_>, search: &Search, row: &VmRow<'_>) -> bool {
+    if let Some(tenant) = &search.tenant {
+        return row.id.tenant() == tenant;
+    }
     let state = view.state;
     let spec_matches = |spec: &Spec| {
         let mut ports = spec.ports.values().flat_map(|port| [Some(port.port), port.publish]);

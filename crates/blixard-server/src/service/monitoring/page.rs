@@ -23,6 +23,8 @@ pub(super) struct Search {
     pub(super) status: Option<VmStatus>,
     pub(super) address: Option<Ipv4Addr>,
     pub(super) port: Option<u16>,
+    /// Set for a text such as `shop/`, which then matches only that tenant.
+    pub(super) tenant: Option<blixard_types::TenantName>,
 }
 
 impl Search {
@@ -33,7 +35,8 @@ impl Search {
         }
         let text = text.trim().to_lowercase();
         let status = VmStatus::from_str_name(&format!("VM_STATUS_{}", text.to_uppercase()));
-        Ok(Self { status, address: text.parse().ok(), port: text.parse().ok(), text })
+        let tenant = text.strip_suffix('/').and_then(|name| name.parse().ok());
+        Ok(Self { status, tenant, address: text.parse().ok(), port: text.parse().ok(), text })
     }
 
     /// An empty search occurs in every text.

@@ -167,13 +167,9 @@ async fn problems_are_ordered_by_severity_then_cause() {
     bench.deployed("shop/about-to-be-placed", 64);
     let mut inputs = Inputs::of(&bench);
     inputs.observed = Observation {
-        stale: None,
-        leader: None,
-        unreplicated: [].into(),
-        failing_duties: [].into(),
-        unproven_duties: Vec::new(),
         silent: [NodeId(2)].into(),
         free_bytes: [(NodeId(1), 2 << 30)].into(),
+        ..Observation::default()
     };
     inputs.state.pause =
         Some(Pause { since: Revision(1), by_operator: true, for_servers: [].into(), unconfirmed: [].into() });

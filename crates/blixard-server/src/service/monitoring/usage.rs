@@ -131,7 +131,7 @@ async fn measure_host(hosts: &dyn ConsoleAccess, mut rows: HostRows, deadline: I
         return rows;
     }
     let node = rows.host.id;
-    let call = async { hosts.monitoring_of(node).await?.usage(HostUsageRequest {}).await };
+    let call = async { hosts.monitoring_of(node).await?.usage(HostUsageRequest::default()).await };
     let result =
         if Instant::now() < deadline { rows.host.ask(call).await } else { Err(MeasureError::Skipped) };
     match result {

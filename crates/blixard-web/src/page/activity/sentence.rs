@@ -26,7 +26,7 @@ const SENTENCES: &[(&str, &str)] = &[
     ("guest-problem", "{vm} has a problem"),
     ("guest-recovered", "{vm} no longer has a problem"),
     ("standby-set", "The standby host of {vm} changed"),
-    ("copied", "{node} reported on its standby copy of {vm}"),
+    ("copied", "{node} reported on prefetching the closure of {vm}"),
     ("phase-reached", "{vm} is {detail}"),
     ("stopped", "{vm} stopped"),
     ("succeeded", "{vm} succeeded"),

@@ -148,8 +148,15 @@ pub(in crate::page) fn labelled_line(at_ms: u64, replica: Option<&str>, text: &s
     }
 }
 
-pub(crate) async fn terminal(page: VmPage, Query(source): Query<VmLogQuery>) -> impl IntoResponse {
+pub(crate) async fn terminal(
+    page: VmPage,
+    Query(source): Query<VmLogQuery>,
+) -> Result<impl IntoResponse, crate::error::PageError> {
     let (vm, is_console) = (&page.vm.vm, source.console || !page.has_agent());
+    let command = if is_console { "blixard vm console" } else { "blixard vm exec" };
+    if !page.visit.may_open_terminal(vm) {
+        return Err(crate::page::permission::not_allowed(&format!("{command} {vm}")).into());
+    }
     let content = html! {
         link rel="stylesheet" href="assets/vendor/xterm.css";
         script type="module" src="assets/terminal.js" {}
@@ -167,10 +174,6 @@ pub(crate) async fn terminal(page: VmPage, Query(source): Query<VmLogQuery>) -> 
         .screen { #terminal data-socket={ "vms/" (vm) "/socket" @if is_console { "?console=true" } } {} }
         p.muted { kbd { "Ctrl" } " " kbd { "]" } " moves the keyboard focus out of the terminal." }
     };
-    let command = if is_console { "blixard vm console" } else { "blixard vm exec" };
-    // An error page from an update would replace the terminal.
-    (
-        [(CONTENT_SECURITY_POLICY, TERMINAL_POLICY)],
-        Page { is_live: false, ..page.tab("Terminal", command, &content) },
-    )
+    let content = html! { #session.kept data-keep { (content) } };
+    Ok(([(CONTENT_SECURITY_POLICY, TERMINAL_POLICY)], page.tab("Terminal", command, &content)))
 }

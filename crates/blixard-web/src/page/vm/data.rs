@@ -1,7 +1,7 @@
 //! A VM's volumes, snapshots and backups.
 
 use blixard_api::v1::{
-    ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
+    BackupStatus, ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
 };
 use blixard_view::{short_backup_id, size, snapshot_note, snapshot_size, utc};
 use maud::{Markup, html};
@@ -10,7 +10,7 @@ use super::VmPage;
 use crate::Api;
 use crate::action::backups_of;
 use crate::page::data::{backup_statuses, backup_table, operation_table};
-use crate::page::{Page, PageResult, Visit, volume};
+use crate::page::{PageResult, Visit, volume};
 use crate::view::format::time;
 use crate::view::widget::{self, cells, optional};
 
@@ -56,18 +56,19 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         @if snapshots.is_empty() {
             (widget::empty("No snapshots", "A snapshot is a copy of all volumes on their host."))
         } @else {
-            (widget::table(["Snapshot", "Taken", "Size", "Note", "Action"], snapshot_rows))
+            (widget::table(["Snapshot", "Taken", "Node", "Size", "Note", "Action"], snapshot_rows))
         }
     };
     Ok(page.tab("Data", "blixard snapshot list", &content))
 }
 
-fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 5] {
+fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 6] {
     let subject = format!("{}/{}", snapshot.vm, snapshot.name);
     let restore = (!snapshot.deleting).then(|| visit.action("Restore", "restore-snapshot", &subject));
     cells![
         snapshot.name,
         time(snapshot.taken_at_ms),
+        widget::node_link(&snapshot.node),
         snapshot_size(snapshot),
         snapshot_note(snapshot),
         optional(restore)
@@ -78,10 +79,30 @@ async fn list_backups(api: &Api, vm: &str) -> Result<Vec<VolumeBackup>, tonic::S
     Ok(api.volume_backups().list(backups_of(&vm)).await?.into_inner().backups)
 }
 
-/// Each request opens the repository, so the browser does not repeat it.
-pub(crate) async fn backups(page: VmPage) -> Page {
+pub(crate) async fn backups(page: VmPage) -> PageResult {
+    let vm = &page.vm.vm;
+    let statuses = backup_statuses(page.visit.api()).await.unwrap_or_default().vms;
+    let status = statuses.iter().find(|status| status.vm == *vm);
+    // Listing opens the repository, so an update keeps the list.
+    let list = if page.visit.is_update { Markup::default() } else { backup_list(&page, status).await };
+    let content = html! {
+        header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
+        @if let Some(status) = status { (backup_table(&[status])) }
+        #backups.kept data-keep { (list) p.muted { "The list is from when this page was opened. Reload the page to read the repository again." } }
+    };
+    Ok(page.tab("Backups", "blixard backup list", &content))
+}
+
+async fn backup_list(page: &VmPage, status: Option<&BackupStatus>) -> Markup {
     let (vm, listing) = (&page.vm.vm, &page.visit.listing);
-    let list = match list_backups(page.visit.api(), vm).await {
+    let empty = match status.filter(|status| status.last_at_ms.is_some()) {
+        Some(_) => widget::empty(
+            "No backups found",
+            "The VM's host finds none of the earlier backups in the repository.",
+        ),
+        None => widget::empty("No backups yet", "The first backup creates the repository."),
+    };
+    match list_backups(page.visit.api(), vm).await {
         Err(status) => widget::error(&status),
         Ok(mut backups) => {
             backups.reverse();
@@ -107,16 +128,7 @@ pub(crate) async fn backups(page: VmPage) -> Page {
             });
             let table =
                 widget::table(["Backup", "Taken", "Added", "Data", "Verified", "Note", "Action"], rows);
-            listing.results(
-                total,
-                &table,
-                &widget::empty("No backups yet", "The first backup creates the repository."),
-            )
+            listing.results(total, &table, &empty)
         }
-    };
-    let content = html! {
-        header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
-        (list)
-    };
-    Page { is_live: false, ..page.tab("Backups", "blixard backup list", &content) }
+    }
 }

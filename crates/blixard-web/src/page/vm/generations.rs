@@ -55,13 +55,18 @@ pub(crate) struct Range {
 }
 
 pub(crate) async fn diff(page: VmPage, Query(Range { from, to }): Query<Range>) -> Page {
-    let diff = page.visit.api().deploy().diff(DiffRequest { vm: page.vm.vm.clone(), from, to }).await;
-    let diff = diff.map_or_else(|status| widget::error(&status), |diff| changes(diff.get_ref()));
     // Generations do not change, and comparing them runs Nix.
-    Page {
-        is_live: false,
-        ..page.tab("Generations", "blixard vm history", &html! { .stack data-part { (diff) } })
-    }
+    let diff = if page.visit.is_update {
+        Markup::default()
+    } else {
+        let diff = page.visit.api().deploy().diff(DiffRequest { vm: page.vm.vm.clone(), from, to }).await;
+        diff.map_or_else(|status| widget::error(&status), |diff| changes(diff.get_ref()))
+    };
+    page.tab(
+        "Generations",
+        "blixard vm history",
+        &html! { #diff.kept data-keep { .stack data-part { (diff) } } },
+    )
 }
 
 fn changes(diff: &DiffResponse) -> Markup {

@@ -179,6 +179,10 @@ impl PeerChannels for MeshChannels {
         Box::pin(std::future::ready(Ok(self.0.channel_to(node))))
     }
 
+    fn unverified_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        Box::pin(std::future::ready(Ok(self.0.dial_unverified(node))))
+    }
+
     fn is_rejected(&self) -> bool {
         self.0.refused().is_some()
     }

@@ -2,19 +2,52 @@
 
 use std::sync::Arc;
 
-use blixard_core::model::{ClusterState, PeerStatus, Role};
-use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
+use blixard_core::model::{ClusterState, PeerStatus, Role, incarnation_of};
+use blixard_pki::{FileError, KeyFiles, PeerGate, PeerIdentity, PeerRefusal};
 use blixard_server::{CallingNode, PeerCertificate, StateStore};
 use blixard_transport::peer_listener::PeerInfo;
-use blixard_types::NodeId;
+use blixard_types::{CertificateSerial, Incarnation, NodeId};
 use tonic::{Extensions, Request, Status};
 
-#[derive(Debug)]
-pub(crate) struct StateGate(pub(crate) Arc<StateStore>);
+use crate::identity::NodeFile;
+
+#[derive(Debug, Default)]
+pub(crate) struct StateGate {
+    state: Arc<StateStore>,
+    /// The incarnation that has certified this node, and the servers that admitted it.
+    admitted: Option<(Incarnation, Vec<NodeId>)>,
+}
+
+impl StateGate {
+    pub(crate) fn new(
+        state: Arc<StateStore>,
+        files: &KeyFiles,
+        member: Option<&NodeFile>,
+    ) -> Result<Self, FileError> {
+        let admitted = files.credentials()?.zip(member).map(|(credentials, member)| {
+            (
+                incarnation_of(credentials.identity().serial),
+                member.servers.iter().map(|(node, _)| *node).collect(),
+            )
+        });
+        Ok(Self { state, admitted })
+    }
+
+    /// Until a node that joins a recovered cluster has applied the recovery, its state would accept the servers that were
+    /// cut off, and with them their log.
+    fn status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
+        self.state.read(|state| {
+            let is_cut_off = self.admitted.as_ref().is_some_and(|(incarnation, servers)| {
+                state.incarnation().max(incarnation_of(serial)) < *incarnation && !servers.contains(&node)
+            });
+            if is_cut_off { PeerStatus::Replaced } else { state.peer_status(node, serial) }
+        })
+    }
+}
 
 impl PeerGate for StateGate {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        match self.0.read(|state| state.peer_status(peer.node, peer.serial)) {
+        match self.status(peer.node, peer.serial) {
             PeerStatus::Member | PeerStatus::Newer => Ok(()),
             PeerStatus::Removed => Err(PeerRefusal::Removed(peer.node)),
             PeerStatus::Replaced => Err(PeerRefusal::Replaced(peer.node)),
@@ -22,7 +55,7 @@ impl PeerGate for StateGate {
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
-        self.0.read(|state| state.peer_status(peer.node, peer.serial)) == PeerStatus::Member
+        self.status(peer.node, peer.serial) == PeerStatus::Member
     }
 }
 
@@ -73,6 +106,15 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+
+    #[test]
+    fn rejoined_node_refuses_cut_off_servers_before_it_has_the_log() {
+        let gate = StateGate { admitted: Some((Incarnation(3), vec![NodeId(2)])), ..StateGate::default() };
+        let (old, new) = (CertificateSerial(4), CertificateSerial((2 << 24) + 1));
+        assert_eq!(gate.status(NodeId(3), old), PeerStatus::Replaced);
+        assert_eq!(gate.status(NodeId(2), old), PeerStatus::Newer);
+        assert_eq!(gate.status(NodeId(3), new), PeerStatus::Newer);
+    }
 
     #[test]
     fn certificate_decides_role_of_unknown_node() {

@@ -55,7 +55,7 @@ async fn require_admin(servers: &Servers, caller: Extensions) -> Result<(), Stat
     if caller.get() == Some(&LocalUser(0)) {
         return Ok(());
     }
-    let request = tonic::Request::from_parts(MetadataMap::new(), caller, WhoAmIRequest {});
+    let request = tonic::Request::from_parts(MetadataMap::new(), caller, WhoAmIRequest::default());
     match AccessServiceClient::new(Forwarded::<()>::to(servers)).who_am_i(request).await {
         Ok(response) if response.get_ref().admin => Ok(()),
         Ok(response) => {

@@ -163,6 +163,7 @@ fn server(
         peers: outside.clone(),
         leases,
         duty_failures: blixard_server::DutyFailures::default(),
+        old_servers: blixard_server::OldServers::default(),
         keyring: Arc::new(Keyring::open(KeyFiles::below(dir)).context("cannot open the keyring")?),
         address: None,
         disk: outside.clone(),

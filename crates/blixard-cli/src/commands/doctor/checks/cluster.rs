@@ -13,10 +13,10 @@ pub(crate) fn check(status: Result<&StatusResponse, &Failure>, own_version: &str
         Err(failure) => {
             let detail =
                 std::iter::once(failure.message()).chain(failure.causes()).collect::<Vec<_>>().join(": ");
-            let fix = if failure.kind == ErrorKind::Permission {
-                "run as root or as a member of the group `blixard`"
-            } else {
-                "run `systemctl start blixardd`; if that fails, see `journalctl -u blixardd`"
+            let fix = match (failure.kind, failure.first_hint()) {
+                (ErrorKind::Permission, _) => "run as root or as a member of the group `blixard`",
+                (ErrorKind::Refused, Some(hint)) => hint,
+                _ => "run `systemctl start blixardd`; if that fails, see `journalctl -u blixardd`",
             };
             let skipped = Check { status: Status::Skipped, ..Check::ok("peers", "requires the daemon") };
             [Check::failed("daemon", &detail, fix), skipped]
@@ -68,7 +68,11 @@ fn peers(status: &StatusResponse) -> Check {
         Check::failed("peers", "this node has been removed from the cluster", fix)
     } else if !status.stale.is_empty() {
         let problems: Vec<String> = std::iter::once(status.stale.clone()).chain(unreachable).collect();
-        Check::failed("peers", &problems.join("; "), fix)
+        Check::failed(
+            "peers",
+            &problems.join("; "),
+            &format!("{fix}; `blixard status` says how to end the outage"),
+        )
     } else if unreachable.is_empty() {
         Check::ok(
             "peers",

@@ -32,6 +32,7 @@ pub(in crate::commands::node) async fn run(session: &mut Session<'_>, args: Drai
     if args.dry_run || args.no_wait {
         return print(session, &node, &found, args.dry_run);
     }
+    session.survive_restarts();
     let repeats = Repeats::new(session.out.wide);
     let mut progress =
         VolumeDrainProgress { repeats, vms: found.vms.len(), ..VolumeDrainProgress::default() };

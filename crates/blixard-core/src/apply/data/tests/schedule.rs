@@ -67,6 +67,35 @@ fn failed_backup_is_shown_and_retried_later() {
 }
 
 #[test]
+fn local_backup_protects_only_from_another_disk_of_a_present_host() {
+    use crate::model::data::{LastBackup, Medium, Uploaded};
+    for (medium, health, after_loss) in [
+        (None, BackupHealth::Current, LastBackup::AgeMs(0)),
+        (Some(Medium::HostDisk), BackupHealth::Current, LastBackup::OnlyOn("n1".to_owned())),
+        (Some(Medium::VolumeDisk), BackupHealth::Unprotected, LastBackup::OnlyOn("n1".to_owned())),
+    ] {
+        let mut cluster = protected();
+        cluster.tick(60);
+        cluster.finish(OperationPhase::Copying);
+        let uploaded = Some(Uploaded { id: "ab".repeat(32), added_bytes: 1, medium });
+        cluster
+            .ok(cluster.phase_report(PhaseStatus::Done(PhaseResult { uploaded, ..PhaseResult::default() })));
+        assert_eq!(cluster.health(60), health);
+        let mut moved = cluster.state.clone();
+        moved
+            .volumes
+            .values_mut()
+            .flat_map(|all| all.values_mut())
+            .for_each(|volume| volume.node = NodeId(2));
+        let hint = crate::model::pending::restore_hint(&vm("db"), &moved.last_backup(&vm("db"), minute(60)));
+        assert_eq!(hint.contains("restore default/db --node n1`"), medium.is_some(), "{hint}");
+        cluster.ok(lost(1));
+        assert_eq!(cluster.state.last_backup(&vm("db"), minute(60)), after_loss);
+        assert_eq!(cluster.state.is_backed_up(&vm("db")), medium.is_none());
+    }
+}
+
+#[test]
 fn repositories_alone_do_not_turn_access_control_on() {
     let mut cluster = protected();
     assert!(cluster.state.access.policy.is_none());

@@ -52,7 +52,10 @@ fn preview_has_the_steps_of_the_rollback() {
     let mut world = World::with(&[plain("db", "a", &[])]);
     deploy_all(&mut world, &[&[plain("db", "b", &[])]]);
     let state = world.cluster.state.clone();
-    let record = preview(state, None, None, RequestId([0xff; 16]), world.cluster.at).unwrap().unwrap();
+    let record =
+        preview(state, RolloutCommand::Rollback { to: None }, None, RequestId([0xff; 16]), world.cluster.at)
+            .unwrap()
+            .unwrap();
     assert_eq!(Undone::by(&record), Some(Undone { from: 2, to: None }));
     world.command(RolloutCommand::Rollback { to: None }).unwrap();
     assert_eq!(record.steps, world.cluster.state.rollouts.deployments[&3].steps);

@@ -166,3 +166,36 @@ fn rollback_ignores_the_flake_of_another_tenant_with_the_same_name() {
     roll_back(&mut world, RolloutCommand::Rollback { to: Some(2) }).unwrap();
     assert_eq!([world.runner("app"), world.runner("blog/app")], ["a", "b"]);
 }
+
+fn deploy_preview(world: &mut World, runner: &'static str) {
+    let Command::Deploy(deploy) = deployment(&[plain("preview", runner, &[])], OnFailure::RevertVm) else {
+        panic!()
+    };
+    world.cluster.ok(Command::Deploy(Deploy { source: "path:/preview".parse().unwrap(), ..deploy }));
+    world.pass(1500);
+}
+
+#[test]
+fn second_rollback_with_the_same_preview_is_rejected() {
+    let mut world = history(&["b", "c"]);
+    let shown = Some(crate::model::command::ShownRollback { from: 3, newest: 3 });
+    let undo = RolloutCommand::Undo { of: 3, to: None, shown };
+    deploy_preview(&mut world, "a");
+    assert_eq!(roll_back(&mut world, undo.clone()).unwrap(), ["b", "b"]);
+    assert!(
+        roll_back(&mut world, undo).unwrap_err().contains("deployment 5 has changed the flake's history")
+    );
+    assert_eq!(world.runner("db"), "b");
+}
+
+#[test]
+fn flake_keeps_its_history_while_another_is_deployed() {
+    let mut world = history(&["b", "c"]);
+    for runner in ["a", "b"].into_iter().cycle().take(crate::model::DEPLOYMENTS_KEPT + 5) {
+        deploy_preview(&mut world, runner);
+    }
+    assert!(!world.cluster.state.rollouts.deployments.contains_key(&4));
+    let undo = RolloutCommand::Undo { of: 3, to: None, shown: None };
+    assert_eq!(roll_back(&mut world, undo).unwrap(), ["b", "b"]);
+    assert_eq!(roll_back(&mut world, RolloutCommand::Rollback { to: Some(1) }).unwrap(), ["a", "a"]);
+}

@@ -91,6 +91,7 @@ impl Bench {
             peers: Arc::new(Absent),
             leases,
             duty_failures: crate::DutyFailures::default(),
+            old_servers: crate::OldServers::default(),
             keyring: Arc::new(Keyring::open(KeyFiles::below(keys.path())).unwrap()),
             address: None,
             disk: Arc::new(Absent),

@@ -120,7 +120,8 @@ async fn health_without_quorum_names_the_dead_server_within_a_second() {
     };
     let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap().unwrap();
     let summaries: Vec<_> = health.problems.iter().map(|problem| problem.summary.as_str()).collect();
-    assert_eq!(summaries, ["no quorum: the cluster has no leader", "does not respond"]);
+    assert!(summaries[0].starts_with("no quorum: the cluster has no leader; start n7"), "{summaries:?}");
+    assert_eq!(summaries[1..], ["does not respond"]);
     assert_eq!(health.nodes_down, 1);
 }
 

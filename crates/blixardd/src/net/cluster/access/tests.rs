@@ -126,7 +126,7 @@ impl Consensus for FollowerLog {
 
 /// Admits every node, because the state lists none as removed.
 fn gate() -> Arc<StateGate> {
-    Arc::new(StateGate(Arc::default()))
+    Arc::default()
 }
 
 fn node(authority: &Authority, id: u64) -> MutualTls {

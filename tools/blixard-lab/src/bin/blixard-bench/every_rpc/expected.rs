@@ -300,6 +300,7 @@ fn deployments() -> Vec<Case> {
         rejected(case("DeploymentService/Abort", Deployer, Object, &control)),
         rejected(case("DeploymentService/Rollback", Deployer, Object, &rollback)),
         rejected(case("DeploymentService/PreviewRollback", Deployer, Object, &rollback)),
+        case("DeploymentService/Follow", Deployer, Object, &get),
         rejected(case("DeploymentService/RollbackVm", Deployer, Object, &rollback_vm)),
         rejected(case("DeploymentService/Scale", Deployer, Object, &scale)),
     ]
@@ -377,7 +378,7 @@ fn daemon() -> Vec<Case> {
         ("HostMonitoringService", &["Usage", "History"]),
         ("HostNetworkService", &["Inspect", "AwaitRoutes", "ReadRequests"]),
         ("HostService", &["Attend", "WatchNetwork", "AnnounceTunnel"]),
-        ("JoinService", &["Join"]),
+        ("JoinService", &["Join", "Recoveries"]),
         ("LocalService", &["JoinCluster"]),
         (
             "PeerService",
