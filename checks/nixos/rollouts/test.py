@@ -52,7 +52,8 @@ with subtest("the published port answers during a rolling update"):
     assert generations() == [2, 2]
 
 with subtest("the published port answers during a rollback"):
-    run_while_serving("blixard rollback")
+    assert "no deployment of /root/other" in machine.fail("blixard rollback /root/other 2>&1")
+    run_while_serving("blixard rollback /root/infra")
     assert generations() == [1, 1]
 
 with subtest("`vm scale` and a new label restart nothing"):

@@ -72,6 +72,7 @@ mod stock_nix_client;
 mod systemd_adapter;
 mod tenant_isolation;
 mod testhost_boots;
+mod true_answers;
 mod tutorial;
 mod vm_lifecycle;
 
@@ -147,6 +148,7 @@ const UNGROUPED: &[Scenario] = &[
     ingress::single::SCENARIO,
     ingress::egress::SCENARIO,
     no_leaks::SCENARIO,
+    true_answers::SCENARIO,
     cluster_network::SCENARIO,
     cluster_network::lan::SCENARIO,
     generic_client::SCENARIO,

@@ -9,6 +9,7 @@ use anyhow::ensure;
 use super::cluster::{Kind, bootstrap_config, join};
 use super::{Area, Context, Needs, Scenario, Tier};
 use crate::browser::{Browser, ENTER, TAB};
+use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
@@ -25,7 +26,7 @@ const HOSTILE: &str = "<script>window.injected = 1</script>";
 const SECRET: &str = "hunter2";
 const WEB: &str = "http://127.0.0.1:7480";
 const POLICY: &str = r#"{ outputs = _: { blixard.cluster = {
-  tenants = { shop.allow.domains = [ "shop.example.org" ]; ops.quota.vms = 7; };
+  tenants = { shop.allow.domains = [ "shop.example.org" ]; ops.quota.vms = 7; default.allow.ports = [ 8080 ]; };
   tenants.shop.quota = { vms = 20; vcpus = 16; memoryMib = "8GiB"; diskMib = "1GiB"; };
   users = { viewer.roles.shop = "viewer"; deployer.roles.shop = "deployer"; };
 }; }; }"#;
@@ -67,6 +68,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     test.search_finds_labels_ports_and_domains()?;
     test.teams_have_pages()?;
     test.failed_fetches_and_builds_are_shown()?;
+    test.real_guest_has_a_root_shell_and_a_journal()?;
     test.killed_host_turns_red(third)?;
     test.page_recovers_from_outages()?;
     test.tokens_have_their_roles()?;
@@ -198,7 +200,8 @@ impl Test<'_> {
         self.capture("overview")?;
         self.browser.click("#problems a[href='deployments/2']")?;
         self.act("promote/2", "blixard deployment promote 2")?;
-        self.act("rollback/1", "blixard rollback --to 1")?;
+        self.browser.await_text(".heading .badge", "succeeded")?;
+        self.act("undo/2", "blixard rollback path:/root/runners")?;
         self.browser.await_text("h1", "Deployment 3")?;
         self.browser.await_text(".heading .badge", "succeeded")?;
         let audited = self.server.shell("blixard audit | grep -wE 'deploy|rollback'")?;
@@ -301,6 +304,22 @@ impl Test<'_> {
         self.capture("gitops-paused")
     }
 
+    fn real_guest_has_a_root_shell_and_a_journal(&self) -> anyhow::Result<()> {
+        self.server.run_ok(&["blixard", "deploy", &fixture::prepare(self.server, Fixture::RealGuest)?])?;
+        self.visit("vms/default/web/terminal", "Not connected")?;
+        self.browser.click("#connect")?;
+        self.browser.await_text("#terminal-status", "Connected")?;
+        self.browser
+            .press(&format!("logger -t shell \"$(id -un) wrote \"'{HOSTILE}'; echo uid-$(id -u){ENTER}"))?;
+        self.browser.await_text("#terminal", "uid-0")?;
+        self.visit("vms/default/web/logs", "Show journal")?;
+        self.browser.click("#source button")?;
+        self.browser.await_text("#log", &format!("shell: root wrote {HOSTILE}"))?;
+        self.browser.await_true("!window.injected")?;
+        self.capture("journal")?;
+        self.server.shell("blixard vm delete default/web --confirm").map(drop)
+    }
+
     fn teams_have_pages(&self) -> anyhow::Result<()> {
         self.server.run_ok(&["blixard", "token", "create", "admin", "--note", HOSTILE])?;
         for (page, expected) in [("tenants", "5 of 20"), ("secrets", "shop/web-2"), ("tokens", HOSTILE)] {
@@ -325,8 +344,11 @@ impl Test<'_> {
 
     fn page_recovers_from_outages(&self) -> anyhow::Result<()> {
         self.server.run_ok(&["systemctl", "stop", "blixardd"])?;
-        self.browser.await_text("main", "The cluster is not available")?;
+        self.browser.await_text("#pause", "Offline")?;
+        self.browser.await_text("#offline:not([hidden])", "out of date")?;
+        self.browser.await_text("#node-n3 .badge", "lost")?;
         self.server.run_ok(&["systemctl", "start", "blixardd"])?;
+        self.browser.await_text("#pause", "Live")?;
         self.browser.await_true("window.isSameDocument && document.querySelector('#node-n1')")?;
         self.server.run_ok(&["systemctl", "stop", "ui"])?;
         self.browser.await_text("#offline:not([hidden])", "out of date")
@@ -353,7 +375,7 @@ impl Test<'_> {
         self.capture("refused")?;
         self.server.await_success("blixard audit --user viewer | grep shop/api | grep refused")?;
         self.server.shell("blixard vm list | grep shop/api | grep -w healthy")?;
-        self.open_terminal("not allowed")?;
+        self.visit("vms/shop/api/terminal", "Not allowed")?;
         for page in ["vms/shop/api/logs", "vms/ops/wiki"] {
             self.visit(page, "not allowed")?;
         }

@@ -23,6 +23,7 @@ mod host_partitioned;
 mod host_reboot;
 mod host_shutdown;
 mod leader_and_host_die_together;
+mod lose_founder;
 mod node_names;
 mod one_becomes_three;
 mod quorum_lost;
@@ -76,6 +77,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     host_only_node::SCENARIO,
     node_names::SCENARIO,
     server_new_address::SCENARIO,
+    lose_founder::SCENARIO,
     quorum_lost::SCENARIO,
     backup_restore::SCENARIO,
     recover_keeps_volumes::SCENARIO,

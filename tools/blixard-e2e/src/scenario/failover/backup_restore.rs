@@ -42,7 +42,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     fresh.install_blixard_with(&binaries, &bootstrap_config(fresh, Kind::AllRoles))?;
     fixture::prepare(fresh, Fixture::Sleepers(1))?;
     let steps = restore(fresh)?;
-    let [start, _comment, lost, remove, deploy] = steps.as_slice() else {
+    let [start, lost, remove, deploy] = steps.as_slice() else {
         anyhow::bail!("unexpected steps: {steps:?}")
     };
     fresh.shell(start)?;
@@ -101,7 +101,7 @@ fn restore(fresh: &Host) -> anyhow::Result<Vec<String>> {
     }
     let printed = fresh.run_ok(&confirmed)?;
     let (_, steps) = printed.split_once("Next steps:\n").with_context(|| format!("no steps in {printed}"))?;
-    Ok(steps.lines().map(str::to_owned).collect())
+    Ok(steps.lines().filter(|step| !step.trim().starts_with('#')).map(str::to_owned).collect())
 }
 
 fn has_node(server: &Host, name: &str, state: &str) -> anyhow::Result<bool> {

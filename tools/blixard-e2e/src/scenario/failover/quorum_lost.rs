@@ -1,5 +1,5 @@
-//! Two of three servers are lost permanently. The third recovers from its own state, and the others rejoin as new
-//! nodes.
+//! Two of three servers are lost. The third recovers from its own state, one rejoins, and one joins as a
+//! new node.
 
 use std::time::Duration;
 
@@ -55,16 +55,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     trio.check_never_twice()?;
 
-    // A lost server returns with its old state. It must be rejected and have no effect.
+    // Together, the lost servers are a majority of the old cluster. They must start nothing.
     one.boot()?;
-    wait::until("the certificate to be rejected", LIMIT, || {
-        let journal = left.journal("blixardd")?;
-        Ok(if journal.contains("Revoked") { Seen::Done(()) } else { Seen::Instead(journal) })
-    })?;
-    await_voters(left, 1)?;
-    // One at a time, because together they would be a majority of the old cluster.
-    join_again(left, one)?;
     two.boot()?;
+    for lost in [one, two] {
+        lost.await_success("{ blixard status 2>&1 || true; } | grep 'blixardd rejoin'")?;
+    }
+    await_voters(left, 1)?;
+    let named = token(left, &["--node", one.name()])?;
+    one.shell(&format!("systemctl stop blixardd; blixardd rejoin {named}; systemctl start blixardd"))?;
     join_again(left, two)?;
     await_voters(left, 3)?;
     for vm in VMS {
@@ -106,11 +105,5 @@ fn join_again(left: &Host, lost: &Host) -> anyhow::Result<()> {
     lost.run_ok(&["mv", DATA, "/var/lib/blixard-before"])?;
     lost.run_ok(&["rm", "-r", "/nix/var/nix/gcroots/blixard"])?;
     lost.write("/etc/blixard/join", token(left, &[])?, 0o600)?;
-    // The bootstrap node has no `join_file`.
-    let config = lost.run_ok(&["cat", "/etc/blixard/blixardd.toml"])?;
-    if !config.contains("join_file") {
-        let config = config.replace("[cluster]\n", "[cluster]\njoin_file = \"/etc/blixard/join\"\n");
-        lost.write("/etc/blixard/blixardd.toml", config, 0o644)?;
-    }
     lost.run_ok(&["systemctl", "start", "blixardd"]).map(drop)
 }
