@@ -333,6 +333,7 @@ in
   } "blixard.vm.placement.onPartition: a VM that keeps running";
   two-gigabytes = ofGuestModule { microvm.mem = 2048; } "blixard.vm.memory: QEMU hangs";
   memory-without-unit = ofGuest { memory = 2; } "blixard.vm.memory: 2 means 2 MiB";
+  domain-without-port = ofGuest { domain = "example.org"; } "blixard.vm.domain: a domain belongs to a port";
   root-of-a-host = ofGuestModule {
     fileSystems."/" = {
       device = "/dev/disk/by-uuid/0b1c";

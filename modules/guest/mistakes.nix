@@ -123,6 +123,11 @@ let
   hasHostsRoot = hasStore && config.fileSystems ? "/" && isByUuid config.fileSystems."/";
   mountedVolumes = map toString (lib.catAttrs "mountPoint" microvm.volumes);
 
+  misplaced = [
+    "domain"
+    "domains"
+  ];
+
   isBareNumber = limit: option: lib.any (value: lib.isInt value && value < limit) option.definitions;
   unitWarning =
     key:
@@ -132,11 +137,21 @@ let
     "${vmName}: blixard.vm.${key} = ${size} means ${size} MiB. Write \"${size}GiB\", or \"${size}MiB\" if that is what you mean.";
 in
 {
-  options.blixard.vm.unstartedServices = lib.mkOption {
-    type = lib.types.listOf lib.types.str;
-    internal = true;
-    description = "A message about each of the user's services that nothing starts.";
-  };
+  options.blixard.vm = {
+    unstartedServices = lib.mkOption {
+      type = lib.types.listOf lib.types.str;
+      internal = true;
+      description = "A message about each of the user's services that nothing starts.";
+    };
+  }
+  // lib.genAttrs misplaced (
+    _:
+    lib.mkOption {
+      default = null;
+      internal = true;
+      description = "Refused with a hint. NixOS would suggest unrelated options.";
+    }
+  );
 
   config = {
     blixard.vm.unstartedServices = map (
@@ -160,6 +175,10 @@ in
         assertion = hasHostsRoot -> mayHaveOtherDisks;
         message = hostsDisk "/";
       }
-    ];
+    ]
+    ++ map (key: {
+      assertion = cfg.${key} == null;
+      message = "blixard.vm.${key}: a domain belongs to a port, as in blixard.vm.ports.http = { port = 80; domains = [ \"example.org\" ]; }.";
+    }) misplaced;
   };
 }

@@ -69,7 +69,10 @@ impl ValidationError {
                 "change it in one of the two VMs; docs/manual/plain-microvm-nix.md says when VMs on different hosts may \
                  have equal taps, CIDs and MAC addresses"
             }
-            _ => "docs/reference/spec-v1.schema.json describes every key of `blixard`",
+            _ => {
+                "with the guest module, the keys of `blixard` are the options of `blixard.vm`, in docs/reference/options-guest.md; \
+                  without it, see docs/reference/spec-v1.schema.json"
+            }
         }
     }
 
