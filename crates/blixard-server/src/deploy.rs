@@ -136,8 +136,8 @@ pub(crate) struct Flake {
     /// The names in the flake's `nixosConfigurations`, if known. A VM that was deployed from there by name is still
     /// defined, although the flake does not list it for deployment.
     configurations: Option<Vec<String>>,
-    /// For a preview, the valid parts of the VMs, with each group once.
-    previewed: Vec<ValidatedVm>,
+    /// The valid parts of the VMs, with each group once.
+    declared: Vec<ValidatedVm>,
     /// What the deployment means for data, guards and other tenants, and the keys that it ignores.
     pub(crate) warnings: Vec<Note>,
     /// They are created just before the commit.

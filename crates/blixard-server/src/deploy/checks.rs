@@ -30,9 +30,9 @@ impl Resolved {
         self.observer.affects(&vms);
     }
 
-    /// Lets one preview show what would otherwise take one attempt each.
+    /// Shows at once what would otherwise take one attempt each.
     pub(crate) async fn list_other_refusals(&self, first: &DeployError, mut flake: Flake) {
-        let mut vms = std::mem::take(&mut flake.previewed);
+        let mut vms = std::mem::take(&mut flake.declared);
         vms.retain(|vm| self.order.grants.has(vm.vm.tenant(), TenantRole::Deployer));
         if vms.is_empty() {
             return;

@@ -47,25 +47,25 @@ impl Resolved {
         batches: Option<Batches>,
         is_first_attempt: bool,
     ) -> Result<Evaluated, DeployError> {
-        let mut previewed = None;
-        let result = self.evaluate_and_check(batches, is_first_attempt, &mut previewed).await;
-        if let (Err(error), Some(flake)) = (&result, previewed) {
+        let mut valid_parts = None;
+        let result = self.evaluate_and_check(batches, is_first_attempt, &mut valid_parts).await;
+        if let (Err(error), Some(flake)) = (&result, valid_parts) {
             self.list_other_refusals(error, flake).await;
         }
         result
     }
 
-    /// A preview leaves the valid parts of its flake in `previewed`.
+    /// Leaves the valid parts of the flake in `valid_parts`.
     async fn evaluate_and_check(
         &self,
         batches: Option<Batches>,
         is_first_attempt: bool,
-        previewed: &mut Option<Flake>,
+        valid_parts: &mut Option<Flake>,
     ) -> Result<Evaluated, DeployError> {
         self.server.state.read(features::check)?;
         let found = match self.cached().await? {
             Some(found) => found,
-            None => self.run_evaluator(batches, previewed).await?,
+            None => self.run_evaluator(batches, valid_parts).await?,
         };
         let Validated { mut vms, missing, configurations, name, on_failure } = found;
         self.count_restarts(&mut vms);
@@ -74,7 +74,7 @@ impl Resolved {
         flake.rollout.on_failure = on_failure;
         let ignored: BTreeSet<_> = flake.warnings.iter().map(ToString::to_string).collect();
         let mut vms = replicas::expand(vms);
-        *previewed = self.order.is_preview.then(|| flake.clone());
+        *valid_parts = Some(flake.clone());
         if is_first_attempt {
             self.announce_affected(&flake);
         }
@@ -126,14 +126,13 @@ impl Resolved {
         };
         // This comes before the expansion, which a small flake could otherwise use to allocate millions of VMs.
         size::check_count(replicas::count(vms))?;
-        let previewed = if self.order.is_preview { vms.to_vec() } else { Vec::new() };
         Ok(Flake {
             location: self.order.location.clone(),
             named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
             rollout,
             vms: vms.iter().flat_map(replicas::member_ids).collect(),
             configurations,
-            previewed,
+            declared: vms.to_vec(),
             warnings: features::ignored_keys(vms),
             new_secrets: [].into(),
         })
@@ -169,7 +168,7 @@ impl Resolved {
     async fn run_evaluator(
         &self,
         batches: Option<Batches>,
-        previewed: &mut Option<Flake>,
+        valid_parts: &mut Option<Flake>,
     ) -> Result<Validated, DeployError> {
         self.check_source().await?;
         self.observer.progress(DeployProgress::Evaluating).await;
@@ -207,7 +206,7 @@ impl Resolved {
         self.suggest_settings(&vms).await;
         if self.order.is_preview {
             let valid: Vec<_> = vms.iter().cloned().filter_map(salvage).collect();
-            *previewed = self.flake_of(&valid, configurations.clone(), name.clone()).ok();
+            *valid_parts = self.flake_of(&valid, configurations.clone(), name.clone()).ok();
         }
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;

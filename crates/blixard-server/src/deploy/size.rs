@@ -98,7 +98,7 @@ mod tests {
             rollout: DeployRollout::default(),
             vms: [].into(),
             configurations: None,
-            previewed: Vec::new(),
+            declared: Vec::new(),
         }
     }
 
