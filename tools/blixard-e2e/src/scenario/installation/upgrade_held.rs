@@ -83,7 +83,7 @@ fn site(port: &str) -> String {
 fn check_guard_is_restored(host: &Host) -> anyhow::Result<()> {
     runners::deploy(host, &[Runner::sleeper("wiki").with_spec(&site(""))])?;
     host.await_success("blixard ingress list | grep 'wiki.test.* all'")?;
-    host.shell("blixard rollback --yes; blixard ingress list | grep 'wiki.test.* listed'").map(drop)
+    host.shell("blixard rollback /root/runners; blixard ingress list | grep 'wiki.test.* listed'").map(drop)
 }
 
 /// Writes a flake that sets `backup.verify`, and returns its path.
