@@ -79,7 +79,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     check_hidden(&[admin, second, third], &[key.lines().nth(2).context("no key")?, "token-of-the"])?;
     another_builder_takes_over(&rig)?;
 
-    admin.run_ok(&["blixard", "rollback"])?;
+    // The repository's earlier URL is another flake.
+    admin.shell("blixard rollback \"$(blixard deployment list -o wide | grep -om 1 'git+https[^ ]*')\"")?;
     let next = forge.push("infra", &[web("exec sleep infinity # four")], "fix it")?;
     expect(admin, SYNC, 6, "repository infra is paused")?;
     admin.run_ok(&["blixard", "gitops", "resume"])?;
@@ -158,12 +159,9 @@ fn commits_are_refused(rig: &Rig<'_>) -> anyhow::Result<()> {
 fn wrong_access_has_a_cause(rig: &Rig<'_>, key: &str) -> anyhow::Result<()> {
     let Rig { admin, forge, .. } = *rig;
     let access = forge.access("infra")?;
-    for (value, cause) in
-        [(forge.key("stranger")?.as_str(), "rejected the SSH key"), ("junk", "is not a private SSH key")]
-    {
-        set_secret(admin, "key", value)?;
-        expect(admin, SYNC, 7, cause)?;
-    }
+    expect(admin, "echo junk | blixard secret set admin/key", 6, "is not a whole private SSH key")?;
+    set_secret(admin, "key", &forge.key("stranger")?)?;
+    expect(admin, SYNC, 7, "rejected the SSH key")?;
     set_secret(admin, "key", key)?;
     rig.declare(&access.replace(&forge.key("host_key.pub")?, &forge.key("stranger.pub")?), "")?;
     expect(admin, SYNC, 7, "is not in `knownHosts`")?;
@@ -177,7 +175,6 @@ fn wrong_access_has_a_cause(rig: &Rig<'_>, key: &str) -> anyhow::Result<()> {
 
 fn https_needs_trust_and_a_token(rig: &Rig<'_>) -> anyhow::Result<()> {
     let Rig { admin, forge, builders } = *rig;
-    set_secret(admin, "key", "reader:token-of-the-past")?;
     rig.declare(
         &format!(
             r#"url = "https://{}:8443/git/infra.git"; credentialSecret = "admin/key";"#,
@@ -185,6 +182,8 @@ fn https_needs_trust_and_a_token(rig: &Rig<'_>) -> anyhow::Result<()> {
         ),
         "",
     )?;
+    // Until the declaration, the secret had to be an SSH key.
+    set_secret(admin, "key", "reader:token-of-the-past")?;
     expect(admin, SYNC, 7, "cannot verify")?;
     for builder in builders {
         builder.write(
