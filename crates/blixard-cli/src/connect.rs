@@ -128,9 +128,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// If the connection breaks, the calls in flight fail, and the next call opens another one.
 async fn start_grpc(target: &Target, stream: Box<dyn Stream>) -> Result<Channel, tonic::transport::Error> {
-    let (target, mut first) = (target.without_prompts(), Some(stream));
+    let target = target.without_prompts();
+    let mut first = Some(stream);
     let connector = service_fn(move |_| {
-        let (first, target) = (first.take(), target.clone());
+        let first = first.take();
+        let target = target.clone();
         async move {
             let stream: Box<dyn Stream> = match (first, target) {
                 (Some(stream), _) => stream,

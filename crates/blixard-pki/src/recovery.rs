@@ -86,7 +86,8 @@ mod tests {
         for incarnation in [5, 6] {
             files.record_recovery(Incarnation(incarnation), "n2".parse().unwrap()).unwrap();
         }
-        let (notices, authority) = (files.recoveries().unwrap(), files.authority().unwrap().unwrap());
+        let notices = files.recoveries().unwrap();
+        let authority = files.authority().unwrap().unwrap();
         assert_eq!(notices.iter().filter(|notice| notice.is_from(&authority)).count(), 2);
         assert_eq!(files.admission().unwrap(), 0);
     }

@@ -236,7 +236,7 @@ where
 {
     let client =
         builder_of_clients()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-    // The TLS server name is a placeholder, which no verifier uses.
+    // rustls requires a server name, but no verifier reads it.
     let name = ServerName::try_from("blixard").map_err(|_| HandshakeError::Name(NodeId(0)))?;
     let connected = connector(client).connect(name, stream).await;
     connected.map_err(|error| join_refusal(&error).map_or(HandshakeError::Failed(error).into(), Into::into))

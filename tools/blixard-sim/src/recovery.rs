@@ -82,7 +82,8 @@ impl World {
     }
 
     fn is_formed(&self) -> bool {
-        let (up, members) = (self.shared.up(), self.members());
+        let up = self.shared.up();
+        let members = self.members();
         let voters = usize::try_from(self.shared.profile.voters).unwrap_or_default().min(members.len());
         let is_complete = |raft: &RaftNode| {
             let status = raft.raft_status();
@@ -186,7 +187,8 @@ impl Driver {
     /// Does what `blixardd recover --confirm` does.
     fn recover(&self) -> anyhow::Result<()> {
         let shared = &self.world.shared;
-        let (disk, state) = (shared.disk(SURVIVOR), StateStore::default());
+        let disk = shared.disk(SURVIVOR);
+        let state = StateStore::default();
         disk.power_on();
         let mut planned = None;
         let decide = |_| {

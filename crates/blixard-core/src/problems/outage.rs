@@ -39,7 +39,8 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
 }
 
 fn quorum(view: &ClusterView<'_>) -> Option<Problem> {
-    let (state, observed) = (view.state, view.observed);
+    let state = view.state;
+    let observed = view.observed;
     let reason = observed.stale.as_ref()?;
     let problem =
         Problem::new(Kind::Quorum, Subject::Cluster, reason, "cluster status").with(Severity::Critical);

@@ -117,7 +117,8 @@ pub(super) async fn rollout(visit: &Visit, number: u64, vms: &[&VmSummary]) -> R
 }
 
 fn controls(visit: &Visit, record: &DeploymentRecord) -> Markup {
-    let (number, status) = (record.number, record.status());
+    let number = record.number;
+    let status = record.status();
     html! {
         @if record.ended_at_ms.is_none() && visit.may_control(record) {
             @if status == DeploymentStatus::AwaitingPromotion { (visit.action("Promote", "promote", number)) }

@@ -90,7 +90,7 @@ impl Visit {
         self.health.stale.is_empty() && self.may_call(method, vm.map(|vm| vm.tenant().as_str()))
     }
 
-    /// Without a tenant, any will do.
+    /// If `tenant` is `None`, a permission in any tenant is enough.
     fn may_call(&self, method: &str, tenant: Option<&str>) -> bool {
         let permission = self
             .user

@@ -143,7 +143,8 @@ struct Loaded {
 /// A pipe or a device has no size, so reading stops early unless it begins like a backup.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let too_large = || io::Error::other("the file is larger than the limit of 1 GiB");
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     if file.metadata()?.len() > FILE_MAX_BYTES {
         return Err(too_large());
     }

@@ -41,7 +41,8 @@ pub(super) async fn run(world: World, id: NodeId) -> turmoil::Result {
 }
 
 async fn start(world: &World, id: NodeId) -> anyhow::Result<()> {
-    let (shared, files) = (&world.shared, world.files(id));
+    let shared = &world.shared;
+    let files = world.files(id);
     let peers = Arc::new(Channels::new(world.open_net.clone(), id));
     if world.progress().rejoining.contains(&id) {
         rejoin(world, id, &peers).await?;
@@ -75,7 +76,8 @@ async fn start(world: &World, id: NodeId) -> anyhow::Result<()> {
 }
 
 async fn serve(world: &World, raft: &RaftNode, server: &Server) -> anyhow::Result<()> {
-    let (shared, id) = (&world.shared, server.node);
+    let shared = &world.shared;
+    let id = server.node;
     let (orders, _) = mpsc::unbounded_channel();
     shared.set_status(
         id,
@@ -121,7 +123,8 @@ async fn manage_members(world: &World, raft: &RaftNode, server: &Server) {
         }
         let rejoining = world.progress().rejoining.clone();
         for node in rejoining.difference(&members) {
-            let (token, name) = (secret(*node).hash(), server::node_name(*node).parse().ok());
+            let token = secret(*node).hash();
+            let name = server::node_name(*node).parse().ok();
             let create =
                 MembershipCommand::CreateToken { token, roles: [Role::Server].into(), ttl_ms: 60_000, name };
             drop(timeout(TIMEOUT, server.proposer().submit(Command::Membership(create))).await);
@@ -152,7 +155,8 @@ async fn write_once(world: &World, server: &Server) -> Option<()> {
 
 /// After the recovery, only the new incarnation may acknowledge a write.
 async fn write(world: &World, server: &Server) {
-    let (shared, rng) = (&world.shared, world.shared.rng.fork());
+    let shared = &world.shared;
+    let rng = world.shared.rng.fork();
     loop {
         sleep(rng.millis(20, 150)).await;
         if shared.phase() == Phase::Quiet

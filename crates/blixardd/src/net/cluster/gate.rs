@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn rejoined_node_refuses_cut_off_servers_before_it_has_the_log() {
         let gate = StateGate { admitted: Some((Incarnation(3), vec![NodeId(2)])), ..StateGate::default() };
-        let (old, new) = (CertificateSerial(4), CertificateSerial((2 << 24) + 1));
+        let old = CertificateSerial(4);
+        let new = CertificateSerial((2 << 24) + 1);
         assert_eq!(gate.status(NodeId(3), old), PeerStatus::Replaced);
         assert_eq!(gate.status(NodeId(2), old), PeerStatus::Newer);
         assert_eq!(gate.status(NodeId(3), new), PeerStatus::Newer);
