@@ -228,7 +228,10 @@ lib.mapAttrs (_: plain) {
 
   "clock.json" = text clock;
 
-  "guest-options.json" = text (import ./describe.nix { inherit lib; } (guest [ ]).options.blixard.vm);
+  # `domain` and `domains` exist only to be refused with a hint.
+  "guest-options.json" = text (
+    import ./describe.nix { inherit lib; } (removeAttrs (guest [ ]).options.blixard.vm [ "domain" "domains" ])
+  );
 
   "minimal.spec.json" = text (profile "minimal" { });
   "web.spec.json" = text (spec [ blixard.vmProfiles.web { blixard.vm.ports.http.port = 80; } ]);
