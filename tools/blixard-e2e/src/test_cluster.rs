@@ -41,8 +41,8 @@ use record::{HostRecord, Record};
 /// Timeout for destroying a test cluster. A host may hold a copy of nixpkgs, and a busy disk that discards freed blocks
 /// removes only a few hundred files per second.
 const END_LIMIT: Duration = Duration::from_mins(15);
-/// Name of the cluster that `testhost up` creates.
-const DETACHED: &str = "testhost";
+/// Selects one of several detached clusters by its number.
+const DETACHED_NUMBER: &str = "BLIXARD_TESTHOSTS";
 
 /// How long a test cluster lives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl TestCluster {
 
     /// Opens the detached cluster. Fails if there is none.
     pub fn detached(workspace: &Workspace) -> anyhow::Result<Self> {
-        let dir = workspace.worlds().join(DETACHED);
+        let dir = workspace.worlds().join(name_for(Lifetime::Detached));
         if !sweep::is_alive(&dir)? {
             anyhow::bail!("no test host is running; start one with `cargo xtask testhost up`");
         }
@@ -230,7 +230,7 @@ fn print_error(message: &str) {
 fn name_for(lifetime: Lifetime) -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     match lifetime {
-        Lifetime::Detached => DETACHED.to_owned(),
+        Lifetime::Detached => format!("testhost{}", std::env::var(DETACHED_NUMBER).unwrap_or_default()),
         Lifetime::Attached => {
             format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
         }
