@@ -87,10 +87,12 @@ fn select(names: Option<&str>) -> anyhow::Result<Vec<&'static str>> {
 fn evaluate_all<'a>(host: &Host, cases: &'a [Case]) -> anyhow::Result<Vec<(&'a Case, Evaluation)>> {
     let evaluate_share = |first| {
         let share: Vec<&Case> = cases.iter().skip(first).step_by(EVALUATORS).collect();
-        let expressions: Vec<String> = share.iter().map(|case| case.expression()).collect();
         let mut evaluations = Vec::new();
-        for batch in expressions.chunks(CASES_PER_PROCESS) {
-            evaluations.extend(repl::evaluate(host, batch)?);
+        // A process also retains all machines of each NixOS test, so a test gets its own.
+        let runs = share.chunk_by(|_, next| next.group != Group::TestScripts);
+        for batch in runs.flat_map(|run| run.chunks(CASES_PER_PROCESS)) {
+            let expressions: Vec<String> = batch.iter().map(|case| case.expression()).collect();
+            evaluations.extend(repl::evaluate(host, &expressions)?);
         }
         Ok(share.into_iter().zip(evaluations).collect::<Vec<_>>())
     };

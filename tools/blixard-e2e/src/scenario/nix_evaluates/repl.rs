@@ -47,10 +47,9 @@ pub(super) fn evaluate(host: &Host, expressions: &[String]) -> anyhow::Result<Ve
     let evaluations = parse(&output.stderr)?;
     ensure!(
         output.status.success() && evaluations.len() == expressions.len(),
-        "nix repl ended ({}) in expression {} of {}: {}",
+        "nix repl ended ({}) in {}: {}",
         output.status,
-        evaluations.len(),
-        expressions.len(),
+        expressions.get(evaluations.len().saturating_sub(1)).map_or("its input", String::as_str),
         evaluations.last().map_or(&output.stderr, |last| &last.log)
     );
     Ok(evaluations)
