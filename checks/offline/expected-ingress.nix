@@ -90,6 +90,16 @@ lib.runTests {
       inherit ((runner { interfaces = [ interface ]; ports = lib.mkForce { }; }).blixard) network;
     in
     is [ "none" "internet" ] [ network.mode network.egress ];
+  testOwnTapTakesAnOutboundLimit =
+    let
+      interface = {
+        kind = "tap";
+        id = "vm-web";
+        mac = "02:00:00:00:07:01";
+      };
+      settings = { interfaces = [ interface ]; ports = lib.mkForce { }; network.allowTo = [ "192.168.1.10" ]; };
+    in
+    is [ "192.168.1.10" ] (runner settings).blixard.network.allowTo;
   testOnlyItsOwnerMakesAHostARouter = is [ false true ] (
     map (host: (settingsOf host).network.forward_all) [
       (node { })

@@ -391,8 +391,8 @@ in
         defaultText = lib.literalMD "true if `addresses` has an IPv4 address and there are no `uplinks`";
         description = ''
           Whether to run a DHCP server on the bridge and masquerade the traffic of VMs. DHCP uses the upper half of the
-          first IPv4 network in `addresses`; the lower half is for static addresses. Nothing is filtered: VMs reach
-          every network that the host reaches, including its LAN and its VPNs.
+          first IPv4 network in `addresses`; the lower half is for static addresses. Each VM's
+          `network.egress` limits what it reaches through the host.
         '';
       };
       uplinks = mkOption {

@@ -68,6 +68,9 @@ let
 
   setsEgress = options.blixard.vm.network.egress.highestPrio < (lib.mkOptionDefault null).priority;
   limitsEgress = setsEgress && cfg.network.egress != "all" || cfg.network.allowTo != [ ];
+  # Without a setting, the deployment gives such a guest the default, once every host can enforce it.
+  limitsOwnTap = (setsEgress || limitsEgress) && lib.any isTap ownInterfaces;
+  isTap = interface: interface.declaredType or interface.type == "tap";
 
   checkedPorts = lib.remove null (lib.catAttrs "port" cfg.health.checks);
   portsOf =
@@ -136,7 +139,7 @@ in
         type = lib.types.bool;
         internal = true;
         readOnly = true;
-        default = isCluster || mode == null && lib.any isUserMode ownInterfaces;
+        default = isCluster || mode == null && lib.any isUserMode ownInterfaces || limitsOwnTap;
         description = "Whether the guest has an interface to which `egress` applies.";
       };
       mode = lib.mkOption {
@@ -166,7 +169,7 @@ in
           "blixard.vm.network.allowFrom: tenants are isolated only on the cluster network; set blixard.vm.network.mode = \"cluster\", or remove allowFrom."
         )
         (check (limitsEgress -> cfg.network.hasEgress)
-          "blixard.vm.network.egress: only the cluster network and interfaces of type user have outbound limits; set blixard.vm.network.mode = \"cluster\", or remove egress and allowTo."
+          "blixard.vm.network.egress: only the cluster network and interfaces of type user or tap have outbound limits; set blixard.vm.network.mode = \"cluster\", or remove egress and allowTo."
         )
         (check (cfg.network.allowTo != [ ] -> cfg.network.egress != "all")
           "blixard.vm.network.allowTo: the VM may already reach every machine; set blixard.vm.network.egress to \"internet\" or \"none\"."

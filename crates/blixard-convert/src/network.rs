@@ -204,6 +204,7 @@ fn node_to(id: NodeId, node: &MapNode) -> wire::Node {
             port: tunnel.port.into(),
         }),
         report: Some(encode_network_report(&node.report)),
+        is_lost: node.is_lost,
     }
 }
 
@@ -216,6 +217,7 @@ fn node_from(node: wire::Node) -> Result<MapNode, ConvertError> {
         endpoint: (!node.endpoint.is_empty()).then(|| node_address(&node.endpoint)).transpose()?,
         tunnel: node.tunnel.map(tunnel).transpose()?,
         report: decode_network_report(node.report.unwrap_or_default())?,
+        is_lost: node.is_lost,
     })
 }
 
@@ -316,7 +318,13 @@ mod tests {
     fn node() -> MapNode {
         let tunnel = Tunnel { address: Ipv4Addr::new(10, 213, 0, 9), key: "k".repeat(44), port: 7441 };
         let endpoint = Some("192.0.2.1:7440".parse().unwrap());
-        MapNode { name: "n1".parse().unwrap(), endpoint, tunnel: Some(tunnel), report: example_report() }
+        MapNode {
+            name: "n1".parse().unwrap(),
+            endpoint,
+            tunnel: Some(tunnel),
+            report: example_report(),
+            is_lost: true,
+        }
     }
 
     fn vm(allow_from: &[&str]) -> MapVm {

@@ -2,11 +2,14 @@
 //!
 //! Forwarding stays on until a reboot, because other software may have come to rely on it. So does the unit that limits it.
 
+use std::path::Path;
+
 use blixard_core::network::forwarding::{self, Family};
 use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use blixard_core::ports::host_network::{HostNetworkError, NetworkService, NetworkServices, ServiceKind};
 use blixard_types::chain;
 
+use crate::host::write_file;
 use crate::interfaces;
 
 const IPV6_SETTINGS: &str = "/proc/sys/net/ipv6/conf";
@@ -24,6 +27,14 @@ const fn unit(family: Family) -> &'static str {
     }
 }
 
+/// Exists from when Blixard has turned forwarding on until the next boot, so that it is not taken for the owner's.
+const fn marker(family: Family) -> &'static str {
+    match family {
+        Family::Ipv4 => "/run/blixard/forwarding-ipv4",
+        Family::Ipv6 => "/run/blixard/forwarding-ipv6",
+    }
+}
+
 fn is_set(path: &str) -> bool {
     std::fs::read(path).is_ok_and(|value| value.starts_with(b"1"))
 }
@@ -38,19 +49,15 @@ fn is_on(family: Family) -> bool {
 impl KernelForwarding<'_> {
     /// Applies the setting to forwarding that is on already.
     pub(crate) async fn follow_setting(&self) -> Result<(), HostNetworkError> {
-        match self.forward_all {
-            Some(true) => {
-                for family in [Family::Ipv4, Family::Ipv6] {
-                    self.services
-                        .remove(unit(family))
-                        .await
-                        .map_err(|error| HostNetworkError(chain(&error)))?;
-                }
-                Ok(())
+        for family in [Family::Ipv4, Family::Ipv6] {
+            let is_forbidden = self.forward_all == Some(false) && family == Family::Ipv4;
+            if self.forward_all == Some(true) {
+                self.services.remove(unit(family)).await.map_err(|error| HostNetworkError(chain(&error)))?;
+            } else if is_on(family) && (is_forbidden || Path::new(marker(family)).exists()) {
+                self.limit(family).await?;
             }
-            Some(false) if is_on(Family::Ipv4) => self.limit(Family::Ipv4).await,
-            _ => Ok(()),
         }
+        Ok(())
     }
 
     async fn limit(&self, family: Family) -> Result<(), HostNetworkError> {
@@ -65,6 +72,7 @@ impl KernelForwarding<'_> {
         if is_on(family) {
             return Ok(());
         }
+        write_file(Path::new(marker(family)), b"", 0o644)?;
         if self.forward_all != Some(true) {
             self.limit(family).await?;
         }

@@ -12,6 +12,8 @@ use crate::tap_unit::{NET_ADMIN, commands};
 
 const LOAD_LIMIT_MS: u64 = 20_000;
 const AWAIT_TABLE: &str = r#"while kill -0 "$MAINPID"; do nft list table inet "$1" >/dev/null 2>&1 && exit; sleep 0.01; done; exit 1"#;
+const DELETE_TABLES: &str =
+    r#"for family in inet netdev; do nft delete table $family "$0" 2>/dev/null; done"#;
 
 /// The settings besides the command and the sandbox. A start ends when the table is loaded.
 pub(crate) fn lifecycle(table: &str) -> Vec<Setting> {
@@ -26,10 +28,7 @@ pub(crate) fn lifecycle(table: &str) -> Vec<Setting> {
         // Only an owned table ends with its process.
         (
             "ExecStopPostEx",
-            command(
-                &["sh", "-c", r#"nft delete table inet "$0" 2>/dev/null"#, table],
-                &["no-env-expand", "ignore-failure"],
-            ),
+            command(&["sh", "-c", DELETE_TABLES, table], &["no-env-expand", "ignore-failure"]),
         ),
     ]
 }

@@ -70,12 +70,13 @@ fn limit_egress(state: &ClusterState, vm: &mut ValidatedVm, has_limit: bool) {
     let tenant = state.access.policy.as_ref().and_then(|policy| policy.tenants.get(id.tenant()));
     let allowed = tenant.map_or(Egress::All, |tenant| tenant.allow.egress);
     let has_interface = spec.uses_cluster_network() || spec.has_user_interface();
+    let has_own_tap = spec.own_taps().next().is_some();
     let is_supported = if spec.uses_cluster_network() {
         state.has(Feature::PrivateEgress)
     } else {
         state.require_everywhere(Feature::PrivateEgress).is_ok()
     };
-    if is_supported && (has_interface || !allowed.is_all() || has_limit) {
+    if is_supported && (has_interface || has_own_tap || !allowed.is_all() || has_limit) {
         let network =
             spec.network.get_or_insert_with(|| Network { mode: NetworkMode::None, ..Network::default() });
         network.egress = if has_interface { Egress::Internet } else { allowed.min(Egress::Internet) };
@@ -171,7 +172,8 @@ mod tests {
     #[test]
     fn new_runner_reaches_no_private_network() {
         let user = r#","interfaces":[{"kind":"user","id":"u","mac":"02:00:00:00:00:01"}]"#;
-        for keys in [r#","identity":{},"network":{}"#, user] {
+        let tap = user.replace("user", "tap");
+        for keys in [r#","identity":{},"network":{}"#, user, &tap] {
             assert_eq!(
                 ["a", "b"].map(|runner| egress(&cluster(), runner, keys)),
                 [Egress::All, Egress::Internet]

@@ -21,8 +21,8 @@ pub fn table(family: Family) -> KeptTable {
     let on_link = |link: &str| format!("iifname \"{link}\" accept; oifname \"{link}\" accept;");
     // The host's own packets, and those that a bridge passes on, have no input interface here.
     let chain = format!(
-        "chain forwarded {{ type filter hook postrouting priority 110; meta iif 0 accept; meta nfproto != {family} accept; \
-         ct state established,related accept; ct status snat,dnat accept; {} {} drop; }}",
+        "chain forwarded {{ type filter hook postrouting priority 110; ct state established,related accept; \
+         meta iif 0 accept; meta nfproto != {family} accept; ct status snat,dnat accept; {} {} drop; }}",
         on_link(&format!("{LINK_PREFIX}*")),
         on_link(TUNNEL_LINK)
     );

@@ -10,7 +10,7 @@ use super::plan::{LINK_PREFIX, TUNNEL_LINK};
 /// set neither.
 const SEEN: &str = "\"213:213\"";
 
-/// The rule with which the input and forward chains of the other tables begin.
+/// The first rule for new connections in the input and forward chains of the other tables.
 pub(super) const MARK_NEW: &str = "ct state new jump mark_seen";
 
 /// One rule for each direction of the guests' links and the tunnel.

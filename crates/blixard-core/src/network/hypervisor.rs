@@ -1,6 +1,7 @@
 //! The table that limits a hypervisor in the host's network namespace, which opens the connections of a `user` interface.
 //!
-//! It knows the hypervisor by its cgroup, and checks only new outbound connections, so forwarded ports keep working.
+//! It knows the hypervisor by its cgroup, and checks only the connections that it opens, so forwarded ports keep working. The table
+//! also has the rules for the guest's own taps.
 
 use blixard_types::spec::Egress;
 use blixard_types::{Sha256Hash, Spec, Subnet, VmId};
@@ -9,13 +10,13 @@ use data_encoding::HEXLOWER;
 use super::kept_table::KeptTable;
 use super::plan::{LINK_PREFIX, TUNNEL_LINK};
 use super::rules::list;
-use super::{has_tap, refusals};
+use super::{has_tap, own_taps, refusals};
 
 /// The priorities that carry a decision to the hook that knows the packet's interface. The cluster's range can change while the
 /// VM runs, so the table does not name it.
 const AWAY_FROM_VMS: &str = "\"213:214\"";
 const ONLY_TO_VMS: &str = "\"213:215\"";
-/// Like [`AWAY_FROM_VMS`], and the host's table refuses the packet if it goes to a node.
+/// Like [`AWAY_FROM_VMS`], and the host's table refuses the packet if it goes to a node. The packets of own taps get it too.
 pub(super) const AWAY_FROM_NODES: &str = "\"213:216\"";
 
 #[must_use]
@@ -23,21 +24,37 @@ pub fn table_name(vm: &VmId) -> String {
     format!("blixard_vm_{:.24}", HEXLOWER.encode(&Sha256Hash::of(vm.to_string().as_bytes()).0))
 }
 
-/// `None` if the VM has a namespace of its own, or neither a `user` interface nor a limit. `cgroup` is that of its run unit.
+/// `None` if the VM needs no limit beside that of the cluster network. `cgroup` is that of its run unit.
 pub(crate) fn table(vm: &VmId, spec: &Spec, cgroup: &str) -> Option<KeptTable> {
-    if has_tap(spec) || spec.isolated || spec.egress().is_all() && !spec.has_user_interface() {
+    let is_limited = !spec.egress().is_all();
+    let limits_hypervisor = !has_tap(spec) && (is_limited || spec.has_user_interface());
+    let limits_taps = is_limited && spec.own_taps().next().is_some();
+    if spec.isolated || !limits_hypervisor && !limits_taps {
         return None;
     }
+    let mut parts = vec![refusals::declaration(refusals::SHOWN_SECONDS)];
+    let mut link_parts = Vec::new();
+    if limits_hypervisor {
+        parts.extend(hypervisor_chains(spec, cgroup));
+    }
+    if limits_taps {
+        parts.extend(own_taps::parts(spec));
+        link_parts = own_taps::link_parts(spec);
+    }
+    Some(KeptTable::new(&table_name(vm), &parts).with_link_chains(&link_parts))
+}
+
+fn hypervisor_chains(spec: &Spec, cgroup: &str) -> Vec<String> {
     let level = cgroup.split('/').count();
     let on_links =
         |verdict: &str| format!("oifname \"{LINK_PREFIX}*\" {verdict}; oifname \"{TUNNEL_LINK}\" {verdict};");
-    let parts = [
-        refusals::declaration(refusals::SHOWN_SECONDS),
+    vec![
         format!("chain outbound {{ {} }}", outbound(spec)),
-        format!(
-            "chain output {{ type filter hook output priority -10; \
-             ct state new socket cgroupv2 level {level} \"{cgroup}\" jump outbound; }}"
-        ),
+        format!("chain of_hypervisor {{ socket cgroupv2 level {level} \"{cgroup}\" jump outbound; }}"),
+        // A UDP flow outlives the restart that brings a new limit.
+        "chain output { type filter hook output priority -10; ct state new goto of_hypervisor; \
+         meta l4proto udp ct state established ct direction original goto of_hypervisor; }"
+            .to_owned(),
         format!("chain away_from_vms {{ meta priority set none; {} }}", on_links("drop")),
         format!("chain only_to_vms {{ meta priority set none; {} drop; }}", on_links("accept")),
         format!(
@@ -45,8 +62,7 @@ pub(crate) fn table(vm: &VmId, spec: &Spec, cgroup: &str) -> Option<KeptTable> {
              meta priority {AWAY_FROM_VMS} goto away_from_vms; meta priority {AWAY_FROM_NODES} goto away_from_vms; \
              meta priority {ONLY_TO_VMS} goto only_to_vms; }}"
         ),
-    ];
-    Some(KeptTable::new(&table_name(vm), &parts))
+    ]
 }
 
 /// A connection to a published port has destination NAT.
@@ -98,6 +114,14 @@ mod tests {
         assert_eq!([rules(&json!({})), rules(&json!({ "interfaces": user, "network": {} }))], [None, None]);
         let stored = rules(&json!({ "interfaces": user })).unwrap();
         assert!(stored.contains("level 2 \"a.slice/b.service\"") && !stored.contains("reject"), "{stored}");
+    }
+
+    #[test]
+    fn own_tap_is_limited_beside_the_cluster_network() {
+        let tap = json!([{ "kind": "tap", "id": "vm-web", "mac": "02:00:00:00:00:01" }]);
+        assert_eq!(rules(&json!({ "interfaces": tap, "network": {} })), None);
+        let limited = rules(&json!({ "interfaces": tap, "network": { "egress": "internet" } })).unwrap();
+        assert!(limited.contains("device \"vm-web\"") && !limited.contains("cgroupv2"), "{limited}");
     }
 
     #[test]

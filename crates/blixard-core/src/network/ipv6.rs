@@ -63,7 +63,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay) -> Option<Stri
         let source = format!("ip6 saddr {}", address_of(vm.address));
         for limit in vm.limits.iter().filter(|limit| !limit.egress.is_all()) {
             let verdict = if limit.egress == Egress::Internet { "jump private" } else { "reject" };
-            limits += &format!("{source}{} {verdict}\n", exceptions(limit, false));
+            limits += &format!("{source}{} {verdict}\n", exceptions(limit.allow_to.iter(), false));
         }
         limits += &format!("{source} accept\n");
     }
@@ -88,6 +88,7 @@ chain to_host {{
 chain through_host {{
     type filter hook forward priority -10;
     {MARK_NEW}
+    meta l4proto != tcp ct state established ct direction original iifname {guest} goto from_guest
     ct state established,related accept
     oifname {guest} drop
     iifname {guest} goto from_guest

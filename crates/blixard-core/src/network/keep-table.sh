@@ -1,8 +1,13 @@
 # shellcheck shell=sh
-# NAME BODY: loads the table `inet NAME`, and keeps it in force until this process ends.
+# NAME BODY LINK_BODY: loads the table `inet NAME`, and `netdev NAME` unless its body is empty. Keeps them in force until this
+# process ends.
 set -eu
 owned="table inet $1 { flags owner; $2 }"
 plain="table inet $1 { $2 }"
+if [ -n "$3" ]; then
+    owned="$owned; table netdev $1 { flags owner; $3 }"
+    plain="$plain; table netdev $1 { $3 }"
+fi
 
 # Before nftables 1.1, an owned table makes `nft --json list ruleset` read freed memory, which would break other programs.
 if nft --version | grep -Eqv ' v(0|1\.0)\.' && nft --check "$owned"; then

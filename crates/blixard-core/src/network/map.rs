@@ -49,6 +49,9 @@ pub struct MapNode {
     /// Empty until the node has reported.
     #[serde(default)]
     pub report: NodeReport,
+    /// Whether the node may have missed changes of the map.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lost: bool,
 }
 
 /// A VM in the network map. Its settings are those of the running generation, or else of the target generation.
@@ -205,6 +208,7 @@ impl MapNode {
             endpoint: node.address.clone(),
             tunnel: state.network.tunnels.get(&id).cloned(),
             report: state.network.reports.get(&id).cloned().unwrap_or_default(),
+            is_lost: node.presence != Presence::Present,
         }
     }
 }

@@ -16,7 +16,7 @@ use super::hypervisor::AWAY_FROM_NODES;
 use super::map::NetworkMap;
 use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
-use super::{probes, refusals};
+use super::{lost_nodes, probes, refusals};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
@@ -42,7 +42,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTa
         port_chains(ports),
         probed_ports(ports),
         guard::marking_chain(),
-        chains(range),
+        chains(range, &lost_nodes::rule(map, node)),
     ];
     format!("{REMOVE}table ip blixard {{\n{}}}\n", parts.concat())
 }
@@ -59,11 +59,12 @@ pub(super) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
 }
 
 /// Matches the destinations of one family that `allowTo` does not name.
-pub(super) fn exceptions(limit: &super::map::OutboundLimit, is_ipv4: bool) -> String {
+pub(super) fn exceptions<'a>(allow_to: impl Iterator<Item = &'a Subnet>, is_ipv4: bool) -> String {
+    let of_family: Vec<_> = allow_to.filter(|subnet| subnet.is_ipv4() == is_ipv4).collect();
     // A set must not have overlapping ranges.
     let is_widest =
-        |subnet: &&Subnet| !limit.allow_to.iter().any(|other| other != *subnet && other.contains(**subnet));
-    let allowed = list(limit.allow_to.iter().filter(|subnet| subnet.is_ipv4() == is_ipv4).filter(is_widest));
+        |subnet: &&&Subnet| !of_family.iter().any(|other| other != *subnet && other.contains(***subnet));
+    let allowed = list(of_family.iter().filter(is_widest));
     let family = if is_ipv4 { "ip" } else { "ip6" };
     if allowed.is_empty() { allowed } else { format!(" {family} daddr != {{ {allowed} }}") }
 }
@@ -73,7 +74,7 @@ fn limits(map: &NetworkMap, node: NodeId) -> String {
     let mut rules = String::new();
     for vm in map.vms.values().filter(|vm| vm.node == Some(node)) {
         for limit in vm.limits.iter().filter(|limit| !limit.egress.is_all()) {
-            let except = exceptions(limit, true);
+            let except = exceptions(limit.allow_to.iter(), true);
             let verdict = if limit.egress == Egress::Internet { "jump private" } else { "reject" };
             rules += &format!("ip saddr {}{except} {verdict}\n", vm.address);
         }
@@ -154,7 +155,8 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
 /// Ends a connection to a VM whose permission has been withdrawn. Each packet is checked: a connection whose entry was deleted
 /// would be tracked again from the next packet of either side.
 ///
-/// A published port stays allowed while its VM is not healthy. UDP flows to published ports are deleted instead.
+/// A published port stays allowed while its VM is not healthy. UDP flows to published ports are deleted instead. A new outbound
+/// limit restarts its guest, which ends only TCP connections.
 fn open_connections(map: &NetworkMap, node: NodeId) -> String {
     let all = map.vms.values().map(|vm| vm.address);
     let local = map.vms.values().filter(|vm| vm.node == Some(node)).map(|vm| vm.address);
@@ -178,6 +180,7 @@ meta l4proto tcp ct reply ip saddr @vms ct original proto-dst . ct reply ip sadd
 chain still_allowed {
 ct status dnat goto still_published
 ct reply ip saddr @local_vms ct original ip saddr @vms goto still_admitted
+meta l4proto != tcp ct direction original ip saddr @local_vms ip daddr != @vms goto limits
 }
 "
 }
@@ -230,7 +233,7 @@ fn round_robin(matched: &str, backends: &[Backend]) -> String {
 
 /// A guest's connection to a published port of any node is translated here, so no packet of a guest needs to reach a
 /// node. Destination NAT to an address outside the range comes from another table, such as Docker's.
-fn chains(range: AddressRange) -> String {
+fn chains(range: AddressRange, from_lost_nodes: &str) -> String {
     let (gateway, guest, tunnel) =
         (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
     let [sender, receiver] = PROBE_LINKS;
@@ -256,9 +259,10 @@ oifname {tunnel} ip daddr != @nodes ct status dnat masquerade
 oifname {guest} ct status dnat ip saddr {{ 127.0.0.0/8, {range} }} masquerade
 ip saddr {range} ip daddr != {range} goto outbound
 }}
-chain no_plaintext {{
-type filter hook postrouting priority 0;
+chain leaving {{
+type filter hook postrouting priority 115;
 ip daddr {range} oifname != {guest} oifname != {tunnel} oifname != "lo" drop
+meta priority {AWAY_FROM_NODES} ip daddr @hosts drop
 }}
 chain guest_to_host {{
 ct state related accept
@@ -310,9 +314,9 @@ ip daddr != {range} jump limits
 }}
 chain through_host {{
 type filter hook forward priority -10;
+{from_lost_nodes}ct state established goto still_allowed
 {MARK_NEW}
-ct state established jump still_allowed
-ct state established,related accept
+ct state related accept
 oifname {guest} goto to_guest
 iifname {tunnel} drop
 iifname {guest} goto from_guest

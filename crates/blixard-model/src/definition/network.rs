@@ -28,7 +28,7 @@ pub struct Network {
     /// Whether the VM's runner opens its tap with multiple queues.
     #[serde(default)]
     pub multi_queue: bool,
-    /// The machines outside the cluster network to which the VM may connect, from that network or through a `user` interface.
+    /// The machines outside the cluster network to which the VM may connect with its host's address.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(with = "Egress", extend("default" = "internet"))]
     pub egress: Option<Egress>,
@@ -150,14 +150,14 @@ fn default_sign_in_port() -> String {
 /// Refuses an outbound limit that would limit none of the guest's connections.
 pub(super) fn check_egress(definition: &Definition) -> Result<(), SpecError> {
     let Some(network) = &definition.network else { return Ok(()) };
-    let has_user_interface =
-        definition.interfaces.iter().any(|interface| interface.kind == InterfaceKind::User);
-    let applies =
-        network.mode == NetworkMode::Cluster || network.mode == NetworkMode::None && has_user_interface;
+    let has = |kind| definition.interfaces.iter().any(|interface| interface.kind == kind);
+    let applies = network.mode == NetworkMode::Cluster
+        || network.mode == NetworkMode::None && has(InterfaceKind::User)
+        || has(InterfaceKind::Tap);
     if applies || network.stored_egress().is_all() {
         return Ok(());
     }
-    let rule = "this needs `network.mode = \"cluster\"`, or an interface of the kind `user`";
+    let rule = "this needs `network.mode = \"cluster\"`, or an interface of the kind `user` or `tap`";
     let problem = SpecProblem::Rule { value: network.stored_egress().to_string(), rule };
     Err(SpecError { key: "network.egress".to_owned(), problem })
 }

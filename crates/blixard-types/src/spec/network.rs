@@ -196,6 +196,12 @@ impl Spec {
         self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User)
     }
 
+    /// The names of the VM's own taps, whose packets can pass through the host.
+    pub fn own_taps(&self) -> impl Iterator<Item = &str> {
+        let taps = self.interfaces.iter().filter(|interface| interface.kind == InterfaceKind::Tap);
+        taps.map(|interface| interface.id.as_str())
+    }
+
     /// Whether Blixard puts the VM on one of its host's LANs.
     #[must_use]
     pub fn is_on_lan(&self) -> bool {
@@ -208,7 +214,7 @@ impl Spec {
         self.interfaces.iter().any(|interface| interface.kind == InterfaceKind::User)
     }
 
-    /// The VM's outbound limit. It does not apply to a LAN or a bridge.
+    /// The VM's outbound limit. It does not apply where the guest is on a LAN with an address of its own.
     #[must_use]
     pub fn egress(&self) -> Egress {
         self.network.as_ref().map_or(Egress::All, |network| network.egress)

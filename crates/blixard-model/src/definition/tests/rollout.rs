@@ -165,7 +165,7 @@ fn routes_stay_out_of_the_spec() {
     ports.http.allowClients: "::1/128" is not allowed: every client can reach a published port; remove `publish`
     ports.http.preferLocal: "true" is not allowed: this needs `publish`
     ports.http.domain: unknown field `domain`, expected one of `port`, `publish`, `protocol`, `domains`, `allowClients`, `allowClientsOn`, `preferLocal`, `paths`, `redirectFrom`, `responseHeaders`, `speaks`, `auth`
-    network.egress: "none" is not allowed: this needs `network.mode = "cluster"`, or an interface of the kind `user`
+    network.egress: "none" is not allowed: this needs `network.mode = "cluster"`, or an interface of the kind `user` or `tap`
     network.allowTo: "10.0.0.1/32" is not allowed: this needs `network.egress = "internet"` or `"none"`
     network.allowTo: "::1/128" is not allowed: this needs `network.ipv6`
     health.checks[0].host: "a\r\nb" is not allowed: expected a host name such as wiki.example.org, with an optional port

@@ -31,7 +31,7 @@ pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[De
     let mut warnings: Vec<_> = server.state.read(|state| {
         let of_hosts = late.iter().map(|node| {
             format!(
-                "warning: the ports may not answer on {} yet; run `blixard network check`",
+                "warning: {} has not confirmed the change, and may still have the earlier ports and guards; run `blixard network check`",
                 state.name_of(*node)
             )
         });
