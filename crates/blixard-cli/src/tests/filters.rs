@@ -52,6 +52,7 @@ async fn vm_show_summarizes_spec() {
     Status:       healthy
     Desired:      running
     Node:         a
+    Outbound:     all
     Generation:   2
     Resources:    2 vCPUs, 1024 MiB of memory
     Interfaces:   tap vm-web 02:00:00:00:00:02 on br0

@@ -47,6 +47,7 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     out.field("Node", or_nothing(vm.node.as_ref()))?;
     out.optional_field("Address", vm.address.as_ref())?;
     out.optional_field("DNS name", vm.dns_name.as_ref())?;
+    out.optional_field("Outbound", outbound(&vm.spec))?;
     if !vm.ports.is_empty() {
         let ports: Vec<String> =
             vm.ports.iter().map(|port| format!("{} {port}", one_line(&port.name))).collect();
@@ -113,4 +114,16 @@ fn write_generations(out: &mut Out<'_>, generations: &[Generation]) -> io::Resul
         ]);
     }
     table.write(out)
+}
+
+/// The VM's `egress` and `allowTo`, if it has a network.
+fn outbound(spec: &serde_json::Value) -> Option<String> {
+    let has_network = spec.pointer("/network/mode").is_some_and(|mode| mode == "cluster");
+    let egress = spec.pointer("/network/egress").and_then(serde_json::Value::as_str);
+    let egress =
+        egress.or_else(|| (has_network || spec.pointer("/interfaces/0").is_some()).then_some("all"))?;
+    let allowed =
+        spec.pointer("/network/allowTo").and_then(serde_json::Value::as_array).into_iter().flatten();
+    let all: Vec<_> = std::iter::once(egress).chain(allowed.filter_map(serde_json::Value::as_str)).collect();
+    Some(blixard_view::one_line(&all.join(", ")))
 }
