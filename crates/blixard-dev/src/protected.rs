@@ -41,6 +41,9 @@ const NAMES: [&str; 27] = [
     ".exrc",
     ".bare",
 ];
+/// Git takes a directory for a repository if it has `HEAD` and one of these.
+const REPOSITORY_MARKS: [&str; 2] = ["objects", "commondir"];
+const NAMES_IN_REPOSITORY: [&str; 3] = ["HEAD", "config", "hooks"];
 const SUFFIX: &str = ".untrusted";
 
 /// Tells a file from one that the guest has put at its path, after renaming a directory above it.
@@ -72,9 +75,12 @@ impl Protected {
             let (Ok(metadata), Ok(entries)) = (directory.metadata(), fs::read_dir(&directory)) else {
                 continue;
             };
+            let has = |name: &str| directory.join(name).symlink_metadata().is_ok();
+            let is_repository = has("HEAD") && REPOSITORY_MARKS.into_iter().any(has);
+            let names = NAMES.iter().chain(NAMES_IN_REPOSITORY.iter().filter(|_| is_repository));
             for entry in entries.flatten() {
                 let (name, path) = (entry.file_name(), entry.path());
-                if NAMES.iter().any(|protected| name.eq_ignore_ascii_case(protected)) {
+                if names.clone().any(|protected| name.eq_ignore_ascii_case(protected)) {
                     let link_target = fs::read_link(&path).ok();
                     files.insert(
                         Identity {
@@ -142,6 +148,18 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn new_bare_repository_is_renamed() {
+        let work = tempfile::tempdir().unwrap();
+        let protected = Protected::find(work.path());
+        fs::create_dir(work.path().join("objects")).unwrap();
+        for name in ["HEAD", "config"] {
+            fs::write(work.path().join(name), "").unwrap();
+        }
+        protected.disarm_new().unwrap();
+        assert!(work.path().join("HEAD.untrusted").exists() && !work.path().join("config").exists());
+    }
 
     fn create(work: &Path, names: &[&str]) {
         for path in names.iter().map(|name| work.join(name)) {
