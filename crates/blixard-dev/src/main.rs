@@ -50,6 +50,9 @@ struct Arguments {
     /// Run only this VM. May be repeated.
     #[arg(long, value_name = "VM")]
     only: Vec<String>,
+    /// Let a new volume start empty although the flake stops using another, as after a rename without `renamedFrom`.
+    #[arg(long, conflicts_with_all = ["list", "reset"])]
+    start_empty: bool,
     /// List your private nodes with their flakes, and exit.
     #[arg(long, conflicts_with_all = ["only", "reset"])]
     list: bool,
@@ -124,7 +127,10 @@ async fn run(arguments: Arguments) -> Result<u8> {
         _ if is_in_store => Err(Error::NotInFlakeDirectory),
         Some(Command::Blixard(words)) => Client::of(&home.runtime).pass_on(&words).await,
         None if arguments.reset.is_some() => nodes::reset(&home, None, arguments.confirm).await.map(|()| 0),
-        None => watch::run(template()?, &flake, &home, &arguments.only).await.map(|()| 0),
+        None => {
+            let options = watch::Options { only: &arguments.only, starts_empty: arguments.start_empty };
+            watch::run(template()?, &flake, &home, options).await.map(|()| 0)
+        }
     }
 }
 

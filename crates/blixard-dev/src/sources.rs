@@ -64,8 +64,9 @@ async fn files(flake: &Path) -> Vec<PathBuf> {
     if let Ok(names) = program::output(&mut git).await {
         return names.split(|byte| *byte == 0).map(|name| flake.join(OsStr::from_bytes(name))).collect();
     }
+    let is_in_workspace = flake.ancestors().skip(1).any(|parent| parent.join(".jj").is_dir());
     let mut walk = WalkBuilder::new(flake);
-    walk.standard_filters(false).git_ignore(true).require_git(false);
+    walk.standard_filters(false).git_ignore(true).require_git(false).parents(is_in_workspace);
     // `nix run .#dev | tee dev.log` must not deploy at each of its own lines either.
     walk.filter_entry(|entry| !is_transient(entry.file_name()));
     walk.build().flatten().map(ignore::DirEntry::into_path).collect()
@@ -86,6 +87,19 @@ mod tests {
         assert_eq!(Sources::read(flake).await, before);
         fs::write(flake.join("web.nix"), "{ a = 1; }").unwrap();
         assert_eq!(Sources::read(flake).await.difference(&before), Some(&flake.join("web.nix")));
+    }
+
+    #[tokio::test]
+    async fn gitignore_of_a_jj_workspace_applies_below_it() {
+        let workspace = tempfile::tempdir().unwrap();
+        let flake = &workspace.path().join("app");
+        for directory in [flake, &workspace.path().join(".jj")] {
+            fs::create_dir(directory).unwrap();
+        }
+        fs::write(workspace.path().join(".gitignore"), "*.out\n").unwrap();
+        let before = Sources::read(flake).await;
+        fs::write(flake.join("build.out"), "").unwrap();
+        assert_eq!(Sources::read(flake).await, before);
     }
 
     #[tokio::test]

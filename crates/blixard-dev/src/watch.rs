@@ -14,7 +14,14 @@ use crate::sources::Sources;
 /// After this many in a row, a deployment finishes in spite of changes. Some files change all the time.
 const ABANDONED_MAX: u32 = 2;
 
-pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[String]) -> Result {
+#[derive(Clone, Copy)]
+pub(crate) struct Options<'a> {
+    /// The VMs to run. All if empty.
+    pub(crate) only: &'a [String],
+    pub(crate) starts_empty: bool,
+}
+
+pub(crate) async fn run(template: Template, flake: &Path, home: &Home, options: Options<'_>) -> Result {
     let _lock = home.claim(flake)?;
     let mut interrupts = Interrupts::catch()?;
     let Home { state, runtime, credentials } = home;
@@ -33,7 +40,7 @@ pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[S
         () = interrupts.next() => return Ok(()),
     }
     tokio::select! {
-        failed = serve(&mut node, flake, only) => result = failed,
+        failed = serve(&mut node, flake, options) => result = failed,
         () = interrupts.next() => {}
     }
     print_status("shutting the VMs down; press Ctrl-C to kill them");
@@ -44,7 +51,7 @@ pub(crate) async fn run(template: Template, flake: &Path, home: &Home, only: &[S
     result
 }
 
-async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
+async fn serve(node: &mut Node, flake: &Path, Options { only, starts_empty }: Options<'_>) -> Result {
     // The references are relative, because Nix reads `#` and `?` in a path as syntax.
     let mut arguments: Vec<_> = only.iter().map(|vm| format!(".#{vm}")).collect();
     if only.is_empty() {
@@ -56,8 +63,7 @@ async fn serve(node: &mut Node, flake: &Path, only: &[String]) -> Result {
     arguments.push("--take-over".to_owned());
     // It follows the working tree, whichever commit is checked out.
     arguments.push("--allow-older".to_owned());
-    // This command has no such flag. The deployment warns, and keeps the unused volume.
-    arguments.push("--start-empty".to_owned());
+    arguments.extend(starts_empty.then(|| "--start-empty".to_owned()));
     let client = Client { socket: node.client.socket.clone() };
     let mut sources = Sources::read(flake).await;
     let mut abandoned = 0;
@@ -115,7 +121,9 @@ mod tests {
     async fn deployments(machine: &Machine, only: &[String]) -> Vec<String> {
         let mut node = machine.node(None).await;
         node.boot().await.unwrap();
-        let error = serve(&mut node, &machine.path("flake"), only).await.unwrap_err();
+        let error = serve(&mut node, &machine.path("flake"), Options { only, starts_empty: false })
+            .await
+            .unwrap_err();
         assert!(error.to_string().starts_with("the private node has stopped"), "{error}");
         machine.calls("deploy")
     }
@@ -127,10 +135,7 @@ mod tests {
         let save = r#": > "$MACHINE/flake/web.nix""#;
         let script = format!(r#"if [ -e "$MACHINE/flake/web.nix" ]; then {STOP_CONTAINER}; else {save}; fi"#);
         machine.program("vm-logs", &script);
-        assert_eq!(
-            deployments(&machine, &[]).await,
-            [". --prune --take-over --allow-older --start-empty"; 2]
-        );
+        assert_eq!(deployments(&machine, &[]).await, [". --prune --take-over --allow-older"; 2]);
     }
 
     #[tokio::test]
@@ -151,10 +156,7 @@ mod tests {
         let vm = |id| json!({ "vm": id, "ports": [], "spec": {} });
         machine.list(&json!([vm("default/db"), vm("default/web")]));
         machine.program("vm-logs", STOP_CONTAINER);
-        assert_eq!(
-            deployments(&machine, &["web".to_owned()]).await,
-            [".#web --take-over --allow-older --start-empty"]
-        );
+        assert_eq!(deployments(&machine, &["web".to_owned()]).await, [".#web --take-over --allow-older"]);
         assert_eq!(machine.calls("vm-delete"), ["--no-wait default/db"]);
     }
 }
