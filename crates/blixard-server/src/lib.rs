@@ -65,7 +65,7 @@ pub use leader::leases::LeaseManagerHandle;
 pub use monitor::Monitor;
 pub use principal::{CallingNode, LocalUser, PeerCertificate};
 pub use proposer::{ProposeFailure, Proposer};
-pub use replacement::{OldServers, ReplacementCheck};
+pub use replacement::{NoticeRelay, OldServers, ReplacementCheck, notice_from};
 pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::network::report::report_addresses;
 pub use service::{

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_api::v1::join_service_client::JoinServiceClient;
-use blixard_api::v1::{self, RecoveriesRequest, RecoveriesResponse};
+use blixard_api::v1::join_service_server::JoinService;
+use blixard_api::v1::{self, JoinRequest, JoinResponse, RecoveriesRequest, RecoveriesResponse};
 use blixard_core::model::{ClusterState, Presence, Role};
 use blixard_core::ports::consensus::Consensus;
 use blixard_core::ports::members::Membership;
@@ -17,6 +18,7 @@ use blixard_types::{Incarnation, NodeId, NodeName, chain};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status};
 
 use crate::forward::PeerChannels;
 use crate::state_store::StateStore;
@@ -139,13 +141,45 @@ fn missing_peers(state: &ClusterState, raft: &(impl Consensus + Membership)) -> 
     silent.map(|progress| progress.member.node).chain(lost.map(|(id, _)| *id)).collect()
 }
 
-fn notice_from(notice: &v1::RecoveryNotice) -> Option<RecoveryNotice> {
+#[must_use]
+pub fn notice_from(notice: &v1::RecoveryNotice) -> Option<RecoveryNotice> {
     let survivor = notice.survivor.parse().ok()?;
     Some(RecoveryNotice {
         incarnation: Incarnation(notice.incarnation),
         survivor,
         proof: notice.proof.to_vec(),
     })
+}
+
+/// This node's notices of the recoveries that followed an incarnation.
+pub(crate) fn notices_after(files: &KeyFiles, incarnation: u64) -> Result<Vec<v1::RecoveryNotice>, Status> {
+    let notices = files.recoveries().map_err(|_| Status::internal("cannot read this node's recoveries"))?;
+    let later = notices.into_iter().filter(|notice| notice.incarnation.0 > incarnation);
+    let message = |notice: RecoveryNotice| v1::RecoveryNotice {
+        incarnation: notice.incarnation.0,
+        survivor: notice.survivor.to_string(),
+        proof: notice.proof.into(),
+    };
+    Ok(later.map(message).collect())
+}
+
+/// The `JoinService` of a node that is not a server. It only passes the notices on.
+pub struct NoticeRelay(pub KeyFiles);
+
+#[tonic::async_trait]
+impl JoinService for NoticeRelay {
+    async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        Err(Status::unimplemented("only a server admits nodes"))
+    }
+
+    async fn recoveries(
+        &self,
+        request: Request<RecoveriesRequest>,
+    ) -> Result<Response<RecoveriesResponse>, Status> {
+        Ok(Response::new(RecoveriesResponse {
+            notices: notices_after(&self.0, request.get_ref().incarnation)?,
+        }))
+    }
 }
 
 /// The servers from before a recovery that have lately asked this one, and whether each knows that it is replaced. One
@@ -160,9 +194,8 @@ impl OldServers {
         state: &StateStore,
         files: &KeyFiles,
         request: &RecoveriesRequest,
-    ) -> Result<RecoveriesResponse, FileError> {
-        let mut notices = files.recoveries()?;
-        notices.retain(|notice| notice.incarnation.0 > request.incarnation);
+    ) -> Result<RecoveriesResponse, Status> {
+        let notices = notices_after(files, request.incarnation)?;
         if let Ok(name) = request.name.parse()
             && !notices.is_empty()
             && state.read(|state| state.is_former_node(&name))
@@ -172,12 +205,7 @@ impl OldServers {
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(name, (Instant::now(), request.is_replaced));
         }
-        let notices = notices.into_iter().map(|notice| v1::RecoveryNotice {
-            incarnation: notice.incarnation.0,
-            survivor: notice.survivor.to_string(),
-            proof: notice.proof.into(),
-        });
-        Ok(RecoveriesResponse { notices: notices.collect() })
+        Ok(RecoveriesResponse { notices })
     }
 
     pub(crate) fn running(&self) -> BTreeMap<String, bool> {

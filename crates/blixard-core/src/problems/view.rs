@@ -9,7 +9,7 @@ use crate::access::redact::redact;
 use crate::model::access::{Grants, TenantRole};
 use crate::model::exit::split_console;
 use crate::model::pending::WaitingOn;
-use crate::model::{ClusterState, Diagnosis, Node, Presence, Vm};
+use crate::model::{ClusterState, Diagnosis, Node, Presence, Quarantine, Vm};
 use crate::ports::meter::Inodes;
 use crate::ports::places::PlaceUsage;
 use crate::status::vm::{VmStatus, vm_status};
@@ -99,8 +99,10 @@ impl VmRow<'_> {
     }
 }
 
+/// A node that has rejoined during the wait after a recovery has a session, but gets no lease until that wait ends.
 pub fn is_lost(state: &ClusterState, node: &Node) -> bool {
-    node.presence != Presence::Present || state.is_cut_off(node)
+    let has_rejoined = state.fencing.quarantine == Quarantine::Waiting && node.session.is_some();
+    node.presence != Presence::Present && !has_rejoined || state.is_cut_off(node)
 }
 
 impl ClusterView<'_> {

@@ -1,7 +1,7 @@
 //! The files that keep a recovered cluster to one history. They are replaced together with the keys.
 //!
 //! ```text
-//! recoveries   the notices of this server's own recoveries, one per line
+//! recoveries   the notices of the cluster's recoveries, one per line
 //! replaced     the notice of a recovery that has replaced this server
 //! admission    the index of the log entry that admitted this node
 //! ```
@@ -24,8 +24,16 @@ impl KeyFiles {
             unless_missing(fs::remove_file(&path), "remove", &path)?;
         }
         let Some(authority) = self.authority()? else { return Ok(()) };
-        let earlier = self.read(RECOVERIES)?.unwrap_or_default();
-        self.write(RECOVERIES, &(earlier + &RecoveryNotice::new(&authority, incarnation, survivor).to_line()))
+        let mut notices = self.recoveries()?;
+        notices.push(RecoveryNotice::new(&authority, incarnation, survivor));
+        self.save_recoveries(&notices)
+    }
+
+    pub fn save_recoveries(&self, notices: &[RecoveryNotice]) -> Result<(), FileError> {
+        if notices.is_empty() {
+            return Ok(());
+        }
+        self.write(RECOVERIES, &notices.iter().map(RecoveryNotice::to_line).collect::<String>())
     }
 
     pub fn recoveries(&self) -> Result<Vec<RecoveryNotice>, FileError> {

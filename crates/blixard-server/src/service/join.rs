@@ -15,6 +15,7 @@ use blixard_types::{CertificateSerial, NodeId, NodeName, Sha256Hash};
 use tonic::{Request, Response, Status};
 
 use crate::keyring::issue::{issue, no_key};
+use crate::replacement::notices_after;
 use crate::{Server, status};
 
 #[derive(Clone)]
@@ -55,6 +56,7 @@ impl JoinService for JoinApi {
                 return Ok(Response::new(JoinResponse::default()));
             }
         }
+        let recoveries = notices_after(self.server.keyring.files(), 0)?;
         let proposer = self.server.proposer().by(Some(Principal::TokenHolder));
         let (name, roles) = (admit.name.clone(), admit.roles.clone());
         let command = Command::Membership(MembershipCommand::AdmitNode(admit));
@@ -79,6 +81,7 @@ impl JoinService for JoinApi {
             volumes: self.server.state.read(|state| volumes_on(state, node)),
             admitted_at: revision.0,
             is_member: false,
+            recoveries,
         }))
     }
 
@@ -87,8 +90,7 @@ impl JoinService for JoinApi {
         request: Request<RecoveriesRequest>,
     ) -> Result<Response<RecoveriesResponse>, Status> {
         let Server { old_servers, state, keyring, .. } = &self.server;
-        let response = old_servers.answer(state, keyring.files(), request.get_ref());
-        response.map(Response::new).map_err(|_| Status::internal("cannot read this server's recoveries"))
+        old_servers.answer(state, keyring.files(), request.get_ref()).map(Response::new)
     }
 }
 

@@ -168,7 +168,7 @@ pub(super) async fn cluster(
 
 /// Builds the server for join requests. Anyone who can reach the port may call this service, so the memory per
 /// connection is tightly limited.
-fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
+pub(super) fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
     tonic::transport::Server::builder()
         .max_concurrent_streams(1)
         .add_service(join.max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX))

@@ -11,6 +11,7 @@ use blixard_api::v1::deploy_service_server::DeployServiceServer;
 use blixard_api::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_api::v1::gitops_service_server::GitopsServiceServer;
 use blixard_api::v1::guest_service_server::GuestServiceServer;
+use blixard_api::v1::join_service_server::JoinServiceServer;
 use blixard_api::v1::local_service_server::LocalServiceServer;
 use blixard_api::v1::monitoring_service_server::MonitoringServiceServer;
 use blixard_api::v1::network_service_server::NetworkServiceServer;
@@ -29,12 +30,11 @@ use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
 use blixard_host::{Host, console, guest, import};
 use blixard_pki::KeyFiles;
-use blixard_server::{CallingNode, Keyring, StoreApi, auto_gc, host_store_service};
+use blixard_server::{CallingNode, Keyring, NoticeRelay, StoreApi, auto_gc, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
 use blixard_transport::mesh::Mesh;
 use blixard_transport::socket_listener::incoming;
 use blixard_types::NodeAddress;
-use futures_util::StreamExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::service::InterceptorLayer;
@@ -235,11 +235,12 @@ async fn peers(
         .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only))
         .serve_with_incoming(incoming.members);
-    // Only servers accept join requests.
-    let unauthenticated = incoming.unauthenticated.for_each(|connection| async { drop(connection) });
+    let relay = JoinServiceServer::new(NoticeRelay(keyring.files().clone()));
+    let unauthenticated =
+        super::api::for_unauthenticated(relay).serve_with_incoming(incoming.unauthenticated);
     tokio::select! {
         served = members => served?,
-        () = unauthenticated => {}
+        served = unauthenticated => served?,
         () = accept => {}
     }
     Ok(())

@@ -192,6 +192,8 @@ pub(crate) fn save_membership(
     files.save_root(&root)?;
     files.save_credentials(key, &response.certificate)?;
     files.save_admission(response.admitted_at)?;
+    let recoveries: Vec<_> = response.recoveries.iter().filter_map(blixard_server::notice_from).collect();
+    files.save_recoveries(&recoveries)?;
     let file = NodeFile { version: NodeFile::VERSION, node, cluster, servers };
     file.write(data_dir)?;
     files.remove_next_key()?;

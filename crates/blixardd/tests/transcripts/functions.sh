@@ -32,7 +32,7 @@ start() {
     : >"$1.log"
     blixardd --config "$1.toml" "${@:2}" &>>"$1.log" &
     echo $! >"$1.pid"
-    until grep -q "blixardd is ready" "$1.log"; do
+    until grep -q -e "blixardd is ready" -e "until it rejoins" "$1.log"; do
         kill -0 $! || { cat "$1.log" && return 1; }
         sleep 0.05
     done

@@ -71,6 +71,7 @@ transcripts![
     placement,
     places,
     recovery,
+    recovery_elsewhere,
     refusals,
     renames,
     rollouts,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::model::{ClusterState, PeerStatus, Role, incarnation_of};
+use blixard_core::model::{PeerStatus, Role, incarnation_of};
 use blixard_pki::{FileError, KeyFiles, PeerGate, PeerIdentity, PeerRefusal};
 use blixard_server::{CallingNode, PeerCertificate, StateStore};
 use blixard_transport::peer_listener::PeerInfo;
@@ -59,9 +59,9 @@ impl PeerGate for StateGate {
     }
 }
 
-/// Returns a request filter that admits only nodes with the `server` role. If the caller is not in the local cluster
-/// state yet, the role in its certificate is used, because a new or lagging server may not know the servers that bring
-/// it up to date.
+/// Returns a request filter that admits only nodes with the `server` role. If the caller's certificate is newer than the
+/// local cluster state, the role in it is used. A new or lagging server may not know the server that brings it up to date, or
+/// may know it from when a recovery had cut it off.
 pub(crate) fn servers_only(
     state_store: Arc<StateStore>,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
@@ -70,9 +70,16 @@ pub(crate) fn servers_only(
         let CallingNode(caller) =
             caller.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
         let certified = request.extensions().get().is_some_and(|&CertifiedServer(server)| server);
-        let known =
-            |state: &ClusterState| state.nodes.get(&caller).map(|node| node.roles.contains(&Role::Server));
-        let server = state_store.read(known).unwrap_or(certified);
+        let serial = request.extensions().get().map(|&PeerCertificate(serial)| serial);
+        let server = state_store.read(|state| match state.nodes.get(&caller) {
+            Some(_)
+                if serial.is_some_and(|serial| state.peer_status(caller, serial) == PeerStatus::Newer) =>
+            {
+                certified
+            }
+            Some(node) => node.roles.contains(&Role::Server),
+            None => certified,
+        });
         if server {
             Ok(request)
         } else {

@@ -82,6 +82,8 @@ fn rejoin(replaced: &Host, survivor: &Host) -> anyhow::Result<()> {
     let refused = replaced.run(&["blixard", "vm", "start", "db"])?.refused()?;
     ensure!(refused.contains("recovered on n2") && refused.contains(&create), "{refused}");
     let command = hint(replaced, "systemctl stop blixardd && blixardd rejoin [^`]*")?;
+    let plan = replaced.run(&["sh", "-c", "systemctl stop blixardd; blixardd recover"])?;
+    ensure!(plan.stdout.contains("already recovered on n2"), "{}", plan.unexpected("did not warn"));
     let command = command.replace("TOKEN", survivor.shell(&create)?.trim());
     replaced.shell(&command)?;
     // An operator who is unsure whether it worked runs it again.
