@@ -94,6 +94,11 @@ pub(super) fn frame(body: &[u8]) -> Vec<u8> {
     [&MAGIC[..], &(body.len() as u64).to_be_bytes(), &sha256(body).0, body].concat()
 }
 
+/// The length that the start of a backup file gives for its body.
+pub(super) fn body_bytes(start: &[u8]) -> Option<u64> {
+    start.strip_prefix(MAGIC)?.first_chunk().copied().map(u64::from_be_bytes)
+}
+
 /// Verifies a backup file's length and checksum, and returns its body.
 fn unframe(file: &[u8]) -> Result<&[u8], FormatError> {
     let Some(rest) = file.strip_prefix(MAGIC) else {

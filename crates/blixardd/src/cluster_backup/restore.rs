@@ -149,9 +149,10 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
         return Err(too_large());
     }
     file.by_ref().take(START_BYTES).read_to_end(&mut bytes)?;
-    if bytes.starts_with(format::MAGIC) || bytes.starts_with(encryption::MAGIC) {
-        file.take(FILE_MAX_BYTES).read_to_end(&mut bytes)?;
-    }
+    let rest_bytes =
+        if bytes.starts_with(encryption::MAGIC) { Some(FILE_MAX_BYTES) } else { format::body_bytes(&bytes) };
+    // The start is longer than the frame, so this also reads a little of whatever follows the body.
+    file.take(rest_bytes.unwrap_or(0).min(FILE_MAX_BYTES)).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_MAX_BYTES { Err(too_large()) } else { Ok(bytes) }
 }
 
