@@ -12,6 +12,7 @@ pub mod auto_gc;
 mod backups;
 pub mod bootstrap;
 mod builders;
+mod capacity;
 mod console_tail;
 mod deploy;
 mod duty_failures;

@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use super::cache::Validated;
 use super::early_build::Batches;
 use super::{DeployError, DeployProgress, Flake, Resolved, size};
+use crate::capacity;
 
 /// The VMs of a flake, which the cluster would accept as far as that is known before the build.
 pub(crate) struct Evaluated {
@@ -84,6 +85,11 @@ impl Resolved {
         self.server.state.read(|state| defaults::apply(state, &mut vms));
         self.check_limits(&flake, &vms).await?;
         self.check_vms(&flake, &vms).await?;
+        let full = self
+            .server
+            .state
+            .read(|state| capacity::hosts_without_room(state, capacity::added_mib(state, &vms)));
+        capacity::measure(&self.server, self.hosts.as_ref(), full).await;
         let mut notes = self.describe_data(&mut flake, &vms).await?;
         let new_volumes =
             self.server.state.read(|state| generated_secrets::new_volumes(state, &vms, &flake.rollout.data));

@@ -2,13 +2,13 @@
 
 mod backup;
 mod backup_secrets;
-mod capacity;
 mod copy;
 mod export;
 mod files;
 mod moves;
 pub(super) mod peer;
 mod repository;
+mod retry;
 mod snapshot;
 
 use std::sync::Arc;

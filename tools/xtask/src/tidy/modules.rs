@@ -61,7 +61,7 @@ const SERVER: &[&[&str]] = &[
     &["Server", "Builder"],
     &["state_store", "election", "hosts", "auto_gc", "duty_failures"],
     &["proposer", "forward", "roots"],
-    &["status", "unkept_files", "console_tail", "replacement"],
+    &["status", "unkept_files", "console_tail", "replacement", "capacity"],
     &["quorum", "principal"],
     &["audit", "keyring", "bootstrap", "backups", "builders", "upload", "monitor"],
     &["gate"],
