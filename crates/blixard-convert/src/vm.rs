@@ -61,6 +61,8 @@ pub fn vm_view_at(
     Ok(v1::Vm {
         deletion_warnings: Vec::new(),
         data_secrets: Vec::new(),
+        snapshot_obstacle: String::new(),
+        backup_obstacle: String::new(),
         vm: id.to_string(),
         status: status.into(),
         desired: desired_to(vm.desired).into(),

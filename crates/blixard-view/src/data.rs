@@ -1,12 +1,18 @@
 //! Describes operations, snapshots and backups.
 
 use blixard_api::v1::{
-    MoveMethod, Operation, OperationKind, OperationStatus, Restore, Snapshot, SnapshotReason,
+    BackupStatus, MoveMethod, Operation, OperationKind, OperationStatus, Restore, Snapshot, SnapshotReason,
 };
 use blixard_model::codec::exit::split_console;
 use blixard_model::codec::storage::DIRECTORY_SIZE_MIB;
 
 use crate::{Label as _, age, one_line, size, utc};
+
+/// The warning for a move of a VM whose repository is a directory of its host.
+pub fn backups_left_behind(BackupStatus { vm, only_on, .. }: &BackupStatus) -> Option<String> {
+    (!only_on.is_empty())
+        .then(|| format!("The backups of {vm} are only on {only_on}, so its next host cannot reach them."))
+}
 
 /// The prefix of a backup's ID that restic shows too.
 pub fn short_backup_id(id: &str) -> &str {

@@ -17,8 +17,8 @@ mod usage;
 
 pub use blixard_types::text::count;
 pub use data::{
-    move_downtime, move_route, operation_note, operation_progress, operation_status, restore_preview,
-    restore_source, short_backup_id, snapshot_note, snapshot_size,
+    backups_left_behind, move_downtime, move_route, operation_note, operation_progress, operation_status,
+    restore_preview, restore_source, short_backup_id, snapshot_note, snapshot_size,
 };
 pub use drain::drain_target;
 pub use ingress::domain_clients;

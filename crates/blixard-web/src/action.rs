@@ -47,6 +47,11 @@ pub(crate) struct Shown {
     pub(crate) newest: Option<u64>,
     /// The target of a move.
     pub(crate) node: Option<NodeName>,
+    /// When the snapshot of a restore was taken.
+    pub(crate) taken: Option<u64>,
+    /// Whether an abort is the first one.
+    #[serde(default)]
+    pub(crate) first: bool,
 }
 
 impl Shown {
@@ -54,7 +59,8 @@ impl Shown {
         match (self.from.zip(self.newest), &self.node) {
             (Some((from, newest)), _) => format!("?from={from}&newest={newest}"),
             (None, Some(node)) => format!("?node={node}"),
-            (None, None) => String::new(),
+            (None, None) if self.first => "?first=true".to_owned(),
+            (None, None) => self.taken.map_or_default(|taken| format!("?taken={taken}")),
         }
     }
 }
@@ -183,7 +189,11 @@ impl Action {
             max_parallel: (admission == Admission::Draining).into(),
             ..Default::default()
         };
-        let control = |&number: &u64| ControlDeploymentRequest { number, ..Default::default() };
+        let control = |&number: &u64| ControlDeploymentRequest {
+            number,
+            only_first_abort: shown.first,
+            ..Default::default()
+        };
         match self {
             Self::Start(vm) => drop(api.vms().set_desired(desire(vm, Desired::Running)).await?),
             Self::Stop(vm) => drop(api.vms().set_desired(desire(vm, Desired::Stopped)).await?),
@@ -229,7 +239,9 @@ impl Action {
                     })
                     .await?;
             }
-            Self::RestoreSnapshot(vm, name) => drop(restore_snapshot(api, vm, name, false).await?),
+            Self::RestoreSnapshot(vm, name) => {
+                drop(api.snapshots().restore(snapshot_restore(vm, name, shown)).await?);
+            }
             Self::RestoreBackup(vm, id) => drop(restore_backup(api, vm, id, false).await?),
             Self::Sync(name) => {
                 api.gitops()
@@ -296,16 +308,14 @@ pub(crate) fn backups_of(vm: &impl ToString) -> v1::BackupSource {
     v1::BackupSource { vm: vm.to_string(), ..Default::default() }
 }
 
-pub(crate) async fn restore_snapshot(
-    api: &Api,
-    vm: &VmId,
-    name: &SnapshotName,
-    dry_run: bool,
-) -> Result<Response<v1::Restore>, Status> {
+pub(crate) fn snapshot_restore(vm: &VmId, name: &SnapshotName, shown: &Shown) -> v1::RestoreSnapshotRequest {
     let source = Some(v1::restore_snapshot_request::Source::Snapshot(name.to_string()));
-    api.snapshots()
-        .restore(v1::RestoreSnapshotRequest { vm: vm.to_string(), source, dry_run, ..Default::default() })
-        .await
+    v1::RestoreSnapshotRequest {
+        vm: vm.to_string(),
+        source,
+        shown_taken_at_ms: shown.taken,
+        ..Default::default()
+    }
 }
 
 pub(crate) async fn restore_backup(

@@ -111,7 +111,11 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
 }
 
 fn control(NumberArg { number }: NumberArg) -> Result<Request<ControlDeploymentRequest>> {
-    Ok(call(ControlDeploymentRequest { request_id: request_id()?, number: number.unwrap_or(0) }))
+    Ok(call(ControlDeploymentRequest {
+        request_id: request_id()?,
+        number: number.unwrap_or(0),
+        only_first_abort: false,
+    }))
 }
 
 fn print_list(session: &mut Session<'_>, records: &[DeploymentRecord]) -> Result {

@@ -154,8 +154,14 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
         SnapshotCommand::Restore { snapshot: SnapshotArg { vm, name }, restore } => {
             session.announce_target();
             let (source, dry_run) = (Some(Source::Snapshot(name.to_string())), restore.is_preview());
-            let request =
-                RestoreSnapshotRequest { request_id: request_id()?, vm: vm.to_string(), source, dry_run };
+            let request = RestoreSnapshotRequest {
+                request_id: request_id()?,
+                vm: vm.to_string(),
+                source,
+                dry_run,
+                shown_taken_at_ms: None,
+            };
+            session.survive_restarts();
             let begun = client.restore(call(request)).await?.into_inner();
             restore::conclude(session, &vm, begun, restore).await
         }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use blixard_model::Backing;
-use blixard_model::codec::HasBacking;
+use blixard_model::codec::{HasBacking, SpecLabels as _};
 use blixard_types::spec::{Hypervisor, VmKind, VolumeKind};
-use blixard_types::{NodeId, VmId};
+use blixard_types::{NodeId, Spec, VmId};
 
 use crate::deploy::unkept_files::restarts;
 use crate::deploy::validate::ValidatedVm;
@@ -21,28 +21,32 @@ pub struct LiveCopy {
     pub images: Vec<String>,
     /// The hosts on which the VM may run, with their names.
     pub hosts: Vec<(NodeId, String)>,
-    /// Whether the copy needs the hypervisor's control socket, and the runner seems to have none.
+    /// See [`lacks_socket`].
     pub lacks_socket: bool,
 }
 
 /// For each host that has answered, why it cannot copy or use an `image`.
 pub type Obstacles = BTreeMap<NodeId, BTreeMap<String, String>>;
 
+/// Whether copying the volumes of the running guest needs a control socket, and the runner seems to have none.
+#[must_use]
+pub fn lacks_socket(spec: &Spec) -> bool {
+    let volumes: Vec<_> = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume).collect();
+    let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing().is_directory());
+    // microvm.nix shuts a guest down through the socket.
+    let has_socket =
+        if spec.hypervisor == Hypervisor::Qemu { !spec.runner_facts().lacks_qmp } else { spec.can_shutdown };
+    needs_socket && !has_socket
+}
+
 /// `state` is the result of [`ClusterState::before_checks`].
 pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
     let live_copy = |validated @ ValidatedVm { vm, spec, definition, .. }: &ValidatedVm| {
         let is_scheduled = definition.backup.as_ref().is_some_and(|backup| backup.schedule.is_some());
-        let volumes: Vec<_> = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume).collect();
-        let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing().is_directory());
-        // microvm.nix shuts a guest down through the socket.
-        let has_socket = if spec.hypervisor == Hypervisor::Qemu {
-            !definition.runner.lacks_qmp
-        } else {
-            spec.can_shutdown
-        };
-        let lacks_socket = needs_socket && !has_socket;
-        let images: Vec<String> = volumes
-            .iter()
+        let lacks_socket = lacks_socket(spec);
+        let images: Vec<String> = spec
+            .volumes_of(VolumeKind::Local)
+            .map(|(_, volume)| volume)
             .filter(|volume| volume.backing().is_directory() || spec.hypervisor != Hypervisor::Qemu)
             .map(|volume| volume.image.clone())
             .collect();

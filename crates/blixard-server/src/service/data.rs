@@ -6,6 +6,7 @@ mod copy;
 mod export;
 mod files;
 mod moves;
+pub(super) mod obstacles;
 pub(super) mod peer;
 mod repository;
 mod retry;

@@ -5,6 +5,7 @@ mod records;
 
 use std::sync::Arc;
 
+use blixard_api::hint::with_hint;
 use blixard_api::v1::deploy_event::{Event, Message};
 use blixard_api::v1::deployment_service_server::DeploymentService;
 use blixard_api::v1::{
@@ -16,11 +17,10 @@ use blixard_convert::vm_id;
 use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::deploy::{remainder, waves};
 use blixard_core::frozen::rollout;
-use blixard_core::model::ClusterState;
-use blixard_core::model::StepPhase;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Note;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand, VmChange};
+use blixard_core::model::{ClusterState, Failure, StepPhase};
 use blixard_types::spec::REPLICAS_MAX;
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
@@ -226,13 +226,24 @@ impl DeploymentApi {
         control: Control,
         action: &'static str,
     ) -> Result<Response<DeploymentRecord>, Status> {
-        let (ControlDeploymentRequest { request_id, number }, caller) = self.server.called(request)?;
+        let (ControlDeploymentRequest { request_id, number, only_first_abort }, caller) =
+            self.server.called(request)?;
         let request = self.begin(&request_id).await?;
         let state_store = &self.server.state;
         let number =
             if number == 0 { state_store.read(|state| in_progress(state, &caller))? } else { number };
         caller.describe(action, &format!("deployment {number}"));
         state_store.read(|state| require_deployer(state, &caller, number))?;
+        if only_first_abort
+            && state_store.read(|state| {
+                find(state, number).is_ok_and(|record| record.failure == Some(Failure::Aborted))
+            })
+        {
+            let text = format!(
+                "deployment {number} has been aborted meanwhile, and a second abort would end its revert"
+            );
+            return Err(with_hint(Status::failed_precondition(text), "nothing was changed"));
+        }
         let command = Command::Rollout(RolloutCommand::Control { deployment: number, control });
         self.server.ask_for(request, caller.principal(), command).await?;
         let mut response = self.respond(number, &caller)?;

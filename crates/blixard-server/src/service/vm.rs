@@ -28,6 +28,7 @@ use blixard_types::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
+use super::data::obstacles;
 use super::{ResponseStream, answers, parse_optional};
 use crate::audit::actions::desired_action;
 use crate::hosts::ConsoleAccess;
@@ -176,7 +177,17 @@ impl VmService for VmApi {
             self.server.state.read(|state| references::to_workload(state, &vm)).into_iter().collect();
         let data_secrets = self.server.state.read(|state| generated_secrets::needed_by_data(state, &vm));
         let data_secrets = data_secrets.iter().map(ToString::to_string).collect();
-        Ok(Response::new(Vm { deletion_warnings, data_secrets, ..self.view(&vm, &caller).await? }))
+        let snapshot_obstacle =
+            self.server.state.read(|state| obstacles::of_snapshot(state, &vm)).unwrap_or_default();
+        let backup_obstacle =
+            self.server.state.read(|state| obstacles::of_backup(state, &vm)).unwrap_or_default();
+        Ok(Response::new(Vm {
+            deletion_warnings,
+            data_secrets,
+            snapshot_obstacle,
+            backup_obstacle,
+            ..self.view(&vm, &caller).await?
+        }))
     }
 
     async fn explain(

@@ -26,7 +26,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
         let (name, number) = (&group.group, group.deployment);
         cells![
             html! { a.name href={ "groups/" (name) } title=(name) { (vm_name(name)) } },
-            health(group),
+            health(&visit, group),
             urls(group),
             optional((number > 0).then(|| html! { a href={ "deployments/" (number) } { "#" (number) } })),
         ]
@@ -41,7 +41,10 @@ pub(super) async fn list(visit: Context) -> PageResult {
     Ok(Page::new("Groups", content))
 }
 
-fn health(group: &GroupSummary) -> Badge {
+fn health(visit: &Visit, group: &GroupSummary) -> Badge {
+    if !visit.health.stale.is_empty() {
+        return status::badge(status::IDLE, format!("{} replicas; unknown without a quorum", group.replicas));
+    }
     let tone = if group.stopped == group.replicas {
         status::IDLE
     } else {
@@ -69,6 +72,7 @@ struct GroupPage {
     first: Vm,
     spec: Value,
     may_read_logs: bool,
+    health: Badge,
 }
 
 impl GroupPage {
@@ -84,6 +88,7 @@ impl GroupPage {
         let may_read_logs = visit.may_read_logs(&group.group);
         Ok(Self {
             id,
+            health: health(visit, &group),
             group,
             spec: serde_json::from_str(&first.spec).unwrap_or_default(),
             first,
@@ -99,7 +104,7 @@ impl GroupPage {
             tabs.push(("Logs", format!("groups/{id}/logs")));
         }
         let content = html! {
-            header.heading { a.parent href="groups" { "Groups" } h1 { (name) } (health(&self.group)) }
+            header.heading { a.parent href="groups" { "Groups" } h1 { (name) } (self.health) }
             (widget::tabs("Pages of this group", &tabs, current, &format!("{command} {}", vm_name(&id))))
             (content)
         };

@@ -3,16 +3,18 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use blixard_api::v1::{
-    ExplainVmRequest, GenerationOutcome, GetVmRequest, MoveVmRequest, MoveVolumesRequest, Restore,
-    SearchVmsRequest,
+    ExplainVmRequest, GenerationOutcome, GetDeploymentRequest, GetVmRequest, MoveVmRequest,
+    MoveVolumesRequest, Restore, RestoreSnapshotRequest, SearchVmsRequest, Vm,
 };
 use blixard_types::VmId;
-use blixard_view::{drain_target, flake_of, move_route, restore_preview, rollback_preview};
+use blixard_view::{
+    backups_left_behind, drain_target, flake_of, move_route, restore_preview, rollback_preview,
+};
 use tonic::{Response, Status};
 
 use super::Visit;
 use super::data::backup_statuses;
-use crate::action::{Action, Shown, restore_backup, restore_snapshot};
+use crate::action::{Action, Shown, restore_backup, snapshot_restore};
 use crate::view::listing::PAGE_SIZE;
 
 #[derive(Default)]
@@ -46,7 +48,7 @@ pub(super) async fn of(visit: &Visit, action: &Action) -> Result<Preview, Status
             let vms = visit.api().operations().move_volumes(request).await?.into_inner().vms;
             let mut lines: Vec<_> = vms
                 .iter()
-                .filter(|vm| vm.blocked)
+                .filter(|vm| vm.operation.is_none())
                 .map(|vm| format!("{} would stay: {}", vm.vm, vm.reason))
                 .collect();
             lines.extend(backups_left(visit, |id| vms.iter().any(|vm| vm.vm == id && !vm.blocked)).await);
@@ -61,7 +63,7 @@ pub(super) async fn of(visit: &Visit, action: &Action) -> Result<Preview, Status
             let shown = Shown {
                 from: preview.shown.map(|shown| shown.from),
                 newest: preview.shown.map(|shown| shown.newest),
-                node: None,
+                ..Shown::default()
             };
             let flake =
                 preview.deployment.as_ref().filter(|_| matches!(action, Action::Undo(_))).map(flake_of);
@@ -69,9 +71,24 @@ pub(super) async fn of(visit: &Visit, action: &Action) -> Result<Preview, Status
             Ok(Preview { lines: lines.collect(), shown, command })
         }
         Action::RestoreSnapshot(vm, name) => {
-            restore_snapshot(visit.api(), vm, name, true).await.map(restored)
+            let request =
+                RestoreSnapshotRequest { dry_run: true, ..snapshot_restore(vm, name, &Shown::default()) };
+            let planned = visit.api().snapshots().restore(request).await?;
+            let shown = Shown { taken: Some(planned.get_ref().taken_at_ms), ..Shown::default() };
+            Ok(Preview { shown, ..restored(planned) })
         }
         Action::RestoreBackup(vm, id) => restore_backup(visit.api(), vm, id, true).await.map(restored),
+        Action::Abort(number) => {
+            let request = GetDeploymentRequest { number: *number, stale: true };
+            let record = visit.api().deployments().get(request).await?.into_inner();
+            if record.ended_at_ms.is_some() {
+                return Err(Status::failed_precondition(format!("deployment {number} has ended")));
+            }
+            let first = record.reason.is_empty();
+            Ok(Preview { shown: Shown { first, ..Shown::default() }, ..Preview::default() })
+        }
+        Action::Snapshot(vm) => unless_blocked(get(visit, vm).await?.snapshot_obstacle),
+        Action::BackUp(vm) => unless_blocked(get(visit, vm).await?.backup_obstacle),
         _ => Ok(Preview::default()),
     }
 }
@@ -81,14 +98,23 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().saturating_mul(1000))
 }
 
+async fn get(visit: &Visit, vm: &VmId) -> Result<Vm, Status> {
+    Ok(visit.api().vms().get(GetVmRequest { vm: vm.to_string(), stale: true }).await?.into_inner())
+}
+
+fn unless_blocked(obstacle: String) -> Result<Preview, Status> {
+    if obstacle.is_empty() { Ok(Preview::default()) } else { Err(Status::failed_precondition(obstacle)) }
+}
+
 async fn generation(visit: &Visit, vm: &VmId, number: u64) -> Result<Vec<String>, Status> {
-    let vm = visit.api().vms().get(GetVmRequest { vm: vm.to_string(), stale: true }).await?.into_inner();
+    let vm = get(visit, vm).await?;
     let generation = vm.generations.iter().find(|generation| generation.number == number);
     let problem = match generation.map(blixard_api::v1::Generation::outcome) {
         Some(GenerationOutcome::Failed) => "has failed before",
         Some(GenerationOutcome::Reverted) => "was reverted",
         Some(GenerationOutcome::Unproven) => "has never been healthy",
-        _ => return Ok(Vec::new()),
+        Some(_) => return Ok(Vec::new()),
+        None => return Err(Status::not_found(format!("VM {} has no generation {number}", vm.vm))),
     };
     Ok(vec![format!("Generation {number} {problem}.")])
 }
@@ -111,14 +137,7 @@ async fn moved(visit: &Visit, vm: &VmId) -> Result<Preview, Status> {
 
 async fn backups_left(visit: &Visit, is_moved: impl Fn(&str) -> bool) -> Vec<String> {
     let statuses = backup_statuses(visit.api()).await.unwrap_or_default().vms;
-    let left = statuses.iter().filter(|status| is_moved(&status.vm) && !status.only_on.is_empty());
-    left.map(|status| {
-        format!(
-            "The backups of {} are only on {}, so its next host cannot reach them.",
-            status.vm, status.only_on
-        )
-    })
-    .collect()
+    statuses.iter().filter(|status| is_moved(&status.vm)).filter_map(backups_left_behind).collect()
 }
 
 /// The VMs that keep a drain from ending, of those on the first page of the node's list.

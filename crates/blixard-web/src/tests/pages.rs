@@ -397,6 +397,15 @@ async fn links_need_the_role_of_their_call() {
 }
 
 #[tokio::test]
+async fn obstacle_replaces_its_action() {
+    let mut client = with_role("operator").await;
+    client.api.returns("VmService/Get", &message!(Vm { vm: "a/b", snapshot_obstacle: "no control socket" }));
+    let page = client.get("/vms/a/b/data").await.into_body();
+    assert!(page.contains("no control socket") && !page.contains("actions/snapshot/"), "{page}");
+    assert!(page.contains("actions/backup/"), "{page}");
+}
+
+#[tokio::test]
 async fn forbidden_action_has_no_confirmation() {
     for (role, is_denied, action) in
         [("viewer", false, "stop/a/b"), ("deployer", true, "abort/1"), ("deployer", true, "sync/infra")]

@@ -3,10 +3,11 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{
-    CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest, MoveVmResponse, OperationKind,
+    BackupStatusRequest, CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest,
+    MoveVmResponse, OperationKind,
 };
 use blixard_types::VmId;
-use blixard_view::{mebibytes, move_downtime, move_route, one_line};
+use blixard_view::{backups_left_behind, mebibytes, move_downtime, move_route, one_line};
 use clap::Args;
 use serde_json::json;
 
@@ -72,6 +73,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &MoveArgs) -> Result {
     let route = one_line(&format!("{}{copied}", move_route(&operation)));
     let explains = operation.method() != MoveMethod::Live && !why_not_live.is_empty() && !args.restart;
     let why = explains.then(|| format!("it cannot move live, because {}", one_line(&why_not_live)));
+    let statuses = session.volume_backups().status(call(BackupStatusRequest { stale: true })).await;
+    let statuses = statuses.map_or_default(|response| response.into_inner().vms);
+    for warning in statuses.iter().filter(|status| status.vm == operation.vm).filter_map(backups_left_behind)
+    {
+        session.reporter.warning(one_line(&warning));
+    }
     if args.dry_run {
         let downtime = move_downtime(&operation);
         let plan = json!({ "dryRun": true, "operation": Operation::from(operation), "whyNotLive": some(why_not_live) });

@@ -51,7 +51,9 @@ async fn with_data(session: &mut Session<'_>, args: &VmRollbackArgs) -> Result {
         vm: vm.to_string(),
         source,
         dry_run: restore.is_preview(),
+        shown_taken_at_ms: None,
     };
+    session.survive_restarts();
     let begun = session.snapshots().restore(call(request)).await?.into_inner();
     restore::conclude(session, vm, begun, restore).await
 }

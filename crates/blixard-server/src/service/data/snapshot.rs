@@ -1,5 +1,6 @@
 //! `SnapshotService`: create, list, delete, restore.
 
+use blixard_api::hint::with_hint;
 use blixard_api::v1::restore_snapshot_request::Source;
 use blixard_api::v1::snapshot_service_server::SnapshotService;
 use blixard_api::v1::{
@@ -101,6 +102,12 @@ impl SnapshotService for DataApi {
                 found.map(|(name, generation)| (name, Some(generation))).map_err(refused)?
             }
         };
+        let taken_at_ms = server.state.read(|state| Some(state.data.snapshot(&vm, &name)?.taken.0));
+        if request.shown_taken_at_ms.zip(taken_at_ms).is_some_and(|(shown, taken)| shown != taken) {
+            let replaced =
+                Status::aborted(format!("snapshot {name} of {vm} has been replaced since the preview"));
+            return Err(with_hint(replaced, "nothing was changed; review the restore again"));
+        }
         let usable = server.state.read(|state| generated_secrets::check_snapshot(state, &vm, &name));
         usable.map_err(|refusal| status::rejection(&refusal.into()))?;
         let restore = OperationRequest::RestoreSnapshot { name, generation };

@@ -11,7 +11,7 @@ use crate::Api;
 use crate::action::backups_of;
 use crate::page::data::{backup_statuses, backup_table, operation_table};
 use crate::page::{PageResult, Visit, volume};
-use crate::view::format::time;
+use crate::view::format::{message, time};
 use crate::view::widget::{self, cells, optional};
 
 const OPERATIONS_SHOWN: usize = 5;
@@ -46,13 +46,13 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         @if !operations.is_empty() {
             h2 { "Operations" } (operation_table(&operations.iter().take(OPERATIONS_SHOWN).collect::<Vec<_>>()))
         }
-        header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
+        (backups_heading(&page))
         @if let Some(status) = statuses.iter().find(|status| status.vm == *vm) {
             (backup_table(&[status]))
         } @else {
             (widget::empty("No scheduled backups", "Set `blixard.vm.backup.to` in your flake."))
         }
-        header.heading { h2 { "Snapshots" } .actions { (page.visit.action("Take a snapshot", "snapshot", vm)) } }
+        (heading("Snapshots", &page.visit.action("Take a snapshot", "snapshot", vm), &page.vm.snapshot_obstacle))
         @if snapshots.is_empty() {
             (widget::empty("No snapshots", "A snapshot is a copy of all volumes on their host."))
         } @else {
@@ -60,6 +60,18 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
         }
     };
     Ok(page.tab("Data", "blixard snapshot list", &content))
+}
+
+/// The heading of a section with its action, or with the reason why that would fail.
+fn heading(title: &str, action: &Markup, obstacle: &str) -> Markup {
+    html! {
+        header.heading { h2 { (title) } .actions { @if obstacle.is_empty() { (action) } } }
+        @if !obstacle.is_empty() { p.muted { "Not possible now: " (message(obstacle)) } }
+    }
+}
+
+fn backups_heading(page: &VmPage) -> Markup {
+    heading("Backups", &page.visit.action("Back up", "backup", &page.vm.vm), &page.vm.backup_obstacle)
 }
 
 fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 6] {
@@ -86,7 +98,7 @@ pub(crate) async fn backups(page: VmPage) -> PageResult {
     // Listing opens the repository, so an update keeps the list.
     let list = if page.visit.is_update { Markup::default() } else { backup_list(&page, status).await };
     let content = html! {
-        header.heading { h2 { "Backups" } .actions { (page.visit.action("Back up", "backup", vm)) } }
+        (backups_heading(&page))
         @if let Some(status) = status { (backup_table(&[status])) }
         #backups.kept data-keep { (list) p.muted { "The list is from when this page was opened. Reload the page to read the repository again." } }
     };
