@@ -16,6 +16,8 @@
   RestartSec = "1s";
   # Restarting does not fix an invalid configuration.
   RestartPreventExitStatus = 78;
+  # A helper that got the signal too would fail its call, which a client would otherwise repeat after the restart.
+  KillMode = "mixed";
   StateDirectory = "blixard";
   # VM accounts can reach their own directories, but cannot list this one.
   StateDirectoryMode = "0711";

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use blixard_api::restart::is_disconnection;
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Compacted, WatchRequest};
 use blixard_types::VmId;
@@ -129,15 +130,35 @@ impl<'a> Printer<'a> {
             with_history: after.is_some() && !matches!(self.filter.start(), Some(Start::Revision(_))),
         };
         let mut responses = session.cluster().watch(request).await?.into_inner();
+        // Every event up to here has been printed.
+        let mut printed = None;
         // Buffer events until all events of the same revision have arrived. Otherwise a client that resumes after the
         // last printed line would miss the rest of that revision.
         let mut pending: Vec<EventLine> = Vec::new();
-        while let Some(response) = responses.message().await? {
+        loop {
+            let response = match (responses.message().await, printed) {
+                (Err(status), Some(After { incarnation, revision }))
+                    if self.follow && is_disconnection(&status) =>
+                {
+                    session.survive_restarts();
+                    pending.clear();
+                    let request = WatchRequest {
+                        after_revision: Some(revision),
+                        incarnation,
+                        ..WatchRequest::default()
+                    };
+                    responses = session.cluster().watch(request).await?.into_inner();
+                    continue;
+                }
+                (message, _) => message?,
+            };
+            let Some(response) = response else { return Ok(None) };
             let incarnation = response.incarnation;
             match response.answer {
                 Some(Answer::Event(event)) => {
                     let event = Event::from(event);
-                    if pending.last().is_some_and(|last| last.event.revision != event.revision) {
+                    if let Some(last) = pending.last().filter(|last| last.event.revision != event.revision) {
+                        printed = Some(After { incarnation, revision: last.event.revision });
                         print(session, &mut pending)?;
                     }
                     if let Some(vm) = &self.filter.vm
@@ -151,7 +172,8 @@ impl<'a> Printer<'a> {
                         pending.push(EventLine { after, incarnation, event });
                     }
                 }
-                Some(Answer::CaughtUp(_)) => {
+                Some(Answer::CaughtUp(revision)) => {
+                    printed = Some(After { incarnation, revision });
                     print(session, &mut pending)?;
                     session.out.flush()?;
                     self.check_node(session).await?;
@@ -163,7 +185,6 @@ impl<'a> Printer<'a> {
                 None => {}
             }
         }
-        Ok(None)
     }
 
     /// Fails if the node that the user filters events by does not exist. A removed node still counts while it has

@@ -91,6 +91,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result {
         ));
     }
     session.reporter.line("waiting for Nix to scan the stores; this can take several minutes");
+    session.survive_restarts();
     let mut stores = session.stores();
     let request = waiting_call(request, TIMEOUT);
     let response = if args.only_blixard {

@@ -63,8 +63,11 @@ pub(crate) enum NoServer {
 impl From<NoServer> for Status {
     fn from(error: NoServer) -> Self {
         let hint = "this node is not a server and only forwards calls; run `systemctl status blixardd` on the \
-             servers";
-        with_hint(Self::unavailable(error.to_string()), hint)
+             servers. On one that is up, `blixard status` says how to end the outage; if all are permanently lost, run \
+             `blixardd recover --from BACKUP` on a new server. `systemctl list-units 'blixard-vm*-run.service'` lists the \
+             VMs that still run here";
+        // A command that waits repeats the call, because the server may only be restarting.
+        with_hint(blixard_api::restart::stopping(error.to_string()), hint)
     }
 }
 

@@ -64,6 +64,7 @@ fn request(
 }
 
 pub(super) async fn pin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
+    session.survive_restarts();
     let details = session.volume_backups().pin(request(backup, false)).await?.into_inner();
     let result =
         if details.pinned { "was already pinned".to_owned() } else { changed("is pinned", backup, &details) };
@@ -71,6 +72,7 @@ pub(super) async fn pin(session: &mut Session<'_>, backup: &NamedBackup) -> Resu
 }
 
 pub(super) async fn unpin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
+    session.survive_restarts();
     let details = session.volume_backups().unpin(request(backup, false)).await?.into_inner();
     let result = if details.pinned {
         changed("is no longer pinned", backup, &details)

@@ -50,6 +50,7 @@ pub(crate) struct RotateApiKeyArgs {
 
 pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) -> Result {
     let request = RotateKeyRequest { request_id: request_id()?, status_only: false };
+    session.survive_restarts();
     let mut progress = session.secrets().rotate_key(call(request)).await?.into_inner();
     if !args.no_wait {
         let followed = tokio::time::timeout(args.timeout, follow(session, &mut progress)).await;
@@ -83,7 +84,6 @@ async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> 
         session.reporter.line(format_args!("re-encrypting {}", count(progress.waiting_for.len(), "secret")));
     }
     while !progress.waiting_for.is_empty() {
-        session.survive_restarts();
         tokio::time::sleep(session.poll_interval).await;
         let request = RotateKeyRequest { status_only: true, ..RotateKeyRequest::default() };
         match session

@@ -78,6 +78,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ListArgs) -> Result {
 /// This polls, because a pending VM's reason changes without an event.
 pub(super) async fn watch(session: &mut Session<'_>, args: &ListArgs) -> Result {
     let mut vms = read_filtered(session, args).await?.vms;
+    session.survive_restarts();
     // The heading is printed once, so the columns must not change afterwards.
     let with_addresses = vm_table::has_addresses(&vms);
     if session.format == Format::Table && !session.quiet {

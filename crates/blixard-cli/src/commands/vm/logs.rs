@@ -2,6 +2,7 @@
 
 mod group;
 mod journal;
+mod resume;
 
 use std::io::Write as _;
 
@@ -11,7 +12,10 @@ use blixard_view::{one_line, sanitize, utc};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;
+use tokio_stream::StreamExt as _;
+use tonic::Status;
 
+use self::resume::Lines;
 use super::targets;
 use crate::args::VmArg;
 use crate::args::selector::Selector;
@@ -110,14 +114,24 @@ impl CurrentRun {
     }
 }
 
-fn request(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> LogsRequest {
-    LogsRequest {
+async fn open_console(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> Result<Lines<LogLine>, Status> {
+    let asked = LogsRequest {
         vm: vm.to_string(),
         tail: args.lines,
         follow: args.follow,
         since_ms: args.since.map(|since| since.at_ms((session.out.now_ms)())),
         earlier_hosts: true,
-    }
+    };
+    let client = session.vms();
+    let open = move |since_ms: Option<u64>| {
+        let mut client = client.clone();
+        let request = match since_ms {
+            Some(_) => LogsRequest { since_ms, tail: None, ..asked.clone() },
+            None => asked.clone(),
+        };
+        async move { Ok(client.logs(request).await?.into_inner()) }
+    };
+    resume::lines(session, args.follow, |line: &LogLine| line.at_ms, open).await
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
@@ -159,14 +173,13 @@ async fn suggest_journal(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) 
 }
 
 async fn print_console(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -> Result {
-    let request = request(session, args, vm);
     let mut run = CurrentRun::default();
-    let mut lines = session.vms().logs(request).await?.into_inner();
+    let mut lines = open_console(session, args, vm).await?;
     let mut ending = if args.follow { Ending::NotYet } else { Ending::Never };
     loop {
         tokio::select! {
             biased;
-            line = lines.message() => {
+            line = lines.try_next() => {
                 let Some(line) = line? else { return Ok(()) };
                 if line.kind() == LogLineKind::Warning {
                     session.out.flush()?;

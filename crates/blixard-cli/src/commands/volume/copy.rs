@@ -38,6 +38,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: CopyVolumesArgs) -> Res
         node: args.node.map_or_default(|name| name.to_string()),
         dry_run: args.restore.is_preview(),
     };
+    session.survive_restarts();
     let begun = session.volumes().copy(call(request)).await?.into_inner();
     session.reporter.line(format_args!("{}: source of the copy", args.source.vm));
     restore::conclude(session, &args.target, begun, args.restore).await

@@ -17,7 +17,9 @@ use tonic::Streaming;
 
 use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::operation::OperationProgress;
-use crate::session::{Session, millis};
+use crate::session::{Session, call, millis, request_id};
+
+const ATTEMPTS_MAX: u32 = 3;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportVolumeArgs {
@@ -70,12 +72,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
         "a volume",
     )?;
     let file = (!is_piped).then(|| create(args)).transpose()?;
-    let snapshot = args.snapshot.as_ref().map_or_default(ToString::to_string);
-    let request = ExportVolumeRequest { volume: args.volume.to_string(), snapshot };
-    let parts = session.volumes().export(request).await?.into_inner();
     let mut interrupt = session.take_interrupt();
     let (size_bytes, data_bytes) = tokio::select! {
-        received = receive(session, parts, file.as_ref().map(|file| (file, args.file.as_path()))) => received?,
+        received = download(session, args, file.as_ref()) => received?,
         () = interrupt.as_mut() => return Err(Failure::new(ErrorKind::Interrupted, "the export was cancelled")),
     };
     session.reporter.status_line("");
@@ -90,6 +89,34 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     session.print_line(&json, format_args!("{line} to {}", one_line(&path)))
 }
 
+/// A restart of the daemon leaves the export open, so this cancels it. An export to a file then begins again.
+async fn download(
+    session: &mut Session<'_>,
+    args: &ExportVolumeArgs,
+    file: Option<&AtomicWriteFile>,
+) -> Result<(u64, u64)> {
+    let snapshot = args.snapshot.as_ref().map_or_default(ToString::to_string);
+    let request = ExportVolumeRequest { volume: args.volume.to_string(), snapshot };
+    let mut attempts = 1..ATTEMPTS_MAX;
+    loop {
+        let parts = session.volumes().export(request.clone()).await?.into_inner();
+        let mut shown = v1::Operation::default();
+        let failure =
+            match receive(session, parts, file.map(|file| (file, args.file.as_path())), &mut shown).await {
+                Err(failure) if failure.kind == ErrorKind::Unreachable && shown.id > 0 => failure,
+                received => return received,
+            };
+        session.survive_restarts();
+        let cancel = v1::CancelOperationRequest { request_id: request_id()?, id: shown.id };
+        // It fails if the export has ended.
+        drop(session.operations().cancel(call(cancel)).await);
+        let Some((file, _)) = file.zip(attempts.next()) else { return Err(failure) };
+        crate::operation::next(&session.channel, shown.id, session.poll_interval).await?;
+        session.reporter.line("the connection to the daemon was lost; exporting again");
+        file.set_len(0).map_err(unwritable(&args.file))?;
+    }
+}
+
 fn write_zeros(out: &mut impl Write, count: u64) -> io::Result<()> {
     io::copy(&mut io::repeat(0).take(count), out).map(drop)
 }
@@ -99,15 +126,16 @@ async fn receive(
     session: &mut Session<'_>,
     mut parts: Streaming<ExportVolumeResponse>,
     file: Option<(&AtomicWriteFile, &Path)>,
+    shown: &mut v1::Operation,
 ) -> Result<(u64, u64)> {
-    let (mut progress, mut shown, mut began) =
-        (OperationProgress::default(), v1::Operation::default(), Instant::now());
+    let mut progress = OperationProgress::default();
+    let mut began = Instant::now();
     let (mut size_bytes, mut position, mut data_bytes) = (0, 0, 0);
     let incomplete =
         || Failure::unfinished("the daemon has sent an incomplete image").hint("export it again");
     loop {
         match parts.message().await?.ok_or_else(incomplete)?.part {
-            Some(Part::Operation(operation)) => shown = operation,
+            Some(Part::Operation(operation)) => *shown = operation,
             Some(Part::Header(header)) => (size_bytes, began) = (header.size_bytes, Instant::now()),
             Some(Part::Extent(Extent { offset, data })) => {
                 let end = offset
@@ -128,7 +156,7 @@ async fn receive(
             Some(Part::End(_)) => break,
             None => {}
         }
-        progress.show(&mut session.reporter, &shown);
+        progress.show(&mut session.reporter, shown);
     }
     if file.is_none() {
         write_zeros(session.out, size_bytes - position)?;

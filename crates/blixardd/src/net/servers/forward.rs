@@ -94,7 +94,7 @@ async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Respon
     let server = if deploys { await_server(&servers).await? } else { servers.any().await? };
     let mut channel = servers.mesh.dial_bulk(server);
     let lost = |error| {
-        Status::unavailable(format!(
+        blixard_api::restart::stopping(format!(
             "lost the connection to server {server}: {}",
             blixard_types::chain(&error)
         ))

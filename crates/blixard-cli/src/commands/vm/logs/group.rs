@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
-use std::pin::Pin;
 use std::time::Duration;
 
 use blixard_api::v1::{GuestJournalEntry, LogLine, LogLineKind};
 use blixard_types::VmId;
 use blixard_view::one_line;
-use tokio_stream::{Stream, StreamExt as _, StreamMap};
+use tokio_stream::{StreamExt as _, StreamMap};
 use tonic::Status;
 
-use super::{LogsArgs, journal, request, suggest_journal, write};
+use super::resume::Lines;
+use super::{LogsArgs, journal, open_console, suggest_journal, write};
 use crate::error::{Failure, Result};
 use crate::session::Session;
 
@@ -26,8 +26,6 @@ enum Line {
     Console(LogLine),
     Journal(GuestJournalEntry),
 }
-
-type Lines = Pin<Box<dyn Stream<Item = Result<Line, Status>>>>;
 
 /// Journal entries that wait to be printed in the order of their times.
 #[derive(Default)]
@@ -122,11 +120,11 @@ fn warn(session: &mut Session<'_>, replica: &VmId, text: &str) -> Result {
     Ok(())
 }
 
-async fn open(session: &Session<'_>, args: &LogsArgs, replica: &VmId) -> Result<Lines, Status> {
+async fn open(session: &Session<'_>, args: &LogsArgs, replica: &VmId) -> Result<Lines<Line>, Status> {
     if args.reads_journal() {
         let entries = journal::open(session, journal::query(session, args, replica)).await?;
         return Ok(Box::pin(entries.map(|entry| entry.map(Line::Journal))));
     }
-    let lines = session.vms().logs(request(session, args, replica)).await?.into_inner();
+    let lines = open_console(session, args, replica).await?;
     Ok(Box::pin(lines.map(|line| line.map(Line::Console))))
 }

@@ -7,8 +7,10 @@ use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_types::VmId;
 use blixard_view::{one_line, sanitize};
 use serde::Serialize;
-use tonic::{Code, Status, Streaming};
+use tokio_stream::StreamExt as _;
+use tonic::{Code, Status};
 
+use super::resume::{self, Lines};
 use super::{LogsArgs, OfReplica, write_prefix};
 use crate::error::Result;
 use crate::output::{Format, json};
@@ -47,9 +49,19 @@ pub(super) fn lacks_priority(args: &LogsArgs, entry: &GuestJournalEntry) -> bool
 
 pub(super) async fn open(
     session: &Session<'_>,
-    query: JournalQuery,
-) -> Result<Streaming<GuestJournalEntry>, Status> {
-    Ok(session.guests().query_journal(query).await?.into_inner())
+    asked: JournalQuery,
+) -> Result<Lines<GuestJournalEntry>, Status> {
+    let is_followed = asked.follow;
+    let client = session.guests();
+    let open = move |since_ms: Option<u64>| {
+        let mut client = client.clone();
+        let query = match since_ms {
+            Some(_) => JournalQuery { since_ms, tail: None, ..asked.clone() },
+            None => asked.clone(),
+        };
+        async move { Ok(client.query_journal(query).await?.into_inner()) }
+    };
+    resume::lines(session, is_followed, |entry: &GuestJournalEntry| entry.at_ms, open).await
 }
 
 pub(super) fn query(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> JournalQuery {
@@ -77,7 +89,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -
         }
     }
     let (mut entries, mut has_warned) = (open(session, query).await?, false);
-    while let Some(entry) = entries.message().await? {
+    while let Some(entry) = entries.try_next().await? {
         if lacks_priority(args, &entry) && !std::mem::replace(&mut has_warned, true) {
             session.reporter.warning(NO_PRIORITY);
         }
