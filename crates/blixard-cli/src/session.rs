@@ -117,6 +117,12 @@ pub(crate) fn unconfirmed() -> Failure {
     Failure::refused(error).hint("run again with `--confirm`")
 }
 
+/// Like [`unconfirmed`], for a command that could select other objects when it runs again.
+pub(crate) fn unconfirmed_with(arguments: &str) -> Failure {
+    Failure::refused("not confirmed; nothing was changed")
+        .hint(format!("run again with {arguments} and `--confirm`"))
+}
+
 /// Builds a gRPC request that the daemon answers immediately.
 pub(crate) fn call<T>(message: T) -> tonic::Request<T> {
     waiting_call(message, Duration::ZERO)

@@ -37,7 +37,10 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::UnknownNode { .. } => Status::not_found(text),
         Rejection::NotInitialised => Status::unavailable(text),
         Rejection::TooManyCalls => with_hint(Status::resource_exhausted(text), "try again in a minute"),
-        Rejection::InsufficientCapacity { .. } => Status::resource_exhausted(text),
+        Rejection::InsufficientCapacity { .. } => with_hint(
+            Status::resource_exhausted(text),
+            "`blixard node list` shows the use of each host; `blixard snapshot list` shows snapshots that take its disk",
+        ),
         Rejection::EmptyDeployment | Rejection::NamedTwice { .. } | Rejection::SpecEncoding { .. } => {
             Status::invalid_argument(text)
         }
@@ -53,8 +56,8 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
             Status::failed_precondition(text),
             "if the deletion does not finish, `blixard vm list` shows what it is waiting for",
         ),
-        Rejection::IsStopped { .. } => {
-            with_hint(Status::failed_precondition(text), "start it with `blixard vm start`")
+        Rejection::IsStopped { vm } => {
+            with_hint(Status::failed_precondition(text), &format!("start it with `blixard vm start {vm}`"))
         }
         Rejection::Membership(rejection) => membership::rejection(rejection),
         Rejection::Network(rejection) => network::rejection(rejection),

@@ -16,7 +16,7 @@ use crate::output::json::some;
 use crate::resources::operation::Operation;
 use crate::resources::{spec, vm};
 use crate::rollout::wait::Deadline;
-use crate::session::{Session, unconfirmed};
+use crate::session::{Session, unconfirmed, unconfirmed_with};
 
 /// How long a restored VM may take to start, unless `--timeout` is given. Its health deadline is added to this.
 const START_TIMEOUT: Duration = Duration::from_mins(10);
@@ -73,6 +73,7 @@ pub(crate) async fn conclude(
         lines.extend(check(&operation).is_ok().then(|| summary(&operation)));
     }
     let checked = check(&operation);
+    let backup = operation.backup.clone();
     let v1::Restore {
         taken_at_ms,
         age_ms,
@@ -98,7 +99,12 @@ pub(crate) async fn conclude(
         |out: &mut Out<'_>| -> io::Result<()> { lines.iter().try_for_each(|line| writeln!(out, "{line}")) };
     checked.and(session.print(&json, write))?;
     if dry_run && !args.dry_run {
-        return Err(unconfirmed());
+        // A newer backup may be made until then.
+        return Err(if backup.is_empty() {
+            unconfirmed()
+        } else {
+            unconfirmed_with(&format!("the ID {backup:.8}"))
+        });
     }
     if waits && deployed {
         await_start(session, vm, args.wait.timeout.map(|_| deadline)).await?;

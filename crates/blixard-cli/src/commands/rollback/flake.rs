@@ -29,11 +29,11 @@ pub(super) async fn choose(session: &Session<'_>, args: &RollbackArgs) -> Result
     let directory = Path::new(reference).canonicalize().ok();
     let directory =
         directory.iter().flat_map(|path| path.ancestors()).find(|path| path.join("flake.nix").exists());
-    let named = |name: &str| records.iter().find(|record| record.flake_name == name);
-    let mut found = args.flake.as_deref().filter(|name| !name.is_empty()).and_then(named);
+    let named = |name: &str| latest_named(&records, name, reference);
+    let mut found = args.flake.as_deref().filter(|name| !name.is_empty()).map_or(Ok(None), named)?;
     if found.is_none() && records.iter().any(|record| !record.flake_name.is_empty()) {
         let own_name = directory.and_then(|path| session.nix.flake_name(path.to_str()?));
-        found = own_name.as_deref().and_then(named);
+        found = own_name.as_deref().map_or(Ok(None), named)?;
     }
     // A directory may have held flakes of other names, as the checkout of a CI runner has.
     let may_be_here = |record: &&DeploymentRecord| directory.is_none() || record.flake_name.is_empty();
@@ -63,4 +63,51 @@ pub(super) async fn choose(session: &Session<'_>, args: &RollbackArgs) -> Result
         }
     };
     Err(failure.hint(format!("run `blixard rollback FLAKE` with one of these: {}", flakes.join(", "))))
+}
+
+/// The newest record with this name. Tenants may use one name for different flakes, and `reference` must then tell them apart.
+fn latest_named<'a>(
+    records: &'a [DeploymentRecord],
+    name: &str,
+    reference: &str,
+) -> Result<Option<&'a DeploymentRecord>> {
+    let mut named = records.iter().filter(|record| record.flake_name == name);
+    let is_same = |first: &DeploymentRecord, other: &DeploymentRecord| {
+        first.source == other.source || first.tenants.iter().any(|tenant| other.tenants.contains(tenant))
+    };
+    if let Some(own) = named.clone().find(|record| is_source_of(reference, &record.source)) {
+        return Ok(named.find(|record| is_same(own, record)));
+    }
+    let Some(newest) = named.clone().next() else { return Ok(None) };
+    let Some(other) = named.find(|record| !is_same(newest, record)) else { return Ok(Some(newest)) };
+    let failure = Failure::refused(format!("the flakes of several tenants have the name {}", one_line(name)));
+    Err(failure.hint(format!(
+        "run `blixard rollback FLAKE` with its location, such as {} or {}",
+        one_line(&newest.source),
+        one_line(&other.source)
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_tells_the_flakes_of_two_tenants_apart() {
+        let record = |number, source: &str, tenant: &str| DeploymentRecord {
+            number,
+            source: source.to_owned(),
+            flake_name: "infra".to_owned(),
+            tenants: vec![tenant.to_owned()],
+            ..DeploymentRecord::default()
+        };
+        let records = [
+            record(3, "github:o/blog", "blog"),
+            record(2, "github:o/fork", "shop"),
+            record(1, "github:o/shop", "shop"),
+        ];
+        let latest =
+            |reference| latest_named(&records, "infra", reference).ok().flatten().map(|record| record.number);
+        assert_eq!(["github:o/shop", "github:o/blog", "infra"].map(latest), [Some(2), Some(3), None]);
+    }
 }

@@ -89,6 +89,9 @@ struct Sample {
 impl Top {
     pub(crate) fn new(health: v1::ClusterHealth, usage: v1::UsageResponse, args: &TopArgs) -> Self {
         let mut vms: Vec<Vm> = usage.vms.into_iter().map(Vm::from).collect();
+        for vm in vms.iter_mut().filter(|vm| health.stopped_vms.contains(&vm.name)) {
+            vm.status = "stopped";
+        }
         let mut nodes: Vec<Node> = usage.nodes.into_iter().map(Node::from).collect();
         if args.tenant.is_some() {
             let hosts: BTreeSet<_> = vms.iter().map(|vm| &vm.node).collect();

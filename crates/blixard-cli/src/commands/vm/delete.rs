@@ -16,7 +16,10 @@ use crate::output::repeats::{VmLine, condense_equal, write_condensed};
 use crate::output::{Format, NOTHING, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::volume::{self, CEPH, Volume};
-use crate::session::{Session, millis, request_id, unconfirmed, waiting_call};
+use crate::session::{Session, millis, request_id, unconfirmed, unconfirmed_with, waiting_call};
+
+/// The most VMs that a hint names.
+const NAMED_MAX: usize = 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
@@ -35,12 +38,18 @@ pub(crate) struct DeleteArgs {
 
 pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     if args.dry_run {
-        return preview(session, args).await;
+        return preview(session, args).await.map(drop);
     }
     // Require `--confirm` to delete volumes, or to delete by label selector, which can match more VMs than the user
     // expects.
     if !args.confirm && (args.volumes || !args.change.selector.is_empty()) {
-        return preview(session, args).await.and(Err(unconfirmed()));
+        let names = preview(session, args).await?;
+        // The selector may match more VMs by then.
+        return Err(if args.change.selector.is_empty() || names.len() > NAMED_MAX {
+            unconfirmed()
+        } else {
+            unconfirmed_with(&format!("`{}` in place of the selector,", names.join(" ")))
+        });
     }
     delete(session, args).await
 }
@@ -184,7 +193,8 @@ fn kept_lines(deleted: &Deleted) -> Option<VmLine<'_>> {
 }
 
 /// Shows what deleting the VMs would remove.
-async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
+/// Returns the names of the VMs.
+async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<Vec<String>> {
     let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
     let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
     let targets = targets::resolve(session, &args.change, false).await?;
@@ -202,13 +212,14 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
         Format::Json => {
             let previews: Vec<_> =
                 vms.iter().map(|(vm, removed)| WouldDelete::of(vm, args.volumes, removed)).collect();
-            targets::write_json(session.out, &args.change, &previews)
+            targets::write_json(session.out, &args.change, &previews)?;
         }
         Format::Table => {
             let previews = vms.iter().map(|(vm, removed)| preview_lines(vm, args.volumes, removed));
-            Ok(write_condensed(session.out, previews.collect())?)
+            write_condensed(session.out, previews.collect())?;
         }
     }
+    Ok(targets.iter().map(|target| target.id.to_string()).collect())
 }
 
 async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>> {

@@ -193,7 +193,7 @@ pub(super) async fn call_all<T: Send + 'static>(
     }
 }
 
-/// Turns the errors of calls into failures that name their VMs. Equal errors become one.
+/// Turns the errors of calls into failures that name their VMs. Errors that differ only in the name become one.
 pub(super) fn failures(errors: Vec<(String, Status)>, verb: &str, has_several: bool) -> Vec<Failure> {
     let describe = |group: Alike<(String, Status)>| {
         let (vm, status) = group.first;
@@ -208,7 +208,10 @@ pub(super) fn failures(errors: Vec<(String, Status)>, verb: &str, has_several: b
         };
         Failure::from(status).context(format!("cannot {verb} {subject}"))
     };
-    alike::group_always(errors, |(_, status)| status.message().to_owned()).into_iter().map(describe).collect()
+    alike::group_always(errors, |(vm, status)| status.message().replace(vm.as_str(), ""))
+        .into_iter()
+        .map(describe)
+        .collect()
 }
 
 /// A call for one VM that is in flight, and whose progress is being reported.

@@ -12,6 +12,7 @@ use blixard_api::v1::{
 use blixard_convert::{roles_from, roles_to};
 use blixard_core::cluster::membership::obstacle;
 use blixard_core::model::command::{Command, MembershipCommand};
+use blixard_core::model::data::LastBackup;
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, Departure, Node, Presence, Principal, Role, Roles};
@@ -297,18 +298,24 @@ fn lost_disk_hint(state: &ClusterState, node: NodeId, now: UnixMillis) -> Option
         .volumes
         .iter()
         .filter(|(_, volumes)| volumes.values().any(|volume| volume.stored_on() == Some(node)));
-    let restores: Vec<String> =
-        vms.take(3).map(|(id, _)| restore_hint(id, &state.last_backup(id, now))).collect();
+    let backups: Vec<_> = vms.map(|(id, _)| (id, state.last_backup(id, now))).collect();
+    // Backups that only this host has are lost with its disk.
+    let elsewhere = backups.iter().filter(|(_, backup)| !matches!(backup, LastBackup::OnlyOn(_)));
+    let restores: Vec<String> = elsewhere.take(3).map(|(id, backup)| restore_hint(id, backup)).collect();
+    let restore = if restores.is_empty() {
+        "note that it has the only backups".to_owned()
+    } else {
+        restores.join(", and ")
+    };
     let confirm = if state.vms.on(node).is_empty() {
         String::new()
     } else {
         format!("run `blixard node lost {name} --confirm`, then ")
     };
-    (!restores.is_empty()).then(|| {
+    (!backups.is_empty()).then(|| {
         format!(
-            "if its disk is lost, {confirm}{}. Without a backup, `blixard volume forget` gives a VM an empty volume. \
-             After a recovery, `blixardd rejoin` keeps the node with its volumes",
-            restores.join(", and ")
+            "if its disk is lost, {confirm}{restore}. Without a backup, `blixard volume forget` gives a VM an empty volume. \
+             After a recovery, `blixardd rejoin` keeps the node with its volumes"
         )
     })
 }
