@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use blixard_types::{SecretId, SnapshotName, VmId, VolumeName};
 
-use crate::model::{ClusterState, Generated};
+use crate::model::data::{Hold, TrialStage};
+use crate::model::{ClusterState, Generated, Run, Unplaced};
 
 /// How many VMs a message names.
 const NAMED_MAX: usize = 8;
@@ -32,10 +33,40 @@ pub fn of_secret(state: &ClusterState, id: &SecretId) -> Option<String> {
     Some(format!("secret {id} was generated, so only this cluster has its value, and {data} may need it"))
 }
 
-/// Describes the loss if no volume and no other snapshot has some of the snapshot's data.
+/// Describes the loss if a new value would displace a generated one, which is kept only as the secret's previous value.
+#[must_use]
+pub fn of_previous_value(state: &ClusterState, id: &SecretId, new_ciphertext: &str) -> Option<String> {
+    let is_irreplaceable = state.secrets.previous.get(id)?.generated? != Generated::Replaceable;
+    let is_known = [&state.secrets.values, &state.secrets.previous]
+        .iter()
+        .any(|values| values.get(id).is_some_and(|value| value.ciphertext == new_ciphertext));
+    (is_irreplaceable && !is_known).then(|| {
+        format!(
+            "a new value would delete the generated value of secret {id}, which a volume, a snapshot or a backup may need; \
+             `blixard secret rollback {id}` returns to it"
+        )
+    })
+}
+
+/// Describes the loss if the VM waits for the snapshot, or if no volume and no other snapshot has some of its data.
 #[must_use]
 pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Option<String> {
     let snapshot = state.data.snapshots.get(vm)?.get(name).filter(|snapshot| !snapshot.deleting)?;
+    let is_awaited =
+        state.data.holds.get(vm) == Some(&Hold::UnfinishedUpdate(name.clone()))
+            || state.data.trials.get(vm).is_some_and(
+                |trial| matches!(&trial.stage, TrialStage::Unreverted(needed, _) if needed == name),
+            );
+    if is_awaited {
+        return Some(format!(
+            "snapshot {name} has the only copy of the data of {vm} from before its unfinished update"
+        ));
+    }
+    // The cluster learns of a missing image only from a failed start.
+    let has_failed = state.vms.get(vm).is_some_and(|found| {
+        found.failures > 0 || matches!(found.run, Run::Unplaced { why: Unplaced::Failed { .. } })
+    });
+    let may_be_damaged = has_failed || state.is_in_doubt(vm);
     let exists_elsewhere = |volume: &VolumeName| {
         // A snapshot from before identities has only the volume's name.
         let identity = snapshot.identities.get(volume);
@@ -43,7 +74,7 @@ pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Opti
         let in_volume = state
             .volumes_of(vm)
             .any(|(other_name, other)| other_name == volume && is_same(other.identity.as_ref()));
-        in_volume
+        in_volume && !may_be_damaged
             || state.data.snapshots_of(vm).any(|(other_name, other)| {
                 other_name != name
                     && !other.deleting
@@ -54,6 +85,7 @@ pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Opti
     let lost: Vec<_> =
         snapshot.volumes.keys().filter(|volume| !exists_elsewhere(volume)).map(VolumeName::as_str).collect();
     (!lost.is_empty()).then(|| {
-        format!("snapshot {name} has the cluster's last copy of these volumes of {vm}: {}", lost.join(", "))
+        let has = if may_be_damaged { "may have" } else { "has" };
+        format!("snapshot {name} {has} the cluster's last copy of these volumes of {vm}: {}", lost.join(", "))
     })
 }

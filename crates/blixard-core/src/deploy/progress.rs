@@ -154,6 +154,10 @@ fn stage_of_step(
             }
             stage => stage,
         }),
+        // The revert has left the VM as it is, and says why.
+        (StepPhase::Done, _) if step.cause.is_some() && deployment.failure.is_some() => {
+            Some(Stage::Failed(failure()))
+        }
         (StepPhase::Started { .. }, Some(goal)) if second.is_some() => Some(live(goal)),
         (StepPhase::Failed, _) if step.cause == Some(Cause::Unstable) => Some(Stage::Failed(failure())),
         (StepPhase::Started { .. } | StepPhase::Healthy { .. }, Some(goal)) if state.min_healthy(id) > 0 => {

@@ -87,6 +87,9 @@ impl ClusterState {
             Blocker::Hold(Hold::InterruptedRestore) => format!(
                 "its restore has ended early, so its volumes may be incomplete or may not fit its generation; restore again, or run `{choose} --current`"
             ),
+            Blocker::Hold(Hold::UnfinishedUpdate(name)) if self.data.snapshot(id, name).is_none() => format!(
+                "an unfinished update may have changed its data, and its snapshot was deleted; restore a backup, or run `{choose} --current`"
+            ),
             Blocker::Hold(Hold::UnfinishedUpdate(name)) => format!(
                 "an unfinished update may have changed its data; run `blixard snapshot restore {id} {name}`, or `{choose} --current`"
             ),

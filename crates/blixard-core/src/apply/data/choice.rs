@@ -8,7 +8,7 @@ use crate::apply::ApplyContext;
 use crate::model::command::{DataChoice, Deploy, VmDefinition};
 use crate::model::data::{DataId, Hold, Images, declares};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
-use crate::model::{ClusterState, DataChange, Volume, VolumeDisposition};
+use crate::model::{ClusterState, DataChange, Feature, Volume, VolumeDisposition};
 use crate::rules::groups::workloads_of;
 
 impl ClusterState {
@@ -149,6 +149,10 @@ impl ClusterState {
             record.before_import = record.before_import.or(record.identity);
             record.identity = identity;
             self.note_data(&volume.vm, DataChange::Imported { volume: volume.name.clone() }, context);
+            // A revert would undo the import.
+            if self.has(Feature::AutoRollbackData) && !self.data.operations.contains_key(&volume.vm) {
+                self.supersede_trial(&volume.vm);
+            }
         }
     }
 }

@@ -75,7 +75,7 @@ impl ClusterState {
         self.return_to_generation(&operation, context)?;
         if !operation.is_trial {
             let was_in_doubt = self.is_in_doubt(id);
-            self.supersede_trial(id);
+            self.restart_trial(id);
             self.end_doubt(id);
             // The end of the restore removes this hold. A return to the earlier data does not.
             if was_in_doubt && self.has(Feature::RestoreChecks) {

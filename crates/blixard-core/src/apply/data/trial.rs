@@ -44,7 +44,9 @@ impl ClusterState {
         let reverting =
             |name: &SnapshotName| Some(Trial { stage: TrialStage::Reverting(name.clone()), ..trial });
         match &trial.stage {
-            TrialStage::Capturing if is_back => self.set_trial(id, None, context),
+            TrialStage::Capturing if is_back || self.starts_on_import(id) => {
+                self.set_trial(id, None, context)
+            }
             TrialStage::Testing(name) if has_left => self.set_trial(id, reverting(name), context),
             TrialStage::Testing(_)
                 if self.has(Feature::DataIdentity) && trial.tried.is_none() && self.is_placed(id) =>
@@ -89,6 +91,17 @@ impl ClusterState {
         self.data.trials.remove(id);
         for snapshot in self.data.snapshots.get_mut(id).into_iter().flat_map(BTreeMap::values_mut) {
             snapshot.is_temporary &= snapshot.deleting;
+        }
+    }
+
+    /// Like [`Self::supersede_trial`], but the restored data gets a snapshot before a generation that is still unproven starts on it.
+    pub(super) fn restart_trial(&mut self, id: &VmId) {
+        let from = self.data.trials.get(id).map(|trial| trial.from);
+        self.supersede_trial(id);
+        if let Some((from, vm)) = from.zip(self.vms.get(id))
+            && self.has(Feature::AutoRollbackData)
+        {
+            self.begin_trial(id, from, vm.target);
         }
     }
 

@@ -117,6 +117,16 @@ impl ClusterState {
                     Step { before: Some(vm.target), ..back }
                 }
                 _ if self.may_revert(id, vm, &step, scope, is_update) => back,
+                _ if step.cause.is_none()
+                    && step.before.is_some_and(|before| self.has_outlived_trial(id, vm, before)) =>
+                {
+                    let reason = format!(
+                        "not reverted, because generation {} may have migrated its data; if the earlier code can read that, run \
+                         `blixard vm rollback {id}`",
+                        vm.target
+                    );
+                    Step { cause: Some(Cause::Reported(reason)), ..step }
+                }
                 _ => return None,
             };
             Some((id.clone(), step))
@@ -157,6 +167,9 @@ impl ClusterState {
         let is_wanted =
             scope == Scope::Deployment || (is_update && self.is_rolled(id) && spec.update.rollback);
         let Some(before) = step.before else { return is_wanted || self.predecessors(id).next().is_some() };
+        if self.has_outlived_trial(id, vm, before) {
+            return false;
+        }
         let Some(before) = vm.generations.get(&before) else { return false };
         // The new generation may have changed the data on a volume that the old one does not expect.
         let has_volumes =

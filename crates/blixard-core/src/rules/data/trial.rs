@@ -5,7 +5,7 @@ use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::data::{Operation, OperationPhase, TrialStage};
 use crate::model::rejection::DataRejection;
-use crate::model::{ClusterState, Desired, Feature, Presence};
+use crate::model::{ClusterState, Desired, Feature, HealthHistory, Presence, Vm};
 
 impl ClusterState {
     /// Whether the VM has the default of `update.rollbackData`.
@@ -20,6 +20,26 @@ impl ClusterState {
                 .vms
                 .get(id)
                 .is_some_and(|vm| self.has_automatic_trials(id) && self.switches_to(id, vm, to))
+    }
+
+    /// Whether an imported disk replaces a volume at the next start. No earlier generation has written it, so none can return to it.
+    pub(crate) fn starts_on_import(&self, id: &VmId) -> bool {
+        self.has(Feature::AutoRollbackData)
+            && self.volumes_of(id).any(|(_, volume)| volume.before_import.is_some())
+    }
+
+    /// Whether the VM's code has been healthy on data that it may have migrated since `before`. Its snapshot is then gone, and
+    /// clients have written to the data.
+    pub(crate) fn has_outlived_trial(&self, id: &VmId, vm: &Vm, before: GenerationNumber) -> bool {
+        let Some((current, earlier)) = vm.target_generation().zip(vm.generations.get(&before)) else {
+            return false;
+        };
+        self.has_automatic_trials(id)
+            && !self.data.trials.contains_key(id)
+            && before < vm.target
+            && current.health_history == HealthHistory::EverHealthy
+            && current.closure.root != earlier.closure.root
+            && self.target_spec(vm).is_some_and(|spec| !spec.switches())
     }
 
     fn is_capturing(&self, id: &VmId) -> bool {

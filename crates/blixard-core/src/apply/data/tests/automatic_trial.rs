@@ -5,6 +5,7 @@ use blixard_types::Epoch;
 
 use super::*;
 use crate::fencing::assignment::Intent;
+use crate::model::command::{Control, RolloutCommand};
 use crate::model::data::Image;
 use crate::model::version::StateMachineVersion;
 
@@ -88,6 +89,8 @@ fn snapshot_stays_if_the_vm_is_deleted_on_trial() {
     cluster.ok(crate::fixture::delete("db"));
     assert_eq!(cluster.snapshots(), ["before-update-1"]);
     assert_eq!(cluster.state.usage(NodeId(1)).disk_mib, 240);
+    let name = "before-update-1".parse().unwrap();
+    assert!(crate::last_copy::of_snapshot(&cluster.state, &vm("db"), &name).is_some());
 }
 
 #[test]
@@ -127,7 +130,8 @@ fn trial_on_a_lost_host_allows_a_restore_on_another() {
     whole.volumes.insert("log".parse().unwrap(), log);
     cluster.ok(begin(OperationRequest::RestoreBackup(whole)));
     capture(&mut cluster);
-    assert!(cluster.state.data.trials.is_empty() && cluster.state.data.operations.is_empty());
+    // The new generation is still unproven, so the restored data gets its own snapshot.
+    assert!(cluster.operation().is_trial && cluster.operation().node == Some(NodeId(2)));
 }
 
 #[test]
@@ -140,4 +144,46 @@ fn writes_that_may_be_reverted_are_not_backed_up() {
     cluster.refuses(backup.clone(), "may still be reverted");
     cluster.ok(report(1, "db", 2, running(2, HealthStatus::Healthy)));
     cluster.ok(backup);
+}
+
+#[test]
+fn update_starts_on_an_imported_disk_without_a_trial() {
+    let mut cluster = cluster();
+    cluster.ok(desired("db", Desired::Stopped));
+    cluster.halt("db");
+    let report = DataReport::Imported("db:data".parse().unwrap());
+    cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    update(&mut cluster, "two");
+    cluster.ok(desired("db", Desired::Running));
+    assert!(cluster.state.data.operations.is_empty() && cluster.state.data.trials.is_empty());
+    assert_eq!(cluster.vm("db").target.0, 2);
+}
+
+#[test]
+fn abort_leaves_code_that_was_healthy_on_its_data() {
+    for (health, target) in [(HealthStatus::Pending, 1), (HealthStatus::Healthy, 2)] {
+        let mut cluster = cluster();
+        let vms = vec![definition("db", "two", database()), definition("web", "one", spec(64))];
+        let Command::Deploy(mut command) = deploy(vms) else { panic!() };
+        command.rollout.protection.entry(vm("db")).or_default().auto_rollback_data = true;
+        cluster.ok(Command::Deploy(command));
+        cluster.halt("db");
+        capture(&mut cluster);
+        cluster.boot("db", 1, health);
+        cluster.ok(Command::Rollout(RolloutCommand::Control { deployment: 2, control: Control::Abort }));
+        let step = &cluster.state.rollouts.deployments[&2].steps[&vm("db")];
+        assert_eq!((step.goal().unwrap().0, step.cause.is_some()), (target, target == 2));
+    }
+}
+
+#[test]
+fn import_ends_a_trial_and_keeps_its_snapshot() {
+    let mut cluster = on_trial();
+    cluster.boot("db", 1, HealthStatus::Pending);
+    cluster.ok(desired("db", Desired::Stopped));
+    cluster.halt("db");
+    let report = DataReport::Imported("db:data".parse().unwrap());
+    cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    assert!(cluster.state.data.trials.is_empty());
+    assert_eq!(cluster.snapshots(), ["before-update-1"]);
 }
