@@ -2,7 +2,9 @@
 //!
 //! The cluster does not have the repository's history, so commits are ordered by their time.
 
-use crate::model::{FlakeCommit, FlakeName, NamedFlake};
+use blixard_types::VmId;
+
+use crate::model::{ClusterState, FlakeCommit, FlakeName, NamedFlake};
 use crate::ports::nix::LockedSource;
 
 /// The commit of a source, if it is in a repository.
@@ -18,6 +20,20 @@ pub struct OlderCommit {
     flake: FlakeName,
     commit: String,
     deployed: String,
+}
+
+/// The flake's last commit that has changed or removed a VM, unless the VM records one itself. It does not once it is removed,
+/// or after a deployment without a commit.
+#[must_use]
+pub fn remembered<'a>(state: &'a ClusterState, flake: &NamedFlake, vm: &VmId) -> Option<&'a NamedFlake> {
+    if state.vms.get(vm).and_then(|vm| vm.named.as_ref()).is_some_and(|named| named.commit.is_some()) {
+        return None;
+    }
+    let records = state.rollouts.deployments.values().rev();
+    let with_vm = records.filter(|record| record.steps.contains_key(vm) || record.removed.contains(vm));
+    with_vm
+        .filter_map(|record| record.named.as_ref())
+        .find(|named| named.name == flake.name && named.commit.is_some())
 }
 
 /// Finds the newest of the `deployed` flakes with the same name, if `flake` is at an older commit.

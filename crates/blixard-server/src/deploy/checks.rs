@@ -192,7 +192,9 @@ impl Resolved {
             let scope = state.flake_scope(&flake.vms);
             let is_affected = |id| flake.vms.contains(id) || self.order.prune && scope.contains(id);
             let affected = state.vms.iter().filter(|&(id, _)| is_affected(id));
-            older_commit::find(named, affected.filter_map(|(_, vm)| vm.named.as_ref()))
+            let recorded = affected.filter_map(|(_, vm)| vm.named.as_ref());
+            let remembered = flake.vms.iter().filter_map(|id| older_commit::remembered(state, named, id));
+            older_commit::find(named, recorded.chain(remembered))
         });
         let Some(older) = older else { return Ok(()) };
         if !self.order.allows_older {

@@ -4,7 +4,9 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
+use blixard_api::hint::with_hint;
 use blixard_api::v1::access_service_server::AccessService;
+use blixard_api::v1::apply_policy_request::Commit;
 use blixard_api::v1::{
     ApiToken, ApplyPolicyRequest, ApplyPolicyResponse, CreateApiTokenRequest, CreateApiTokenResponse,
     ListApiTokensRequest, ListApiTokensResponse, ListTenantsRequest, ListTenantsResponse, ListUsersRequest,
@@ -12,9 +14,10 @@ use blixard_api::v1::{
     RotateApiKeyResponse, TenantUse, User, WhoAmIRequest, WhoAmIResponse,
 };
 use blixard_core::access::changes::{policy_changes, policy_warnings};
+use blixard_core::deploy::older_commit;
 use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
-use blixard_core::model::{ClusterState, Feature, Principal};
+use blixard_core::model::{ClusterState, Feature, FlakeCommit, NamedFlake, Principal};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_types::NodeAddress;
 use tonic::{Request, Response, Status};
@@ -27,6 +30,21 @@ pub struct AccessApi {
     pub(super) server: Server,
     /// The address of this server's TLS listener.
     pub(super) listen: Option<NodeAddress>,
+}
+
+/// An outdated clone would undo a colleague's changes of the policy.
+fn check_commit(
+    state: &ClusterState,
+    Commit { flake_name, rev, time, rev_count }: Commit,
+) -> Result<(), Status> {
+    let Ok(name) = flake_name.parse() else { return Ok(()) };
+    let flake = NamedFlake { name, commit: Some(FlakeCommit { rev, time, count: rev_count }) };
+    let Some(older) = older_commit::find(&flake, state.vms.values().filter_map(|vm| vm.named.as_ref()))
+    else {
+        return Ok(());
+    };
+    let hint = "nothing was applied; run `git pull`, or pass `--allow-older` to go back to this commit";
+    Err(with_hint(Status::failed_precondition(older.to_string()), hint))
 }
 
 #[tonic::async_trait]
@@ -79,6 +97,9 @@ impl AccessService for AccessApi {
             checked.map_err(|error| Status::invalid_argument(format!("blixard.cluster.backup.{error}")))?;
         }
         server.linearize().await?;
+        if let Some(commit) = request.commit {
+            server.state.read(|state| check_commit(state, commit))?;
+        }
         if !policy.ingress.plain_http.is_empty() {
             server
                 .state

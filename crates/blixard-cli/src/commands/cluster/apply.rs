@@ -3,11 +3,13 @@
 use std::io::Write as _;
 
 use blixard_api::v1::ApplyPolicyRequest;
+use blixard_api::v1::apply_policy_request::Commit;
 use blixard_view::{count, lines, one_line};
 use clap::Args;
 use serde_json::json;
 
 use crate::error::Result;
+use crate::flake::LockOptions;
 use crate::output::{Format, json};
 use crate::session::{Session, call, request_id};
 
@@ -19,6 +21,9 @@ pub(crate) struct ApplyArgs {
     /// Show the changes, without applying them.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Apply a commit that is older than the deployed one.
+    #[arg(long)]
+    pub(crate) allow_older: bool,
 }
 
 fn whole_flake(text: &str) -> Result<String, &'static str> {
@@ -30,13 +35,22 @@ fn whole_flake(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
+/// `None` unless the flake has a name, and is in a repository.
+fn commit_of(session: &Session<'_>, flake: &str) -> Option<Commit> {
+    let flake_name = session.nix.flake_name(flake)?;
+    let source = session.nix.lock(flake, LockOptions { overrides: &[], show_trace: false }).ok()?.source;
+    let rev = source.rev.or_else(|| source.git?.dirty_rev)?;
+    Some(Commit { flake_name, rev, time: source.last_modified?, rev_count: source.rev_count })
+}
+
 pub(super) async fn run(session: &mut Session<'_>, args: ApplyArgs) -> Result {
     session.announce_target();
-    let ApplyArgs { flake, dry_run } = args;
+    let ApplyArgs { flake, dry_run, allow_older } = args;
     session.reporter.line(format_args!("evaluating {flake}#blixard.cluster"));
     let (policy, messages) = session.nix.policy(&flake)?;
     lines(&messages).for_each(|line| session.reporter.line(line));
-    let request = ApplyPolicyRequest { request_id: request_id()?, policy, dry_run };
+    let commit = if allow_older { None } else { commit_of(session, &flake) };
+    let request = ApplyPolicyRequest { request_id: request_id()?, policy, dry_run, commit };
     let applied = session.access().apply_policy(call(request)).await?.into_inner();
     for warning in &applied.warnings {
         session.reporter.warning(one_line(warning));
