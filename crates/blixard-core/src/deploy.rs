@@ -3,9 +3,12 @@
 pub mod batches;
 pub mod cache_key;
 pub mod closure_diff;
+mod covered_paths;
 pub mod declaring_host;
 pub mod defaults;
+pub mod deleted_volumes;
 pub mod dry_run;
+pub mod existing_backups;
 pub mod features;
 pub mod generated_secrets;
 pub mod history;

@@ -238,7 +238,12 @@ in
       { type = builtins.typeOf flakeName; };
   deployment =
     if builtins.isAttrs deployment then builtins.mapAttrs (_: printable) deployment else printable deployment;
-  configurations = if provides && withConfigurations then builtins.attrNames configurations else null;
+  configurations = if provides && withConfigurations && ask == null then builtins.attrNames configurations else null;
+  defined =
+    if withConfigurations && ask != null then
+      builtins.attrNames microvms ++ builtins.attrNames configurations
+    else
+      null;
   vms =
     if missing != [ ] then
       [ ]

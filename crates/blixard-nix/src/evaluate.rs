@@ -140,7 +140,10 @@ impl Evaluation<'_> {
         let mut wanted = Vec::new();
         loop {
             let batch = parallel::take_batch(&mut asked, usize::MAX);
-            let (flake, found) = self.list(Listing::Named(&batch), progress).await?;
+            let (flake, found) = match self.list(Listing::NamedWithOthers(&batch), progress).await {
+                Err(Stopped::Refused(..)) => self.list(Listing::Named(&batch), progress).await?,
+                listed => listed?,
+            };
             wanted.extend(found);
             if asked.is_empty() {
                 return Ok((flake, wanted));
@@ -157,7 +160,11 @@ impl Evaluation<'_> {
         if let Some(json) = self.recall(&apply, progress).await {
             return Ok(printed::listing(json.as_bytes())?);
         }
-        let named = if let Listing::Named(wanted) = listing { Some(wanted) } else { None };
+        let named = if let Listing::Named(wanted) | Listing::NamedWithOthers(wanted) = listing {
+            Some(wanted)
+        } else {
+            None
+        };
         let (json, messages) = self.print_recorded(&apply, named, progress).await?;
         let listed = printed::listing(&json)?;
         self.store(apply, messages.with_result(String::from_utf8_lossy_owned(json))).await;

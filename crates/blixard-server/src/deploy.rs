@@ -15,6 +15,7 @@ mod define;
 mod early_build;
 mod error;
 mod evaluate;
+mod existing_backups;
 pub(crate) mod failure;
 mod host_paths;
 pub(crate) mod prune;
@@ -136,6 +137,8 @@ pub(crate) struct Flake {
     /// The names in the flake's `nixosConfigurations`, if known. A VM that was deployed from there by name is still
     /// defined, although the flake does not list it for deployment.
     configurations: Option<Vec<String>>,
+    /// The names of all its VMs and configurations, if only some are selected and the others are known.
+    defined: Option<Vec<String>>,
     /// The valid parts of the VMs, with each group once.
     declared: Vec<ValidatedVm>,
     /// What the deployment means for data, guards and other tenants, and the keys that it ignores.

@@ -181,6 +181,8 @@ impl State {
         let configurations = vms.iter().filter(|fake| fake.vm.output == FlakeOutput::Configurations);
         let configurations = configurations.map(|fake| fake.vm.attribute.clone()).collect();
         let configurations = (selection == Selection::All).then_some(configurations);
+        let defined =
+            (selection != Selection::All).then(|| vms.iter().map(|fake| fake.vm.attribute.clone()).collect());
         let mut chosen = choose(vms, selection)?;
         chosen.sort_by(|a, b| a.vm.attribute.cmp(&b.vm.attribute));
         for fake in &chosen {
@@ -189,6 +191,7 @@ impl State {
         Ok(Evaluated {
             vms: chosen.into_iter().map(|fake| fake.vm).collect(),
             configurations,
+            defined,
             name: None,
             on_failure: blixard_types::spec::OnFailure::default(),
         })

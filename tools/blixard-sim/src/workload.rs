@@ -375,6 +375,7 @@ impl Workload {
                     request_id,
                     secret: budget::SECRET.to_owned(),
                     value: request.clone(),
+                    confirm: false,
                 };
                 drop(SecretServiceClient::new(channel).set(body).await?);
             }

@@ -39,6 +39,9 @@ pub(crate) enum SecretCommand {
         /// Only store the value. VMs receive it after `blixard secret apply`.
         #[arg(long)]
         stage: bool,
+        /// Confirm that a generated value, which is kept only as the previous one, is deleted.
+        #[arg(short = 'y', long, visible_alias = "yes")]
+        confirm: bool,
     },
     /// Roll the staged values of one tenant's secrets out together.
     #[command(
@@ -91,13 +94,14 @@ pub(crate) enum SecretCommand {
 
 pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Result {
     match command {
-        SecretCommand::Set { secret, from_file, stage } => {
+        SecretCommand::Set { secret, from_file, stage, confirm } => {
             let input = (!session.input_is_terminal).then_some(&mut session.input);
             let value = read_value(from_file.as_deref().filter(|file| file.as_os_str() != "-"), input)?;
             let request = SetSecretRequest {
                 request_id: request_id()?,
                 secret: secret.to_string(),
                 value: value.into(),
+                confirm,
             };
             if !stage {
                 return set(session, &secret, request).await;

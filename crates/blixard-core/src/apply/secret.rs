@@ -8,7 +8,7 @@ use super::ApplyContext;
 use super::rollout::secret::Reason;
 use crate::model::command::{Outcome, SecretCommand, ValueCommand};
 use crate::model::rejection::{Rejection, SecretRejection};
-use crate::model::{ClusterState, EventKind, Feature, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
+use crate::model::{ClusterState, EventKind, Feature, Generated, SECRETS_MAX, SECRETS_MAX_BYTES, Secret};
 
 impl ClusterState {
     pub(super) fn change_secret(
@@ -128,8 +128,14 @@ impl ClusterState {
             ValueCommand::Create { .. } if !self.has(Feature::GeneratedSecrets) => {
                 return Err(SecretRejection::Unsupported.into());
             }
-            ValueCommand::Create { id, .. } if self.secrets.values.contains_key(id) => {
-                return Ok(Outcome::Unchanged);
+            ValueCommand::Create { id, generated, .. } if self.secrets.values.contains_key(id) => {
+                let is_needed_now = *generated == Generated::AfterData && self.has(Feature::SecretOrigin);
+                match self.secrets.values.get_mut(id).map(|secret| &mut secret.generated) {
+                    Some(stored @ Some(Generated::Replaceable)) if is_needed_now => {
+                        *stored = Some(*generated);
+                    }
+                    _ => return Ok(Outcome::Unchanged),
+                }
             }
             ValueCommand::Create { id, ciphertext, key, generated } => {
                 let value = self.new_value(id, ciphertext, Some(*key), context)?;

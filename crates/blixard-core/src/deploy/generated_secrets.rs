@@ -10,7 +10,7 @@ use super::validate::ValidatedVm;
 use crate::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
-use crate::model::{ClusterState, Generated, Secret, Vm, managed};
+use crate::model::{ClusterState, Feature, Generated, Secret, Vm, managed};
 use crate::time::UnixMillis;
 
 /// The secrets that a deployment creates.
@@ -31,7 +31,7 @@ pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<SecretId, 
     found
 }
 
-/// A volume that the cluster does not know yet, of a VM that would get a new secret. A host may have data for it.
+/// A volume that the cluster does not know yet. A host may have data for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewVolume {
     pub id: VolumeId,
@@ -39,24 +39,28 @@ pub struct NewVolume {
     pub hosts: Vec<NodeId>,
 }
 
+/// Those of the VMs that would get a new secret.
 #[must_use]
 pub fn new_volumes(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData) -> Vec<NewVolume> {
     let mut secrets = missing(state, vms);
     secrets.retain(|_, is_replaceable| !*is_replaceable);
-    let mut found = Vec::new();
-    for vm in vms.iter().filter(|vm| secrets.keys().any(|id| uses(vm, id))) {
-        let owner = data.renames.get(&vm.vm).unwrap_or(&vm.vm);
-        let mut hosts: Vec<_> = possible_hosts(state, vm).into_iter().map(|(node, _)| node).collect();
-        // The VM cannot start on a lost host.
-        hosts.retain(|node| state.data_host(&vm.vm, *node).is_ok());
-        for (name, volume) in managed(&vm.spec) {
-            if state.record_for(owner, &vm.spec, &name).is_none() {
-                let id = VolumeId { vm: vm.vm.clone(), name };
-                found.push(NewVolume { id, image: volume.image.clone(), hosts: hosts.clone() });
-            }
-        }
-    }
-    found
+    let consumers = vms.iter().filter(|vm| secrets.keys().any(|id| uses(vm, id)));
+    consumers.flat_map(|vm| new_volumes_of(state, vm, data)).collect()
+}
+
+#[must_use]
+pub fn new_volumes_of(state: &ClusterState, vm: &ValidatedVm, data: &DeployData) -> Vec<NewVolume> {
+    let owner = data.renames.get(&vm.vm).unwrap_or(&vm.vm);
+    let mut hosts: Vec<_> = possible_hosts(state, vm).into_iter().map(|(node, _)| node).collect();
+    // The VM cannot start on a lost host.
+    hosts.retain(|node| state.data_host(&vm.vm, *node).is_ok());
+    let new = managed(&vm.spec).filter(|(name, _)| state.record_for(owner, &vm.spec, name).is_none());
+    new.map(|(name, volume)| NewVolume {
+        id: VolumeId { vm: vm.vm.clone(), name },
+        image: volume.image.clone(),
+        hosts: hosts.clone(),
+    })
+    .collect()
 }
 
 /// Returns the secrets to create, and a note about each. Fails if a VM's data may have been written with another value.
@@ -81,7 +85,37 @@ pub fn plan(
         notes.extend(note(state, &id, generated, &consumers));
         secrets.insert(id, generated);
     }
+    if state.has(Feature::SecretOrigin) {
+        secrets.extend(no_longer_replaceable(state, vms).map(|id| (id, Generated::AfterData)));
+    }
     Ok((secrets, notes))
+}
+
+fn no_longer_replaceable<'a>(
+    state: &'a ClusterState,
+    vms: &'a [ValidatedVm],
+) -> impl Iterator<Item = SecretId> + 'a {
+    let declared = vms.iter().flat_map(|ValidatedVm { vm, definition, .. }| {
+        let needed = definition.generated_secrets.iter().filter(|(_, secret)| !secret.replaceable);
+        needed.filter_map(|(name, _)| SecretId::new(vm.tenant().clone(), name).ok())
+    });
+    declared.filter(|id| {
+        state.secrets.values.get(id).is_some_and(|secret| secret.generated == Some(Generated::Replaceable))
+    })
+}
+
+/// Describes a generated secret that seems to have got another name, and so would get another value under the VM's data.
+pub(super) fn renamed(state: &ClusterState, vm: &ValidatedVm) -> Option<String> {
+    let owner = state.data_owner(&vm.vm);
+    if !state.vms.contains_key(owner) || !state.volumes.contains_key(owner) {
+        return None;
+    }
+    let (new, _) =
+        missing(state, std::slice::from_ref(vm)).into_iter().find(|(_, is_replaceable)| !is_replaceable)?;
+    let old = needed_by_data(state, owner).into_iter().find(|id| !uses(vm, id))?;
+    Some(format!(
+        "secret {new} gets a random value, while the VM no longer uses {old}, which its data may need; to keep that value, keep its name"
+    ))
 }
 
 /// A warning if the value could be lost with data that needs it.
@@ -184,6 +218,13 @@ pub fn check_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> R
         None => snapshot.taken < generated_at(secret),
     };
     check_data(state, vm, is_older, false, &[])
+}
+
+/// A secret of the VM that was generated since the last recovery, and so after the images that hosts report.
+#[must_use]
+pub fn since_recovery(state: &ClusterState, vm: &VmId) -> Option<SecretId> {
+    let incarnation = |id: &SecretId| state.secrets.values.get(id)?.origin?.incarnation;
+    needed_by_data(state, vm).into_iter().find(|id| incarnation(id) == Some(state.incarnation()))
 }
 
 fn generated_at(secret: &Secret) -> UnixMillis {

@@ -2,6 +2,7 @@
 //! shares nothing protects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use blixard_model::codec::{HasBacking, SpecLabels as _};
 use blixard_model::definition::UpdateStrategy;
@@ -10,9 +11,10 @@ use blixard_types::text::one_line;
 use blixard_types::{Spec, VmId, VolumeId};
 
 use crate::deploy::validate::ValidatedVm;
+use crate::deploy::{covered_paths, generated_secrets};
 use crate::model::command::{DeployData, Note};
 use crate::model::data::{Operation, OperationKind, declares};
-use crate::model::{ClusterState, Creation, managed};
+use crate::model::{ClusterState, Creation, VolumeDisposition, managed};
 use crate::network::has_tap;
 
 #[derive(Debug, Default)]
@@ -23,12 +25,14 @@ pub struct Notes {
     pub empty: Vec<VolumeId>,
     /// The VMs that begin to use a path in place, which may be empty.
     pub adopting: BTreeSet<VmId>,
+    /// The volumes that such a VM stops using.
+    pub left_for_paths: Vec<VolumeId>,
     /// The warnings about data that a VM would start without. A deployment with any needs the user's consent.
     pub doubts: Vec<String>,
     unused: Vec<VolumeId>,
 }
 
-/// `state` is the result of [`ClusterState::before_checks`]. `absent` has the deployed VMs that the flake no longer defines.
+/// `state` is the result of [`ClusterState::before_checks`]. `absent` has the VMs that the flake no longer defines.
 pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: &BTreeSet<VmId>) -> Notes {
     let mut found = Notes::default();
     for vm in vms {
@@ -36,6 +40,9 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
         found.origin(state, vm);
         found.other_host(state, vm);
         found.volumes(state, vm);
+        for text in covered_paths::of(state, vm).into_iter().chain(generated_secrets::renamed(state, vm)) {
+            found.doubt(&vm.vm, &text);
+        }
         found.shares(state, vm);
         found.interfaces(vm);
     }
@@ -45,7 +52,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
     for id in replaced.filter(|id| state.data_owner(id) == *id) {
         found.absent(state, id, vms, data.pruned.contains(id));
     }
-    found.pair();
+    found.pair(state);
     found
 }
 
@@ -189,7 +196,9 @@ impl Notes {
                 .iter()
                 .find(|volume| volume.name == wanted.name)
                 .and_then(|volume| volume.mount_point);
-            if let Some((from, to)) = mounted.zip(mount_point).filter(|(from, to)| from != to) {
+            if let Some((from, to)) =
+                mounted.zip(mount_point).filter(|(from, to)| Path::new(from) != Path::new(to))
+            {
                 self.doubt(id, &format!("the mount point of volume {name} changes from {from} to {to}, so {from} starts without its files"));
             }
         }
@@ -259,9 +268,18 @@ impl Notes {
     }
 
     fn absent(&mut self, state: &ClusterState, id: &VmId, vms: &[ValidatedVm], is_pruned: bool) {
-        let Some(spec) = spec_of(state, id) else { return };
+        let adds_vm = self.empty.iter().any(|volume| !state.vms.contains_key(&volume.vm));
+        let Some(spec) = spec_of(state, id) else {
+            // A rename may have been made in two deployments. A user who has deleted its volumes, or has agreed already, meant none.
+            let kept = state
+                .volumes_of(id)
+                .filter(|(_, volume)| adds_vm && volume.disposition == VolumeDisposition::Keep);
+            let kept = kept.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() });
+            self.unused.extend(kept.filter(|volume| !state.data.displaced.contains_key(volume)));
+            return;
+        };
         // A VM that is not pruned keeps its volumes, but may still have been meant as renamed.
-        if is_pruned || self.empty.iter().any(|volume| !state.vms.contains_key(&volume.vm)) {
+        if is_pruned || adds_vm {
             let used = state.volumes_of(id).filter(|(name, _)| declares(spec, name));
             self.unused.extend(used.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
         }
@@ -283,7 +301,7 @@ impl Notes {
     }
 
     /// Matches each unused volume with the empty one that most probably replaces it.
-    fn pair(&mut self) {
+    fn pair(&mut self, state: &ClusterState) {
         let empty = self.empty.clone();
         for old in std::mem::take(&mut self.unused) {
             let distance = |new: &&VolumeId| {
@@ -291,12 +309,13 @@ impl Notes {
             };
             let Some(new) = empty.iter().min_by_key(distance) else {
                 self.say(&old.vm, &format!("volume {} becomes unused, and keeps its data", old.name));
+                self.left_for_paths.extend(self.adopting.contains(&old.vm).then_some(old));
                 continue;
             };
             let text = format!(
                 "volume {} starts empty, while the flake no longer uses {old}; to keep that data, {}",
                 new.name,
-                remedy(&old, new)
+                remedy(state, &old, new)
             );
             self.doubt(&new.vm, &text);
             self.displaced.insert(old, new.clone());
@@ -319,12 +338,17 @@ pub fn bypass_warning(name: &str, number: u16) -> String {
 }
 
 /// How the data of `old` reaches `new`.
-pub fn remedy(old: &VolumeId, new: &VolumeId) -> String {
+pub fn remedy(state: &ClusterState, old: &VolumeId, new: &VolumeId) -> String {
     if old.vm.tenant() != new.vm.tenant() {
-        return "use `blixard volume export` and `import`".to_owned();
+        return if old.name == new.name {
+            format!("run `blixard volume copy {} {}`", old.vm, new.vm)
+        } else {
+            "use `blixard volume export` and `import`, and pass `--start-empty`".to_owned()
+        };
     }
     let options = [
-        (old.vm != new.vm).then(|| format!("`renamedFrom = \"{}\"` on the VM", old.vm.name())),
+        (old.vm != new.vm)
+            .then(|| format!("`renamedFrom = \"{}\"` on the VM", state.workload_of(&old.vm).name())),
         (old.name != new.name).then(|| format!("`renamedFrom = \"{}\"` on the volume", old.name)),
     ];
     format!("set {}", options.into_iter().flatten().collect::<Vec<_>>().join(" and "))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{OperationId, Revision, SecretId, Sha256Hash, Spec, VmId};
+use blixard_types::{Incarnation, OperationId, Revision, SecretId, Sha256Hash, Spec, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Event, EventKind, Feature, Generation, HealthHistory, Vm};
@@ -79,6 +79,9 @@ pub struct SecretOrigin {
     pub at: UnixMillis,
     /// The last operation before it, which orders it among snapshots without a clock. `None` if version 12 generated it.
     pub after: Option<OperationId>,
+    /// Set if a recovered cluster generated it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<Incarnation>,
 }
 
 /// Which data can have been written with a generated value.

@@ -66,7 +66,7 @@ impl Job {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupQuery {
-    /// Lists the backups that were made under these names, oldest first. Empty if the repository does not exist yet.
+    /// Lists the backups that were made under these names, or under any if there are none, oldest first. Empty if the repository does not exist yet.
     List(BTreeSet<VmId>),
     /// Lets retention remove the backup with this ID, which gives it another ID.
     Unpin(String),
@@ -153,9 +153,11 @@ pub enum CopyError {
     #[error("cannot log in with the secret {secret}: {problem}")]
     InvalidLogin { secret: String, problem: crate::secret_formats::FormatError },
     #[error(
-        "{url} has no repository; check that its storage is mounted, or create a new one with `blixard backup create --init`"
+        "{url} has no repository; check that its storage is mounted, or create a new one with `blixard backup create VM --init`"
     )]
     NoRepository { url: String },
+    #[error("the parent directory of the repository {url} does not exist; mount its storage")]
+    NoParent { url: String },
     #[error("the repository {url} is full; free some space there, or keep fewer backups")]
     RepositoryFull { url: String },
     #[error(

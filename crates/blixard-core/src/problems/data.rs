@@ -116,7 +116,7 @@ fn volumes(state: &ClusterState, found: &mut Problems) {
                 "has the unused volume {}, while {new} was started empty; delete the one that you do not \
                  need, and for the old data {}",
                 old.name,
-                remedy(old, new)
+                remedy(state, old, new)
             );
             add(&old.vm, summary, "volume list");
         }

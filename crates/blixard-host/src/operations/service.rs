@@ -32,7 +32,10 @@ fn not_a_host() -> Status {
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
 pub(super) fn status(error: CopyError) -> Status {
-    Status::failed_precondition(chain(&error))
+    match error {
+        CopyError::NoParent { .. } => Status::not_found(chain(&error)),
+        _ => Status::failed_precondition(chain(&error)),
+    }
 }
 
 #[tonic::async_trait]

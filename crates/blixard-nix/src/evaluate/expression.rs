@@ -43,6 +43,8 @@ pub(super) enum Listing<'a> {
     AllWithConfigurations,
     /// Finds these VMs in the flake's outputs.
     Named(&'a [Wanted]),
+    /// Also lists the names of the others.
+    NamedWithOthers(&'a [Wanted]),
 }
 
 fn list(wanted: &[Wanted]) -> String {
@@ -61,6 +63,7 @@ pub(super) fn naming(listing: Listing<'_>) -> String {
         Listing::All => "null".to_owned(),
         Listing::AllWithConfigurations => "null; withConfigurations = true".to_owned(),
         Listing::Named(wanted) => list(wanted),
+        Listing::NamedWithOthers(wanted) => list(wanted) + "; withConfigurations = true",
     };
     format!("({EVALUATE}) {{ microvmNix = {CONVERT}; describe = false; ask = {ask}; }}")
 }

@@ -28,6 +28,8 @@ struct Printed<T> {
     missing: Vec<PrintedName>,
     /// The names of all of the flake's `nixosConfigurations`, if all VMs were requested.
     configurations: Option<Vec<String>>,
+    /// Those and the names of its `microvms`, if only some were requested.
+    defined: Option<Vec<String>>,
     /// The evaluated VMs. Empty if any requested VM is missing.
     vms: Vec<T>,
     /// The flake output `blixard.name`.
@@ -130,13 +132,13 @@ pub(super) fn described(json: &str) -> Result<Described, EvaluateError> {
 
 /// Parses a listing: the flake's own settings, without any VM, and the names of its VMs.
 pub(super) fn listing(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateError> {
-    let Printed { configurations, vms, flake_name, deployment, .. } = parse(json)?;
+    let Printed { configurations, defined, vms, flake_name, deployment, .. } = parse(json)?;
     let deployment = deployment.map(serde_json::from_value).transpose().map_err(|error| {
         EvaluateError::InvalidDeployment { problem: blixard_types::text::one_line(&error.to_string()) }
     })?;
     let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;
-    Ok((Evaluated { vms: Vec::new(), configurations, name, on_failure }, wanted(vms)))
+    Ok((Evaluated { vms: Vec::new(), configurations, defined, name, on_failure }, wanted(vms)))
 }
 
 fn wanted(names: Vec<PrintedName>) -> Vec<Wanted> {

@@ -22,7 +22,7 @@ pub(crate) fn recall(cache: &SourceCache, selection: Selection, is_preview: bool
         }
         Some(printed.json)
     };
-    let mut list = |listing| printed::listing(read(&naming(listing))?.as_bytes()).ok();
+    let mut list = |listing: Listing<'_>| printed::listing(read(&naming(listing))?.as_bytes()).ok();
     let (flake, mut wanted) = match asked_for(selection) {
         None => list(Listing::AllWithConfigurations).or_else(|| list(Listing::All))?,
         Some(mut asked) => {
@@ -31,7 +31,7 @@ pub(crate) fn recall(cache: &SourceCache, selection: Selection, is_preview: bool
             if !asked.is_empty() {
                 return None;
             }
-            printed::listing(read(&naming(Listing::Named(&batch)))?.as_bytes()).ok()?
+            list(Listing::NamedWithOthers(&batch)).or_else(|| list(Listing::Named(&batch)))?
         }
     };
     let mut vms = Vec::new();

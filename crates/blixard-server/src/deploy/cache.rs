@@ -19,6 +19,8 @@ pub(super) struct Validated {
     pub(super) missing: BTreeSet<StorePath>,
     /// The names of the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     pub(super) configurations: Option<Vec<String>>,
+    /// See [`Evaluated::defined`].
+    pub(super) defined: Option<Vec<String>>,
     /// The flake output `blixard.name`.
     pub(super) name: Option<FlakeName>,
     /// The flake output `blixard.deployment.onFailure`.
@@ -35,7 +37,7 @@ impl Resolved {
             order.selection.clone(),
         );
         let Some(Recalled { evaluated, messages }) = recalled.await else { return Ok(None) };
-        let Evaluated { vms: written, configurations, name, on_failure } = evaluated;
+        let Evaluated { vms: written, configurations, defined, name, on_failure } = evaluated;
         // The evaluation reports what is wrong with the flake.
         let Some(vms) = admit(written.clone()).ok().filter(|vms| !vms.is_empty()) else { return Ok(None) };
         // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
@@ -55,7 +57,7 @@ impl Resolved {
             progress(NixProgress::Message { text });
         }
         self.suggest_settings(&written).await;
-        Ok(Some(Validated { vms, missing, configurations, name, on_failure }))
+        Ok(Some(Validated { vms, missing, configurations, defined, name, on_failure }))
     }
 }
 

@@ -1,31 +1,20 @@
-//! Works out what a deployment does with data: its renames, the VMs that it prunes, and the volumes that would start empty
-//! although their repository has backups.
+//! Works out what a deployment does with data: its renames, the VMs that it prunes, and the volumes that would start empty.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use blixard_convert::encode_repository;
-use blixard_core::backups::ListedBackup;
-use blixard_core::deploy::notes::{self, Notes};
+use blixard_core::deploy::notes;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{
-    dry_run, host_paths, live_copies, losses, references, refusals, renames, unkept_files,
+    dry_run, generated_secrets, host_paths, live_copies, losses, references, refusals, renames, unkept_files,
 };
 use blixard_core::model::ClusterState;
-use blixard_core::model::command::{DeployData, Note};
-use blixard_core::model::data::{Backend, NameSpan};
-use blixard_core::model::pending::restore_hint;
+use blixard_core::model::command::Note;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::Selection;
-use blixard_types::{NodeId, RepositoryName, TenantName, VmId};
-use futures_util::StreamExt;
-use tonic::Status;
+use blixard_types::VmId;
 
 use super::{DeployError, Flake, Resolved};
-use crate::{backups, status};
 
-/// How long a deployment waits for one host to read a repository.
-const LIST_TIMEOUT: Duration = Duration::from_secs(45);
 pub(super) const HOSTS_AT_ONCE: usize = 16;
 /// How many notes the record of a deployment keeps.
 const NOTES_KEPT: usize = 32;
@@ -42,6 +31,29 @@ impl Resolved {
                 .map(|(id, _)| id)
                 .collect()
         })
+    }
+
+    /// Like [`Self::gone`], but also if only a part of the flake is deployed, and with the VMs that its last deployment has removed.
+    fn no_longer_defined(&self, state: &ClusterState, flake: &Flake) -> BTreeSet<VmId> {
+        let mut absent = self.gone(state, flake).unwrap_or_default();
+        if let Some(defined) = &flake.defined {
+            let is_defined =
+                |id: &VmId| defined.iter().any(|name| name == state.workload_of(id).name().as_str());
+            let others = dry_run::unlisted(state, flake.identity(), self.order.by, &flake.vms, Some(defined));
+            let gone =
+                others.into_iter().filter(|(id, why)| *why == dry_run::Absence::Gone && !is_defined(id));
+            absent.extend(gone.map(|(id, _)| id));
+        }
+        let scope = state.flake_scope(&flake.vms);
+        let last =
+            state.rollouts.deployments.values().rev().find(|record| flake.identity().matches(record.flake()));
+        let removed = last.into_iter().flat_map(|record| &record.removed);
+        absent.extend(
+            removed
+                .filter(|id| scope.contains(id) && !state.vms.contains_key(id) && !flake.vms.contains(id))
+                .cloned(),
+        );
+        absent
     }
 
     /// Adds the renames and the pruned VMs to the deployment, and returns the refused renames.
@@ -65,8 +77,7 @@ impl Resolved {
     ) -> Result<Vec<Note>, DeployError> {
         let (mut found, live_copies, new_paths) = self.server.state.read(|state| {
             let then = state.before_checks(&refusals::specs(vms), &flake.rollout, flake.identity())?;
-            let mut found =
-                notes::of(&then, vms, &flake.rollout.data, &self.gone(state, flake).unwrap_or_default());
+            let mut found = notes::of(&then, vms, &flake.rollout.data, &self.no_longer_defined(state, flake));
             let mut warnings = losses::warnings(&then, &flake.vms, &flake.rollout);
             warnings.extend(references::dangling(&then, &refusals::specs(vms), &flake.rollout).warnings);
             if self.order.is_preview {
@@ -83,21 +94,17 @@ impl Resolved {
         let data = &mut flake.rollout.data;
         let ending = self.server.state.read(|state| unkept_files::ending_guests(state, vms, &data.pruned));
         self.find_unkept_files(&ending, &mut found).await;
-        let mut repositories: BTreeMap<_, Vec<&VmId>> = BTreeMap::new();
-        for ValidatedVm { vm, definition, .. } in vms {
-            let Some(backup) = definition.backup.as_ref().filter(|backup| !backup.start_empty) else {
-                continue;
-            };
-            let may_start_empty =
-                found.adopting.contains(vm) || found.empty.iter().any(|empty| empty.vm == *vm);
-            let owner = data.renames.get(vm).unwrap_or(vm);
-            if may_start_empty && self.server.state.read(|state| !state.volumes.contains_key(owner)) {
-                repositories.entry((vm.tenant(), &backup.to)).or_default().push(vm);
+        for old in std::mem::take(&mut found.left_for_paths) {
+            let Some(vm) = vms.iter().find(|vm| vm.vm == old.vm) else { continue };
+            let new = self.server.state.read(|state| generated_secrets::new_volumes_of(state, vm, data));
+            if self.occupied(&new).await?.is_empty() {
+                let text = format!(
+                    "its new path has no data, while the flake no longer uses {old}; check the path, or copy the data there"
+                );
+                found.doubt(&old.vm, &text);
             }
         }
-        for (repository, vms) in repositories {
-            self.look_for_backups(repository, &vms, data, &mut found).await;
-        }
+        self.look_for_backups(vms, data, &mut found).await;
         if !found.doubts.is_empty() && !self.order.starts_empty {
             return Err(DeployError::StartsEmpty(found.doubts));
         }
@@ -106,92 +113,5 @@ impl Resolved {
         data.notes.sort_by_key(|note| !note.is_warning);
         data.notes.truncate(NOTES_KEPT);
         Ok(found.notes)
-    }
-
-    /// Finds the backups of VMs that would start empty.
-    async fn look_for_backups(
-        &self,
-        (tenant, name): (&TenantName, &RepositoryName),
-        vms: &[&VmId],
-        data: &mut DeployData,
-        found: &mut Notes,
-    ) {
-        let (cluster, series) = self.server.state.read(|state| {
-            let names = |id: &&VmId| {
-                data.renames
-                    .get(*id)
-                    .into_iter()
-                    .chain([*id])
-                    .flat_map(|id| state.backup_series(id))
-                    .collect()
-            };
-            (
-                state.identity.map(|identity| identity.cluster),
-                vms.iter().map(names).collect::<Vec<Vec<NameSpan>>>(),
-            )
-        });
-        let listed = self.read_repository(tenant, name, &series.concat()).await;
-        for (&id, series) in vms.iter().zip(&series) {
-            let starts = if found.adopting.contains(id) { "may start" } else { "starts" };
-            let all = match &listed {
-                Ok(all) => all.iter().filter(|backup| backup.belongs_to(series)),
-                Err(error) => {
-                    found.doubt(id, &format!("it {starts} empty, and the repository {name} could not be checked for its backups: {}", status::first_line(error)));
-                    continue;
-                }
-            };
-            let Some(newest) = all.max_by_key(|backup| (backup.cluster == cluster, backup.taken)) else {
-                continue;
-            };
-            let restore = restore_hint(
-                id,
-                &blixard_core::model::data::LastBackup::AgeMs(self.server.clock.wall().since(newest.taken)),
-            );
-            if newest.cluster == cluster {
-                found.doubt(
-                    id,
-                    &format!("it {starts} empty, but has backups; to get that data back, {restore}"),
-                );
-            } else {
-                data.foreign_backups.insert(id.clone(), newest.taken);
-                found.withdraw_empty_starts(id);
-                found.warn(id, &format!("it waits, because only another cluster has backups of it; {restore}, or `blixard volume choose {id} --empty`"));
-            }
-        }
-    }
-
-    /// A directory may exist on only one host, so each is asked for one. Fails if a host that could have backups does not say.
-    async fn read_repository(
-        &self,
-        tenant: &TenantName,
-        name: &RepositoryName,
-        series: &[NameSpan],
-    ) -> Result<Vec<ListedBackup>, Status> {
-        let (repository, mut nodes) = self.server.state.read(|state| {
-            let is_usable =
-                |node: &NodeId| series.first().is_some_and(|span| state.data_host(&span.vm, *node).is_ok());
-            (
-                state.data.policy.repository(tenant, name).cloned(),
-                state.hosts().filter(is_usable).collect::<Vec<_>>(),
-            )
-        });
-        let repository = repository
-            .filter(|_| !nodes.is_empty())
-            .ok_or_else(|| Status::unavailable("no host can read it"))?;
-        if repository.backend() != Backend::Directory {
-            nodes.truncate(1);
-        }
-        let repository = &encode_repository(self.server.open_repository(tenant, repository).await?)?;
-        let ask = |node| async move {
-            let listed =
-                async { backups::list(&mut self.hosts.data_of(node).await?, repository, series).await };
-            tokio::time::timeout(LIST_TIMEOUT, listed)
-                .await
-                .unwrap_or_else(|_| Err(Status::unavailable("it does not answer")))
-        };
-        let answers: Vec<_> =
-            futures_util::stream::iter(nodes).map(ask).buffer_unordered(HOSTS_AT_ONCE).collect().await;
-        let all: Vec<ListedBackup> = answers.iter().flatten().flatten().cloned().collect();
-        answers.into_iter().find(Result::is_err).filter(|_| all.is_empty()).unwrap_or(Ok(all))
     }
 }

@@ -68,11 +68,12 @@ impl Resolved {
             Some(found) => found,
             None => self.run_evaluator(batches, valid_parts).await?,
         };
-        let Validated { mut vms, missing, configurations, name, on_failure } = found;
+        let Validated { mut vms, missing, configurations, defined, name, on_failure } = found;
         self.count_restarts(&mut vms);
         self.server.state.read(|state| defaults::protect(state, &mut vms));
         let mut flake = self.flake_of(&vms, configurations, name)?;
         flake.rollout.on_failure = on_failure;
+        flake.defined = defined;
         let ignored: BTreeSet<_> = flake.warnings.iter().map(ToString::to_string).collect();
         let mut vms = replicas::expand(vms);
         *valid_parts = Some(flake.clone());
@@ -138,6 +139,7 @@ impl Resolved {
             rollout,
             vms: vms.iter().flat_map(replicas::member_ids).collect(),
             configurations,
+            defined: None,
             declared: vms.to_vec(),
             warnings: features::ignored_keys(vms),
             new_secrets: [].into(),
@@ -205,7 +207,7 @@ impl Resolved {
         {
             self.observer.progress(DeployProgress::Message(trace.clone())).await;
         }
-        let nix::Evaluated { vms, configurations, name, on_failure } = evaluated?;
+        let nix::Evaluated { vms, configurations, defined, name, on_failure } = evaluated?;
         if vms.is_empty() {
             return Err(DeployError::NoVms);
         }
@@ -216,7 +218,14 @@ impl Resolved {
         }
         let vms = admit(vms).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
-        Ok(Validated { vms, missing: missing.into_iter().collect(), configurations, name, on_failure })
+        Ok(Validated {
+            vms,
+            missing: missing.into_iter().collect(),
+            configurations,
+            defined,
+            name,
+            on_failure,
+        })
     }
 
     /// Checks that the store has the lock file, and the source with the hash in the order, so that exactly that source is

@@ -98,6 +98,7 @@ mod tests {
             rollout: DeployRollout::default(),
             vms: [].into(),
             configurations: None,
+            defined: None,
             declared: Vec::new(),
         }
     }

@@ -192,6 +192,7 @@ impl DeploymentService for DeploymentApi {
         caller.require_on(&vm, TenantRole::Deployer)?;
         let request = self.begin(&request_id).await?;
         let command = RolloutCommand::RollbackVm { vm, generation: generation.map(GenerationNumber) };
+        preview::check_vm_rollback(&self.server, &caller, command.clone()).await?;
         let outcome = self.server.ask_for(request, caller.principal(), Command::Rollout(command)).await?;
         self.announce(request, caller, outcome)
     }

@@ -50,6 +50,10 @@ impl SecretApi {
             return Err(Status::invalid_argument(text));
         }
         self.server.check_value(&id, &request.value).await?;
+        let key = self.server.key_for(KeyPurpose::Secrets).await?;
+        let ciphertext = key.encrypt(&id, &request.value).map_err(internal)?;
+        let loss = self.server.state.read(|state| last_copy::of_previous_value(state, &id, &ciphertext));
+        check_loss(loss, request.confirm)?;
         Ok(id)
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use blixard_api::hint::with_hint;
 use blixard_api::v1::choose_data_request::Choice;
 use blixard_api::v1::volume_service_server::VolumeService;
 use blixard_api::v1::{
@@ -10,6 +11,7 @@ use blixard_api::v1::{
     ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
 };
 use blixard_convert::{encode_json, vm_id, volume_id, volume_view};
+use blixard_core::deploy::generated_secrets;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
 use blixard_core::model::data::LastBackup;
@@ -176,6 +178,18 @@ impl VolumeService for VolumeApi {
             _ => return Err(Status::invalid_argument("a choice is required")),
         };
         caller.describe("volume choose", detail);
+        if matches!(choice, DataChoice::Node(_))
+            && !request.same_secrets
+            && let Some(secret) = server.state.read(|state| generated_secrets::since_recovery(state, &vm))
+        {
+            let text = format!(
+                "secret {secret} was generated after the recovery, so the images on {detail} were written with another value"
+            );
+            let hint = format!(
+                "set that value with `blixard secret set {secret}`; if the data does not need it, pass `--same-secrets`"
+            );
+            return Err(with_hint(Status::failed_precondition(text), &hint));
+        }
         let has_accepted = choice == DataChoice::Current && self.accept_moved_data(&vm).await?;
         let should_run = server
             .state

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use blixard_core::backups::{self, ListedBackup};
@@ -129,6 +130,9 @@ impl Restic {
             BackupQuery::List(vms) => {
                 let hosts: Vec<String> = vms.iter().map(|vm| format!("--host={vm}")).collect();
                 return match list(&session, &hosts).await {
+                    Err(CopyError::NoRepository { url }) if lacks_parent(&url) => {
+                        Err(CopyError::NoParent { url })
+                    }
                     Err(CopyError::NoRepository { .. }) if !session.dir.join("used").exists() => {
                         Ok(Vec::new())
                     }
@@ -148,6 +152,15 @@ impl Restic {
         };
         session.run_locked(&change, COMMAND_WAIT).await.map(|_| Vec::new())
     }
+}
+
+/// Whether a repository is a directory that could not even be created.
+fn lacks_parent(url: &str) -> bool {
+    /// The daemon's sandbox hides these.
+    const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+    let path = Path::new(url);
+    let is_visible = path.is_absolute() && !HIDDEN.iter().any(|hidden| path.starts_with(hidden));
+    is_visible && path.parent().is_some_and(|parent| matches!(parent.try_exists(), Ok(false)))
 }
 
 /// Reads only the backup `wanted` if it has kept its ID, so that a long series delays no backup. A pin changes the ID.

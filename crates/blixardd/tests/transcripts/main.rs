@@ -56,6 +56,7 @@ transcripts![
     cluster,
     definitions,
     deployments,
+    existing_backups,
     existing_data,
     files,
     gitops,

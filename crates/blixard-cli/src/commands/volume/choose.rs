@@ -24,11 +24,14 @@ pub(crate) struct ChooseArgs {
     /// Start with the images that this host has reported after a recovery, and abandon the others.
     #[arg(long, value_name = "NODE", group = "choice")]
     node: Option<NodeName>,
+    /// Confirm that those images were written with the VM's generated secrets, or do not depend on them.
+    #[arg(long, conflicts_with_all = ["empty", "current"])]
+    same_secrets: bool,
 }
 
 pub(super) async fn run(
     session: &mut Session<'_>,
-    ChooseArgs { vm, empty, current, node }: &ChooseArgs,
+    ChooseArgs { vm, empty, current, node, same_secrets }: &ChooseArgs,
 ) -> Result {
     session.announce_target();
     let (choice, data) = match node {
@@ -36,7 +39,12 @@ pub(super) async fn run(
         None if *empty => (Choice::Empty(true), "empty volumes".to_owned()),
         None => (Choice::Current(true), "its current volumes".to_owned()),
     };
-    let request = ChooseDataRequest { request_id: request_id()?, vm: vm.to_string(), choice: Some(choice) };
+    let request = ChooseDataRequest {
+        request_id: request_id()?,
+        vm: vm.to_string(),
+        choice: Some(choice),
+        same_secrets: *same_secrets,
+    };
     session.volumes().choose(call(request)).await?.into_inner();
     session.print_line(
         &json!({ "vm": vm, "empty": empty, "current": current, "node": node }),

@@ -63,7 +63,12 @@ impl ClusterState {
             return None;
         }
         let after = (*reason == Reason::Set).then_some(self.data.last_operation);
-        value.origin.or(Some(SecretOrigin { at: value.at, after }))
+        let is_recovered = after.is_some() && self.incarnation() > blixard_types::Incarnation(1);
+        value.origin.or(Some(SecretOrigin {
+            at: value.at,
+            after,
+            incarnation: is_recovered.then(|| self.incarnation()),
+        }))
     }
 
     /// The generation to which each VM would be reverted. A VM that does not work with its present values has none.

@@ -57,7 +57,8 @@ pub enum ValueCommand {
     Rollback {
         id: SecretId,
     },
-    /// Stores a generated value, unless the secret exists. Needs state machine version 12.
+    /// Stores a generated value, unless the secret exists. Needs state machine version 12. From 13, `AfterData` makes an existing
+    /// secret irreplaceable.
     Create {
         id: SecretId,
         ciphertext: String,

@@ -176,6 +176,8 @@ pub struct Evaluated {
     /// The names under `nixosConfigurations`, if all VMs were selected and the flake can list them. They may include
     /// microvm.nix guests that the flake does not list and that were deployed by name.
     pub configurations: Option<Vec<String>>,
+    /// The names under `microvms` and `nixosConfigurations`, if only some VMs were selected and the flake can list them.
+    pub defined: Option<Vec<String>>,
     /// The flake output `blixard.name`.
     pub name: Option<FlakeName>,
     /// The flake output `blixard.deployment.onFailure`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_api::hint::with_hint;
 use blixard_api::v1::{self, DeploymentRecord, RollbackPreview, RollbackRequest};
+use blixard_core::deploy::deleted_volumes;
 use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::model::command::{RolloutCommand, ShownRollback};
 use blixard_core::model::rejection::{Rejection, RolloutRejection};
@@ -53,13 +54,49 @@ pub(super) async fn run(
     request: &RollbackRequest,
 ) -> Result<RollbackPreview, Status> {
     check_access(server, caller, request)?;
-    let command = command_of(request);
+    let record = |state: &ClusterState, caller: &Caller, record: Option<&Deployment>| {
+        check_volumes(state, record)?;
+        describe(state, caller, record)
+    };
+    with_record(server, caller, command_of(request), record).await
+}
+
+/// Fails if a volume would start empty. Every other refusal is left to `apply`.
+pub(super) async fn check_vm_rollback(
+    server: &Server,
+    caller: &Caller,
+    command: RolloutCommand,
+) -> Result<(), Status> {
+    let checked =
+        with_record(server, caller, command, |state, _, record| Ok(check_volumes(state, record))).await;
+    checked.unwrap_or(Ok(()))
+}
+
+fn check_volumes(state: &ClusterState, record: Option<&Deployment>) -> Result<(), Status> {
+    let Some(volume) = record.and_then(|record| deleted_volumes::of_rollback(state, record)) else {
+        return Ok(());
+    };
+    Err(with_hint(
+        Status::failed_precondition(format!(
+            "the earlier generation uses the volume {volume}, which has been deleted"
+        )),
+        "nothing was rolled back; deploy the earlier flake, which looks for the volume's backups",
+    ))
+}
+
+/// Applies the command to a copy of the state, and passes its record on.
+async fn with_record<T: Send + 'static>(
+    server: &Server,
+    caller: &Caller,
+    command: RolloutCommand,
+    inspect: fn(&ClusterState, &Caller, Option<&Deployment>) -> Result<T, Status>,
+) -> Result<T, Status> {
     let (request, now) = (RequestId(server.entropy.id()), server.clock.wall());
     // The checks of a rollback visit every VM, so they must not block `apply`.
     let (state, caller) = (server.state.read(ClusterState::clone), caller.clone());
     let previewed = tokio::task::spawn_blocking(move || {
         match rollback::preview(state.clone(), command, caller.principal(), request, now) {
-            Ok(record) => describe(&state, &caller, record.as_ref()),
+            Ok(record) => inspect(&state, &caller, record.as_ref()),
             Err(rejection) => Err(refusal(&state, &caller, &rejection)),
         }
     });

@@ -29,7 +29,9 @@ pub(super) fn health(
     };
     let is_idle = |row: &&VmRow<'_>| matches!(row.status, VmStatus::Stopped | VmStatus::Succeeded);
     let lacks_copy = |row: &&VmRow<'_>| {
-        !state.is_backed_up(row.id) && state.volumes_of(row.id).any(|(_, volume)| volume.rbd.is_none())
+        let has_local_share = state.target_share_pin(row.id).is_some();
+        let has_local_volume = state.volumes_of(row.id).any(|(_, volume)| volume.rbd.is_none());
+        !state.is_backed_up(row.id) && (has_local_volume || has_local_share)
     };
     let problems = problems::derive(view, measured).open;
     let silent_nodes = match view.observed.stale {

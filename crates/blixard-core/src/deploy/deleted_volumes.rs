@@ -1,0 +1,21 @@
+//! Finds a rollback to a generation whose volume has been deleted since, and would start empty.
+
+use blixard_types::{VmId, VolumeId};
+
+use crate::model::data::declares;
+use crate::model::{ClusterState, Deployment, Step, managed};
+
+/// `record` is the rollback's, from its preview.
+#[must_use]
+pub fn of_rollback(state: &ClusterState, record: &Deployment) -> Option<VolumeId> {
+    let of_step = |(id, step): (&VmId, &Step)| {
+        let vm = state.vms.get(id)?;
+        let current = state.target_spec(vm)?;
+        let earlier = state.specs.get(&vm.generations.get(&step.after)?.spec)?;
+        let mut names = managed(earlier).map(|(name, _)| name);
+        let name =
+            names.find(|name| !declares(current, name) && state.record_for(id, earlier, name).is_none())?;
+        Some(VolumeId { vm: id.clone(), name })
+    };
+    record.steps.iter().find_map(of_step)
+}

@@ -1,0 +1,83 @@
+//! Looks in the repositories for the data of volumes that a deployment would start empty.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use blixard_convert::encode_repository;
+use blixard_core::backups::ListedBackup;
+use blixard_core::deploy::existing_backups::{self, Search};
+use blixard_core::deploy::notes::Notes;
+use blixard_core::deploy::validate::ValidatedVm;
+use blixard_core::model::command::DeployData;
+use blixard_core::model::data::Backend;
+use blixard_core::ports::copies::BackupQuery;
+use blixard_types::{NodeId, RepositoryName, VmId};
+use futures_util::StreamExt as _;
+use tonic::{Code, Status};
+
+use super::Resolved;
+use super::data::HOSTS_AT_ONCE;
+use crate::{backups, status};
+
+/// How long a deployment waits for one host to read a repository.
+const LIST_TIMEOUT: Duration = Duration::from_secs(45);
+
+impl Resolved {
+    pub(super) async fn look_for_backups(
+        &self,
+        vms: &[ValidatedVm],
+        data: &mut DeployData,
+        found: &mut Notes,
+    ) {
+        let state = &self.server.state;
+        let searches: BTreeMap<_, Search> =
+            state.read(|state| existing_backups::searches(state, vms, data, found));
+        for ((_, repository), search) in &searches {
+            let Some(first) = search.vms.first() else { continue };
+            let listed = self.read_repository(&first.vm.vm, repository, search.names()).await;
+            let listed = listed.map_err(|error| status::first_line(&error));
+            let now = self.server.clock.wall();
+            state.read(|state| {
+                search.report(state, listed.as_deref().map_err(String::as_str), now, data, found);
+            });
+        }
+    }
+
+    /// A directory may exist on only one host, so each is asked for one. Fails if a host that could have backups does not say.
+    async fn read_repository(
+        &self,
+        vm: &VmId,
+        name: &RepositoryName,
+        names: BTreeSet<VmId>,
+    ) -> Result<Vec<ListedBackup>, Status> {
+        let tenant = vm.tenant();
+        let repository = self.server.state.read(|state| state.data.policy.repository(tenant, name).cloned());
+        let mut nodes: Vec<NodeId> = self
+            .server
+            .state
+            .read(|state| state.hosts().filter(|node| state.data_host(vm, *node).is_ok()).collect());
+        let repository = repository
+            .filter(|_| !nodes.is_empty())
+            .ok_or_else(|| Status::unavailable("no host can read it"))?;
+        if repository.backend() != Backend::Directory {
+            nodes.truncate(1);
+        }
+        let repository = &encode_repository(self.server.open_repository(tenant, repository).await?)?;
+        let query = &BackupQuery::List(names);
+        let ask = |node| async move {
+            let listed =
+                async { backups::query(&mut self.hosts.data_of(node).await?, repository, query).await };
+            tokio::time::timeout(LIST_TIMEOUT, listed)
+                .await
+                .unwrap_or_else(|_| Err(Status::unavailable("it does not answer")))
+        };
+        let mut answers: Vec<_> =
+            futures_util::stream::iter(nodes).map(ask).buffer_unordered(HOSTS_AT_ONCE).collect().await;
+        // Only some hosts may have the directory's parent.
+        if answers.iter().any(Result::is_ok) {
+            answers.retain(|answer| !answer.as_ref().is_err_and(|error| error.code() == Code::NotFound));
+        }
+        let all: Vec<ListedBackup> = answers.iter().flatten().flatten().cloned().collect();
+        answers.into_iter().find(Result::is_err).filter(|_| all.is_empty()).unwrap_or(Ok(all))
+    }
+}
