@@ -205,9 +205,29 @@ lib.runTests {
         hypervisor = "firecracker";
         volumes = [ { image = "data.img"; mountPoint = "/data"; size = 8; } ];
       };
-      inherit (import (inputs.blixard + "/modules/guest/from-microvm.nix")) withFsync;
+      inherit (import (inputs.blixard + "/modules/guest/from-microvm.nix")) withSafeVolumes;
     in
-    is [ null "Writeback" ] (cacheTypes (firecrackerJson (withFsync machine) { }));
+    is [ null "Writeback" ] (cacheTypes (firecrackerJson (withSafeVolumes machine) { }));
+  testPlainQemuOpensOverlaysThatCoverItsVolumes =
+    let
+      inherit (import (inputs.blixard + "/modules/guest/from-microvm.nix")) convert withSafeVolumes;
+      volume = image: { inherit image; mountPoint = "/${baseNameOf image}"; size = 8; };
+      opensOverlays =
+        settings:
+        let
+          inherit ((withSafeVolumes (plain ({ volumes = [ (volume "/tank/Data.img") ]; } // settings))).config) microvm;
+        in
+        (convert "db" microvm).derived ? labels."blixard/overlays";
+    in
+    is [ true false false false false ] (
+      map opensOverlays [
+        { }
+        { volumes = [ ]; }
+        { volumes = [ (volume "a.img") (volume "b.img" // { readOnly = true; }) ]; }
+        { preStart = "rm -f /tank/Data.img"; }
+        { hypervisor = "cloud-hypervisor"; }
+      ]
+    );
   testStopTimeoutFollowsTheSlowestService = is [ 120 330 181 3600 120 ] (
     map (serviceConfig: (on "qemu" { systemd.services.app = { inherit serviceConfig; }; }).config.blixard.vm.spec.stopTimeoutMs / 1000) [
       { TimeoutStopSec = 5; }

@@ -22,6 +22,13 @@ let
     else
       (if isAbsolute path then "/" else "") + builtins.concatStringsSep "/" parts;
 
+  # The last part of a path, as a name of the schema: lower-case letters, digits and `-`.
+  nameOf =
+    path:
+    builtins.replaceStrings [ "." " " ] [ "-" "-" ] (
+      vmName (baseNameOf (builtins.unsafeDiscardStringContext (toString path)))
+    );
+
   # microvm.nix has no version number, and a flake may lock any revision. It has had this option since then.
   predatesDecember2026 = microvm: !microvm ? crosvm.memoryBase;
 
@@ -48,19 +55,73 @@ let
     && builtins.any (drive: drive.is_read_only or false != true && drive.cache_type or null != "Writeback") (
       microvm.firecracker.extraConfig.drives or (map (volume: { is_read_only = volume.readOnly or false; }) microvm.volumes)
     );
-  # Makes a guest without the guest module flush its volumes.
-  withFsync =
+  fsyncModule = { config, lib, ... }: {
+    options.microvm.firecracker.extraConfig = lib.mkOption {
+      apply = settings: settings // { drives = firecrackerDrives config.microvm settings; };
+    };
+  };
+
+  # The commands that make QEMU open a volume's overlay instead of its image, while that exists. See docs/design/data.md.
+  # `volumes` has the name of each local volume, and its index in `microvm.volumes`. There are no commands unless they cover all.
+  overlayCommands =
+    microvm: volumes:
+    let
+      # The runner may create such an image again, which would leave its overlay on other data.
+      isInPreStart = { image, ... }: builtins.replaceStrings [ (baseNameOf image) ] [ "" ] microvm.preStart != microvm.preStart;
+      canCover = drive: !drive.readOnly or false && !isInPreStart drive;
+      isCovered = { index, ... }: index != null && canCover (builtins.elemAt microvm.volumes index);
+      commandFor =
+        { name, index, ... }:
+        let
+          # As microvm.nix names the drives.
+          drive = "drive.vd${builtins.substring (index + (if microvm.storeOnDisk then 1 else 0)) 1 "abcdefghijklmnopqrstuvwxyz"}";
+        in
+        ''
+          if [ -e .${name}.overlay ]; then echo " -set ${drive}.file=.${name}.overlay -set ${drive}.format=qcow2"; fi
+        '';
+      # Only QMP can merge an overlay while the guest runs.
+      isSupported = microvm.hypervisor == "qemu" && microvm.socket or null != null && microvm ? extraArgsScript;
+    in
+    if isSupported && builtins.all isCovered volumes then builtins.concatStringsSep "" (map commandFor volumes) else "";
+  plainOverlayCommands =
+    microvm:
+    let
+      local = index: { image, autoCreate ? true, ... }: if autoCreate then [ { inherit index; name = nameOf image; } ] else [ ];
+      all = builtins.genList (index: local index (builtins.elemAt microvm.volumes index)) (builtins.length microvm.volumes);
+    in
+    overlayCommands microvm (builtins.concatLists all);
+  # A script for `microvm.extraArgsScript` that runs `commands` after the user's own.
+  argumentsScript =
+    pkgs: commands: script:
+    toString (
+      pkgs.writeShellScript "blixard-qemu-arguments" ''
+        set -o errexit
+        ${if script == null then "" else script}
+        ${commands}
+      ''
+    );
+  overlayModule = { config, lib, pkgs, ... }: {
+    options.microvm = {
+      extraArgsScript = lib.mkOption { apply = argumentsScript pkgs (plainOverlayCommands config.microvm); };
+      blixardOverlays = lib.mkOption {
+        internal = true;
+        # Any other runner may ignore the script.
+        default = config.microvm.declaredRunner.drvPath == config.microvm.runner.qemu.drvPath;
+      };
+    };
+  };
+
+  # Gives a guest without the guest module what its volumes need: flushes under Firecracker, and overlays under QEMU.
+  withSafeVolumes =
     machine:
     let
       inherit (machine.config) microvm;
-      module = { config, lib, ... }: {
-        options.microvm.firecracker.extraConfig = lib.mkOption {
-          apply = settings: settings // { drives = firecrackerDrives config.microvm settings; };
-        };
-      };
+      modules =
+        (if ignoresFsync microvm && microvm ? firecracker.extraConfig then [ fsyncModule ] else [ ])
+        ++ (if plainOverlayCommands microvm != "" then [ overlayModule ] else [ ]);
       isPlain = !machine.config ? blixard.vm && machine ? extendModules;
     in
-    if isPlain && ignoresFsync microvm && microvm ? firecracker.extraConfig then machine.extendModules { modules = [ module ]; } else machine;
+    if isPlain && modules != [ ] then machine.extendModules { inherit modules; } else machine;
 
   # The most memory that the hypervisor gives a guest, in MiB.
   memoryOf =
@@ -96,12 +157,6 @@ let
         }
         // (if declaredType == "macvtap" then { macvtap = { inherit (macvtap) link mode; }; } else { });
 
-      # The last part of a path, as a name of the schema: lower-case letters, digits and `-`.
-      nameOf =
-        path:
-        builtins.replaceStrings [ "." " " ] [ "-" "-" ] (
-          vmName (baseNameOf (builtins.unsafeDiscardStringContext (toString path)))
-        );
       volume =
         {
           image,
@@ -221,7 +276,7 @@ let
         || builtins.replaceStrings [ "vms/default/${vmName name}/" ] [ "" ] path != path;
       socketIsUsable = !(isAbsolute socket) || isWritable socket;
 
-      # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Without that module, only `withFsync` changes the runner.
+      # modules/guest/hypervisor.nix corrects these defaults of microvm.nix. Without that module, only `withSafeVolumes` changes the runner.
       firecracker = microvm.firecracker.extraConfig or { };
       isFirecracker = microvm.hypervisor == "firecracker";
       isFirecrackerOnX86 = isFirecracker && runner.system == "x86_64-linux";
@@ -387,7 +442,8 @@ let
         credentials = builtins.mapAttrs (_: toString) (microvm.credentialFiles or { });
       }
       # `LABEL_NO_QMP` in blixard-core/src/rules/data/moves.rs.
-      // (if microvm.hypervisor == "qemu" && microvm.socket or "" == null then { labels."blixard/no-qmp" = "true"; } else { });
+      // (if microvm.hypervisor == "qemu" && microvm.socket or "" == null then { labels."blixard/no-qmp" = "true"; } else { })
+      // (if microvm.blixardOverlays or false then { labels."blixard/overlays" = "true"; } else { });
     in
     {
       inherit derived itemRefusals laterRefusals warnings;
@@ -396,12 +452,14 @@ let
 in
 {
   inherit
+    argumentsScript
     convert
     firecrackerDrive
     firecrackerDrives
     memoryOf
+    overlayCommands
     predatesDecember2026
     vmName
-    withFsync
+    withSafeVolumes
     ;
 }

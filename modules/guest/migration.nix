@@ -10,15 +10,7 @@ let
   isSupported = cfg.hypervisor == "qemu" && config.microvm.socket != null;
   overlays = import ./overlays.nix { inherit config lib; };
 
-  withHostArguments =
-    script:
-    toString (
-      pkgs.writeShellScript "blixard-qemu-arguments" ''
-        set -o errexit
-        ${lib.optionalString (script != null) script}
-        ${overlays}echo " ''${BLIXARD_QEMU_ARGS-}"
-      ''
-    );
+  withHostArguments = (import ./from-microvm.nix).argumentsScript pkgs ''${overlays}echo " ''${BLIXARD_QEMU_ARGS-}"'';
 in
 {
   options = {

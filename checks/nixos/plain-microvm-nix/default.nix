@@ -22,8 +22,10 @@ let
       };
     }
   '';
+  inherit (import ../../../modules/guest/from-microvm.nix) withSafeVolumes;
   # The same guest, built in advance so that its closure is in the test machine's store.
-  web = nixpkgs.lib.nixosSystem {
+  web = withSafeVolumes plain;
+  plain = nixpkgs.lib.nixosSystem {
     inherit (pkgs.stdenv.hostPlatform) system;
     modules = [
       microvm.nixosModules.microvm

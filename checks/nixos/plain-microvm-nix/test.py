@@ -20,6 +20,9 @@ with subtest("its tap is on the bridge, and the guest answers"):
     machine.wait_until_succeeds("curl --fail http://10.79.0.2/ | grep migrated", timeout=600)
     machine.succeed("systemctl is-active blixard-vm@web.target")
 
+with subtest("an update would need no copy of its volumes"):
+    machine.succeed("grep -q '[.]data-img[.]overlay' /nix/store/*-blixard-qemu-arguments")
+
 with subtest("the guest shuts down gracefully"):
     assert "killed" not in machine.succeed("blixard vm stop web 2>&1", timeout=300)
     machine.fail("test -e /sys/class/net/vm-web")

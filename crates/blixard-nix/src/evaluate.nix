@@ -29,7 +29,7 @@ let
   listed = outputs.blixard.microvmNix or [ ];
   configurations = outputs.nixosConfigurations or { };
 
-  inherit (microvmNix) vmName convert withFsync;
+  inherit (microvmNix) vmName convert withSafeVolumes;
   withVmName = name: builtins.filter (other: vmName other == name);
 
   of = output: name: { inherit output name; };
@@ -93,7 +93,7 @@ let
   describeMachine =
     vm: machine: finish:
     let
-      inherit (withFsync (adapted machine)) config;
+      inherit (withSafeVolumes (adapted machine)) config;
     in
     description vm config.microvm.declaredRunner (finish (specOf vm.name config));
 

@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::VolumeName;
@@ -47,7 +48,8 @@ pub(crate) fn prepare(vm_dir: &VmDir, wanted: &VolumeImage, owner: Option<Owner>
     if !vm_dir.is_there(&name)? {
         let size = vm_dir.size_of(&wanted.image)?.unwrap_or_default().next_multiple_of(512);
         // QEMU would take a name with a colon for a protocol.
-        let below = BackingFile { name: &format!("./{}", wanted.image), format: "raw" };
+        let path = Path::new(".").join(&wanted.image);
+        let below = BackingFile { name: &path.to_string_lossy(), format: "raw" };
         let file = vm_dir.create_unnamed(0)?;
         qcow2::complete(&file, BLOCK_BYTES, size, Some(below), std::iter::empty())
             .and_then(|()| file.sync_all())

@@ -65,7 +65,7 @@ pub fn of_updates(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
         let is_copied = |volume: &&Volume| {
             let is_large =
                 volume.backing().size_mib(volume.size_mib).is_none_or(|size_mib| size_mib > LARGE_MIB);
-            is_large && !(next.definition.runner.opens_overlays && volume.backing().is_managed_image())
+            is_large && (volume.backing().is_directory() || !next.definition.runner.opens_overlays)
         };
         let volumes = state.volumes_of(&next.vm).map(|(_, volume)| volume).filter(is_copied);
         let images: Vec<_> = volumes.map(|volume| volume.image.clone()).collect();

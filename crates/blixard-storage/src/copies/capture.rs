@@ -114,8 +114,7 @@ impl DiskCopies {
             for (name, image) in volumes {
                 let source = open_image(&state_dir, &vm, &name, &image)?;
                 let pair = Pair::new(source, &image_in(&dir, &name))?;
-                let can_defer =
-                    defers_copy && image.backing().is_managed_image() && pair.size <= qcow2::SIZE_MAX;
+                let can_defer = defers_copy && pair.size <= qcow2::SIZE_MAX;
                 if can_defer && !attached.contains(&name) && !pair.can_clone() {
                     deferred::defer(&dir, &name, &image)?;
                     deferred::reserve_space(&dir);

@@ -74,7 +74,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(!has_tap(host)?, "the tap of a deleted VM still exists");
     let left = host.run_ok(&["find", "/var/lib/blixard/vms", "-mindepth", "2"])?;
     ensure!(left.is_empty(), "deleted VMs left files: {left}");
-    Ok(())
+    update_runs_on_an_overlay(host)
+}
+
+fn update_runs_on_an_overlay(host: &Host) -> anyhow::Result<()> {
+    let deploy = format!("blixard deploy {FLAKE}#nixosConfigurations.stateful");
+    host.shell(&format!("{deploy}; sed -i 's/echo version 1/echo version 2/' {FLAKE}/flake.nix; {deploy}"))?;
+    host.run_ok(&["pgrep", "-f", "--", "-set drive.vda.file=.data-img.overlay"])?;
+    host.await_success("test ! -e /var/lib/blixard/vms/default/stateful/.data-img.overlay")?;
+    Guest { host, name: "stateful" }.healthy().map(drop)
 }
 
 /// Does what microvm.nix's host module does, and adds a bridge that is separate from the test network.
