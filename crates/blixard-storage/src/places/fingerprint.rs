@@ -7,13 +7,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs, io};
 
-use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::fs::{AtFlags, CWD, FileType, StatxFlags};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const ZFS_MAGIC: u32 = 0x2fc1_2fc1;
-/// ext4, XFS, btrfs, ZFS, bcachefs, F2FS and tmpfs. Network, FUSE and overlay file systems may renumber their inodes.
+/// ext4, XFS, btrfs, ZFS, bcachefs, F2FS and tmpfs. Network and FUSE file systems may renumber their inodes.
 const STABLE_INODES: [u32; 7] =
     [0xef53, 0x5846_5342, 0x9123_683e, ZFS_MAGIC, 0xca45_1a4e, 0xf2f5_2010, 0x0102_1994];
+/// overlayfs renumbers only its directories.
+const OVERLAY_MAGIC: u32 = 0x794c_7630;
 /// `STATX_SUBVOL`, from Linux 6.10.
 const SUBVOLUME: StatxFlags = StatxFlags::from_bits_retain(0x8000);
 
@@ -36,9 +38,13 @@ pub(crate) fn magic(status: &rustix::fs::StatFs) -> u32 {
 impl Fingerprint {
     /// `None` on a file system that cannot tell.
     pub(crate) fn of(path: &Path) -> io::Result<Option<Self>> {
-        let wanted = StatxFlags::INO | StatxFlags::BTIME | SUBVOLUME;
+        let wanted = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME | SUBVOLUME;
         let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, wanted)?;
-        if !STABLE_INODES.contains(&magic(&rustix::fs::statfs(path)?)) {
+        let file_system = magic(&rustix::fs::statfs(path)?);
+        let is_file = FileType::from_raw_mode(found.stx_mode.into()).is_file();
+        let has_stable_inode =
+            STABLE_INODES.contains(&file_system) || (file_system == OVERLAY_MAGIC && is_file);
+        if !has_stable_inode {
             return Ok(None);
         }
         let known = StatxFlags::from_bits_retain(found.stx_mask);
