@@ -12,7 +12,7 @@
   ask,
   # Whether to return full descriptions or only names.
   describe,
-  # Whether to list the names of all configurations too. That is cheap, but can fail in a way that cannot be caught here.
+  # Whether to list the names of all configurations, and the tenants with repositories. That is cheap, but can fail in a way that cannot be caught here.
   withConfigurations ? false,
   # Whether a description also has the `runner` itself, for callers in Nix.
   withRunners ? false,
@@ -244,6 +244,14 @@ in
       builtins.attrNames microvms ++ builtins.attrNames configurations
     else
       null;
+  # `cluster apply` reports a policy that cannot be evaluated.
+  repositoryTenants =
+    let
+      declared = outputs.blixard.cluster.backupRepositories or { };
+      tenants = builtins.filter (tenant: declared.${tenant} != { }) (builtins.attrNames declared);
+      tried = builtins.tryEval (if builtins.isAttrs declared then builtins.deepSeq tenants tenants else [ ]);
+    in
+    if withConfigurations && tried.success then tried.value else [ ];
   vms =
     if missing != [ ] then
       [ ]

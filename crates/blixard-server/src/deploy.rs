@@ -139,6 +139,8 @@ pub(crate) struct Flake {
     configurations: Option<Vec<String>>,
     /// The names of all its VMs and configurations, if only some are selected and the others are known.
     defined: Option<Vec<String>>,
+    /// The tenants for which it declares a backup repository.
+    repository_tenants: Vec<String>,
     /// The valid parts of the VMs, with each group once.
     declared: Vec<ValidatedVm>,
     /// What the deployment means for data, guards and other tenants, and the keys that it ignores.

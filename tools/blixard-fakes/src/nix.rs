@@ -194,6 +194,7 @@ impl State {
             defined,
             name: None,
             on_failure: blixard_types::spec::OnFailure::default(),
+            repository_tenants: Vec::new(),
         })
     }
 

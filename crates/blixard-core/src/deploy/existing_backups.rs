@@ -67,6 +67,28 @@ pub fn searches<'a>(
     searches
 }
 
+/// The VMs that start empty although their flake declares a repository that the cluster does not know yet, each with its
+/// refusal. `declared` has the tenants of the flake's repositories.
+#[must_use]
+pub fn unapplied_repositories<'a>(
+    state: &ClusterState,
+    vms: &'a [ValidatedVm],
+    declared: &[String],
+    found: &Notes,
+) -> Vec<(&'a VmId, String)> {
+    let is_unapplied = |tenant: &TenantName| {
+        declared.iter().any(|name| name == tenant.as_str())
+            && state.data.policy.repositories.get(tenant).is_none_or(BTreeMap::is_empty)
+    };
+    let is_unchecked = |ValidatedVm { vm, definition, .. }: &&ValidatedVm| {
+        definition.auto_backup
+            && is_unapplied(vm.tenant())
+            && found.empty.iter().any(|volume| volume.vm == *vm)
+    };
+    let text = "it starts empty, and the flake's repository could not be checked for its backups; run `blixard cluster apply` first";
+    vms.iter().filter(is_unchecked).map(|vm| (&vm.vm, text.to_owned())).collect()
+}
+
 fn has_backups(state: &ClusterState, tenant: &TenantName) -> bool {
     state
         .data

@@ -104,6 +104,14 @@ fn no_longer_replaceable<'a>(
     })
 }
 
+/// The VMs that are not deployed yet and get an existing generated secret, each with that secret.
+#[must_use]
+pub fn inherited<'a>(state: &ClusterState, vms: &'a [ValidatedVm]) -> Vec<(&'a ValidatedVm, SecretId)> {
+    let generated: Vec<_> = state.secrets.values.keys().filter(|id| is_irreplaceable(state, id)).collect();
+    let new = vms.iter().filter(|vm| !state.vms.contains_key(&vm.vm));
+    new.filter_map(|vm| Some((vm, generated.iter().copied().find(|id| uses(vm, id))?.clone()))).collect()
+}
+
 /// Describes a generated secret that seems to have got another name, and so would get another value under the VM's data.
 pub(super) fn renamed(state: &ClusterState, vm: &ValidatedVm) -> Option<String> {
     let owner = state.data_owner(&vm.vm);

@@ -36,6 +36,8 @@ struct Printed<T> {
     flake_name: Option<PrintedFlakeName>,
     /// The flake output `blixard.deployment`. Its values are strings, or else their Nix types in angle brackets.
     deployment: Option<Value>,
+    #[serde(default)]
+    repository_tenants: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -132,13 +134,17 @@ pub(super) fn described(json: &str) -> Result<Described, EvaluateError> {
 
 /// Parses a listing: the flake's own settings, without any VM, and the names of its VMs.
 pub(super) fn listing(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateError> {
-    let Printed { configurations, defined, vms, flake_name, deployment, .. } = parse(json)?;
+    let Printed { configurations, defined, vms, flake_name, deployment, repository_tenants, .. } =
+        parse(json)?;
     let deployment = deployment.map(serde_json::from_value).transpose().map_err(|error| {
         EvaluateError::InvalidDeployment { problem: blixard_types::text::one_line(&error.to_string()) }
     })?;
     let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;
-    Ok((Evaluated { vms: Vec::new(), configurations, defined, name, on_failure }, wanted(vms)))
+    Ok((
+        Evaluated { vms: Vec::new(), configurations, defined, name, on_failure, repository_tenants },
+        wanted(vms),
+    ))
 }
 
 fn wanted(names: Vec<PrintedName>) -> Vec<Wanted> {

@@ -25,6 +25,8 @@ pub(super) struct Validated {
     pub(super) name: Option<FlakeName>,
     /// The flake output `blixard.deployment.onFailure`.
     pub(super) on_failure: OnFailure,
+    /// See [`Evaluated::repository_tenants`].
+    pub(super) repository_tenants: Vec<String>,
 }
 
 impl Resolved {
@@ -37,7 +39,8 @@ impl Resolved {
             order.selection.clone(),
         );
         let Some(Recalled { evaluated, messages }) = recalled.await else { return Ok(None) };
-        let Evaluated { vms: written, configurations, defined, name, on_failure } = evaluated;
+        let Evaluated { vms: written, configurations, defined, name, on_failure, repository_tenants } =
+            evaluated;
         // The evaluation reports what is wrong with the flake.
         let Some(vms) = admit(written.clone()).ok().filter(|vms| !vms.is_empty()) else { return Ok(None) };
         // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
@@ -57,7 +60,7 @@ impl Resolved {
             progress(NixProgress::Message { text });
         }
         self.suggest_settings(&written).await;
-        Ok(Some(Validated { vms, missing, configurations, defined, name, on_failure }))
+        Ok(Some(Validated { vms, missing, configurations, defined, name, on_failure, repository_tenants }))
     }
 }
 

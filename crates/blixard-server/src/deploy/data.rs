@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::deploy::notes;
+use blixard_core::deploy::notes::{self, Notes};
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{
-    dry_run, generated_secrets, host_paths, live_copies, losses, references, refusals, renames, unkept_files,
+    dry_run, existing_backups, generated_secrets, host_paths, live_copies, losses, references, refusals,
+    renames, unkept_files,
 };
 use blixard_core::model::ClusterState;
-use blixard_core::model::command::Note;
+use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::Selection;
 use blixard_types::VmId;
@@ -69,6 +70,31 @@ impl Resolved {
         })
     }
 
+    /// A disk that was imported before its VM's first deployment may need another value than a neighbour has generated.
+    async fn check_inherited_secrets(
+        &self,
+        vms: &[ValidatedVm],
+        data: &DeployData,
+        found: &mut Notes,
+    ) -> Result<(), DeployError> {
+        let (inherited, volumes) = self.server.state.read(|state| {
+            let inherited = generated_secrets::inherited(state, vms);
+            let volumes =
+                inherited.iter().flat_map(|(vm, _)| generated_secrets::new_volumes_of(state, vm, data));
+            let volumes: Vec<_> = volumes.collect();
+            (inherited, volumes)
+        });
+        let occupied = self.occupied(&volumes).await?;
+        for (vm, secret) in inherited.iter().filter(|(vm, _)| occupied.contains(&vm.vm)) {
+            let text = format!(
+                "the data on its host may need another value than that of the generated secret {secret}; set that value with \
+                 `blixard secret set {secret}`"
+            );
+            found.doubt(&vm.vm, &text);
+        }
+        Ok(())
+    }
+
     /// Returns all notes, and adds the most important ones to the deployment.
     pub(super) async fn describe_data(
         &self,
@@ -104,7 +130,14 @@ impl Resolved {
                 found.doubt(&old.vm, &text);
             }
         }
+        self.check_inherited_secrets(vms, data, &mut found).await?;
         self.look_for_backups(vms, data, &mut found).await;
+        let unapplied = self.server.state.read(|state| {
+            existing_backups::unapplied_repositories(state, vms, &flake.repository_tenants, &found)
+        });
+        for (vm, text) in unapplied {
+            found.doubt(vm, &text);
+        }
         if !found.doubts.is_empty() && !self.order.starts_empty {
             return Err(DeployError::StartsEmpty(found.doubts));
         }

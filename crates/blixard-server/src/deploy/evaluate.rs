@@ -68,12 +68,14 @@ impl Resolved {
             Some(found) => found,
             None => self.run_evaluator(batches, valid_parts).await?,
         };
-        let Validated { mut vms, missing, configurations, defined, name, on_failure } = found;
+        let Validated { mut vms, missing, configurations, defined, name, on_failure, repository_tenants } =
+            found;
         self.count_restarts(&mut vms);
         self.server.state.read(|state| defaults::protect(state, &mut vms));
         let mut flake = self.flake_of(&vms, configurations, name)?;
         flake.rollout.on_failure = on_failure;
         flake.defined = defined;
+        flake.repository_tenants = repository_tenants;
         let ignored: BTreeSet<_> = flake.warnings.iter().map(ToString::to_string).collect();
         let mut vms = replicas::expand(vms);
         *valid_parts = Some(flake.clone());
@@ -140,6 +142,7 @@ impl Resolved {
             vms: vms.iter().flat_map(replicas::member_ids).collect(),
             configurations,
             defined: None,
+            repository_tenants: Vec::new(),
             declared: vms.to_vec(),
             warnings: features::ignored_keys(vms),
             new_secrets: [].into(),
@@ -207,7 +210,8 @@ impl Resolved {
         {
             self.observer.progress(DeployProgress::Message(trace.clone())).await;
         }
-        let nix::Evaluated { vms, configurations, defined, name, on_failure } = evaluated?;
+        let nix::Evaluated { vms, configurations, defined, name, on_failure, repository_tenants } =
+            evaluated?;
         if vms.is_empty() {
             return Err(DeployError::NoVms);
         }
@@ -225,6 +229,7 @@ impl Resolved {
             defined,
             name,
             on_failure,
+            repository_tenants,
         })
     }
 

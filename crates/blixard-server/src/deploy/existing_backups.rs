@@ -71,13 +71,34 @@ impl Resolved {
                 .await
                 .unwrap_or_else(|_| Err(Status::unavailable("it does not answer")))
         };
-        let mut answers: Vec<_> =
-            futures_util::stream::iter(nodes).map(ask).buffer_unordered(HOSTS_AT_ONCE).collect().await;
-        // Only some hosts may have the directory's parent.
-        if answers.iter().any(Result::is_ok) {
-            answers.retain(|answer| !answer.as_ref().is_err_and(|error| error.code() == Code::NotFound));
+        let answers = futures_util::stream::iter(nodes).map(ask).buffer_unordered(HOSTS_AT_ONCE);
+        combine(answers.collect().await)
+    }
+}
+
+/// The backups of all hosts. Only some hosts may have a directory's parent, but any other failure may hide a VM's backups.
+fn combine(answers: Vec<Result<Vec<ListedBackup>, Status>>) -> Result<Vec<ListedBackup>, Status> {
+    let is_found = answers.iter().any(Result::is_ok);
+    let mut backups = Vec::new();
+    for answer in answers {
+        match answer {
+            Ok(listed) => backups.extend(listed),
+            Err(error) if is_found && error.code() == Code::NotFound => {}
+            Err(error) => return Err(error),
         }
-        let all: Vec<ListedBackup> = answers.iter().flatten().flatten().cloned().collect();
-        answers.into_iter().find(Result::is_err).filter(|_| all.is_empty()).unwrap_or(Ok(all))
+    }
+    Ok(backups)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_on_one_host_do_not_hide_the_failure_of_another() {
+        let listed = || Ok(vec![ListedBackup::default()]);
+        assert!(combine(vec![listed(), Err(Status::unavailable(""))]).is_err());
+        assert!(combine(vec![Err(Status::not_found(""))]).is_err());
+        assert_eq!(combine(vec![listed(), Err(Status::not_found(""))]).unwrap().len(), 1);
     }
 }

@@ -99,6 +99,7 @@ mod tests {
             vms: [].into(),
             configurations: None,
             defined: None,
+            repository_tenants: Vec::new(),
             declared: Vec::new(),
         }
     }

@@ -182,6 +182,8 @@ pub struct Evaluated {
     pub name: Option<FlakeName>,
     /// The flake output `blixard.deployment.onFailure`.
     pub on_failure: blixard_types::spec::OnFailure,
+    /// The tenants that have a repository in the flake output `blixard.cluster`.
+    pub repository_tenants: Vec<String>,
 }
 
 /// What an evaluation knows before it has finished.
