@@ -120,7 +120,7 @@ pub use vm::{
 };
 pub use vms::Vms;
 pub(crate) use volume::managed;
-pub use volume::{Creation, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
+pub use volume::{Creation, LastUse, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
 
 /// The cluster state that Raft replicates to all servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -269,6 +269,7 @@ impl ClusterState {
     }
 
     pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
+        self.record_last_use(id);
         if let Some(vm) = self.vms.remove(id) {
             self.data.protected.remove(id);
             self.data.settings.remove(id);

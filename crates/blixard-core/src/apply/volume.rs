@@ -11,8 +11,8 @@ use super::task::await_schedule;
 use crate::model::command::{Outcome, VolumeCommand};
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
-    ClusterState, Creation, DataChange, Desired, EventKind, Feature, Phase, Run, Unplaced, Volume,
-    VolumeDisposition, managed,
+    ClusterState, Creation, DataChange, Desired, EventKind, Feature, HealthHistory, LastUse, Phase, Run,
+    Unplaced, Volume, VolumeDisposition, managed,
 };
 
 impl ClusterState {
@@ -92,6 +92,19 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Keeps what a later VM of this name must know about the volumes.
+    pub(super) fn record_last_use(&mut self, id: &VmId) {
+        let mut generations = self.vms.get(id).into_iter().flat_map(|vm| vm.generations.range(..=vm.target));
+        let healthy =
+            generations.rfind(|(_, generation)| generation.health_history == HealthHistory::EverHealthy);
+        let Some((_, generation)) = healthy.filter(|_| self.has(Feature::AutoRollbackData)) else { return };
+        let mount_points = self.data.settings.get(id).map(|settings| &settings.mount_points);
+        for (name, volume) in self.volumes.get_mut(id).into_iter().flatten() {
+            let mount_point = mount_points.and_then(|all| all.get(name)).cloned();
+            volume.last_use = Some(LastUse { runner: generation.closure.root.clone(), mount_point });
+        }
+    }
+
     /// Reserves the VM's new volumes for the host of this placement.
     pub(super) fn reserve_volumes(&mut self, id: &VmId, node: NodeId, epoch: Epoch) {
         let records = self.volumes.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
@@ -122,6 +135,7 @@ impl ClusterState {
                         identity: self.new_identity(id),
                         before_import: None,
                         measured_mib: None,
+                        last_use: None,
                     },
                 )
             })

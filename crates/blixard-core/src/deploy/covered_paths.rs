@@ -14,11 +14,11 @@ pub(super) fn of(
     ValidatedVm { vm, spec, definition, .. }: &ValidatedVm,
 ) -> Vec<String> {
     let owner = state.data_owner(vm);
-    let Some(settings) = state.data.settings.get(owner) else { return Vec::new() };
+    let mount_points = state.mount_points(owner);
     let has_data = |name: &VolumeName| state.volumes_of(owner).any(|(known, _)| known == name);
-    let before: BTreeMap<&Path, &VolumeName> = (settings.mount_points.iter())
+    let before: BTreeMap<&Path, &VolumeName> = (mount_points.iter())
         .filter(|(name, _)| has_data(name))
-        .map(|(name, path)| (Path::new(path), name))
+        .map(|(name, path)| (Path::new(*path), *name))
         .collect();
     let storage = definition.storage();
     let after: BTreeMap<&Path, _> =
@@ -27,7 +27,7 @@ pub(super) fn of(
     let is_kept = |old: &VolumeName| storage.iter().any(|volume| earlier_name(&volume.name) == Some(old));
     let mut found = Vec::new();
     for (path, volume) in after.iter().filter(|(_, volume)| earlier_name(&volume.name).is_none()) {
-        let was_mounted = settings.mount_points.values().any(|earlier| Path::new(earlier) == *path);
+        let was_mounted = mount_points.values().any(|earlier| Path::new(earlier) == *path);
         if let Some(old) = path.ancestors().find_map(|parent| before.get(parent))
             && !was_mounted
             && is_kept(old)

@@ -191,7 +191,7 @@ impl Notes {
             {
                 self.warn(id, &format!("the file system of volume {name} keeps its label, so the guest may not find it; set `label = {label:?}`"));
             }
-            let mounted = state.data.settings.get(owner).and_then(|settings| settings.mount_points.get(old));
+            let mounted = state.mount_points(owner).remove(old);
             let mount_point = storage
                 .iter()
                 .find(|volume| volume.name == wanted.name)

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_types::spec::VolumeKind;
-use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeName};
+use blixard_types::{Epoch, NodeId, Spec, StorePath, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Departure, Node, Run, Unplaced, Usage, Vm};
@@ -59,6 +59,18 @@ pub struct Volume {
     /// The space that the files of a share took when its host last measured them. Set from state machine version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured_mib: Option<u64>,
+    /// Set when its VM is deleted, from state machine version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_use: Option<LastUse>,
+}
+
+/// What a deleted VM did with a volume that it has left behind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LastUse {
+    /// The runner of the last generation that was healthy.
+    pub runner: StorePath,
+    pub mount_point: Option<String>,
 }
 
 impl HasBacking for Volume {
@@ -132,6 +144,17 @@ pub enum PinReason {
 impl ClusterState {
     pub fn volumes_of(&self, vm: &VmId) -> impl Iterator<Item = (&VolumeName, &Volume)> {
         self.volumes.get(vm).into_iter().flatten()
+    }
+
+    /// Where the VM mounts its volumes, or where it did before it was deleted.
+    pub(crate) fn mount_points(&self, vm: &VmId) -> BTreeMap<&VolumeName, &str> {
+        if self.vms.contains_key(vm) {
+            let declared = self.data.settings.get(vm).into_iter().flat_map(|settings| &settings.mount_points);
+            return declared.map(|(name, path)| (name, path.as_str())).collect();
+        }
+        self.volumes_of(vm)
+            .filter_map(|(name, volume)| Some((name, volume.last_use.as_ref()?.mount_point.as_deref()?)))
+            .collect()
     }
 
     /// All persistent images of a VM: its current and its abandoned volumes.

@@ -120,6 +120,7 @@ impl ClusterState {
                 identity: operation.identities.get(name).copied().or_else(|| self.new_identity(id)),
                 before_import: None,
                 measured_mib: known.and_then(|record| record.measured_mib),
+                last_use: known.and_then(|record| record.last_use.clone()),
             };
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         }

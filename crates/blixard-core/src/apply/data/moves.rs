@@ -251,6 +251,7 @@ impl ClusterState {
                 identity: None,
                 before_import: None,
                 measured_mib: None,
+                last_use: None,
                 disposition,
             };
             self.abandoned.entry(operation.vm.clone()).or_default().push((name.clone(), copy));

@@ -116,6 +116,7 @@ impl ClusterState {
             identity: identity.or_else(|| self.new_identity(id)),
             before_import: None,
             measured_mib: None,
+            last_use: None,
         };
         if is_only {
             self.data.found.insert((id.clone(), image.instance));

@@ -18,9 +18,17 @@ impl ClusterState {
     /// Called when the VM's target changes from `from` to `to`. A trial that is already in progress continues, because
     /// its snapshot has the last data that a healthy generation wrote.
     pub(in crate::apply) fn begin_trial(&mut self, id: &VmId, from: GenerationNumber, to: GenerationNumber) {
-        if self.wants_trial(id, to) && to > from && self.was_healthy(id, from) && !self.was_healthy(id, to) {
+        let has_good_data = self.was_healthy(id, from) || (from.0 == 0 && self.returns_with_new_code(id, to));
+        if self.wants_trial(id, to) && to > from && has_good_data && !self.was_healthy(id, to) {
             self.data.trials.entry(id.clone()).or_insert(Trial::new(from, TrialStage::Capturing));
         }
+    }
+
+    /// Whether a VM that was deleted starts on its kept volumes with another runner. One that is held waits for a restore.
+    fn returns_with_new_code(&self, id: &VmId, to: GenerationNumber) -> bool {
+        let Some(generation) = self.vms.get(id).and_then(|vm| vm.generations.get(&to)) else { return false };
+        let mut uses = self.volumes_of(id).filter_map(|(_, volume)| volume.last_use.as_ref());
+        !self.data.holds.contains_key(id) && uses.any(|last| last.runner != generation.closure.root)
     }
 
     fn was_healthy(&self, id: &VmId, number: GenerationNumber) -> bool {

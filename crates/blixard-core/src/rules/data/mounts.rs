@@ -17,9 +17,9 @@ impl ClusterState {
         stored: &Images,
         path: &str,
     ) -> Result<(VolumeName, String), Vec<String>> {
-        let known = self.data.settings.get(vm).map(|settings| &settings.mount_points);
+        let known = self.mount_points(vm);
         let mount = |name: &VolumeName| {
-            let found = self.names_of(vm, name).find_map(|alias| known?.get(alias).cloned());
+            let found = self.names_of(vm, name).find_map(|alias| known.get(alias).map(ToString::to_string));
             found.unwrap_or_else(|| if stored.len() == 1 { "/".to_owned() } else { format!("/{name}") })
         };
         let inside = |name: &VolumeName| {

@@ -93,6 +93,32 @@ fn snapshot_stays_if_the_vm_is_deleted_on_trial() {
     assert!(crate::last_copy::of_snapshot(&cluster.state, &vm("db"), &name).is_some());
 }
 
+fn deleted() -> Cluster {
+    let mut cluster = cluster();
+    cluster.ok(crate::fixture::delete("db"));
+    cluster.halt("db");
+    cluster
+}
+
+#[test]
+fn deleted_vm_that_returns_with_new_code_can_get_its_data_back() {
+    let mut cluster = deleted();
+    update(&mut cluster, "two");
+    capture(&mut cluster);
+    assert_eq!(cluster.snapshots(), ["before-update-1"]);
+    cluster.boot("db", 1, HealthStatus::Pending);
+    update(&mut cluster, "one");
+    cluster.halt("db");
+    assert!(cluster.operation().is_restore());
+}
+
+#[test]
+fn deleted_vm_that_returns_unchanged_needs_no_snapshot() {
+    let mut cluster = deleted();
+    update(&mut cluster, "one");
+    assert!(cluster.state.data.trials.is_empty());
+}
+
 #[test]
 fn trial_of_a_stopped_vm_begins_with_its_start() {
     let mut cluster = cluster();
