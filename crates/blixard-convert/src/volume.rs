@@ -61,6 +61,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         image: volume.image.clone(),
         wanted: is_current && wanted,
         in_use,
+        measured_mib: volume.measured_mib,
         rbd_image: volume.rbd.clone().unwrap_or_default(),
         host_lost: volume.rbd.is_none() && host.is_none_or(|host| host.presence != Presence::Present),
         life: volume.instance.0,

@@ -11,6 +11,7 @@
 //! <state>/vms/<tenant>/<vm>/.<volume>.overlay      the writes that the image lacks, during an update
 //! <state>/volumes/<tenant>/<vm>/<volume>.json      register entry: image, kind and instance; root only
 //! <state>/volumes/<tenant>/<vm>/<volume>.origin    recognizes the file or the directory itself
+//! <state>/volumes/<tenant>/<vm>/<volume>.size      the measured size of a share, in MiB
 //! ```
 //! The entry is written before the image is created, so an image without an entry is foreign. An entry without an image
 //! is an interrupted creation, unless the cluster has recorded the volume as created.

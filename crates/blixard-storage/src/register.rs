@@ -18,6 +18,8 @@ use blixard_types::spec::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
+use crate::disk::{read_json, write_json};
+
 /// The record that Blixard created the disk image of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -162,8 +164,25 @@ impl Register {
         self.dir.join(format!("{name}.identity"))
     }
 
+    /// Records the measured size of a share, so that the host's capacity includes it from the daemon's start on.
+    pub(crate) fn set_share_mib(&self, name: &VolumeName, size_mib: u64) -> Result<(), VolumeError> {
+        if self.get(name).is_none() || self.share_mib(name) == Some(size_mib) {
+            return Ok(());
+        }
+        write_json(&self.size_file(name), &size_mib).map_err(refused("write to", &self.dir))
+    }
+
+    pub(crate) fn share_mib(&self, name: &VolumeName) -> Option<u64> {
+        read_json(&self.size_file(name))
+    }
+
+    fn size_file(&self, name: &VolumeName) -> PathBuf {
+        self.dir.join(format!("{name}.size"))
+    }
+
     pub(crate) fn drop_entry(&mut self, name: &VolumeName) -> Result<(), VolumeError> {
-        for path in [self.identity_file(name), self.origin_file(name), self.file(name)] {
+        for path in [self.identity_file(name), self.origin_file(name), self.size_file(name), self.file(name)]
+        {
             gone(fs::remove_file(&path)).map_err(refused("remove", &path))?;
         }
         self.sync()?;

@@ -139,7 +139,7 @@ impl DiskGauge for FileSystem {
     }
 }
 
-/// The disk capacity for volumes in MiB: the free space plus the space that volumes and snapshots already use, minus a reserve.
+/// The disk capacity for volumes in MiB: the free space plus the space that volumes, shares and snapshots already use, minus a reserve.
 fn disk_mib(state_dir: &Path) -> Option<u64> {
     let existing = state_dir.ancestors().find(|dir| dir.exists())?;
     let fs = rustix::fs::statvfs(existing).ok()?;
@@ -148,7 +148,10 @@ fn disk_mib(state_dir: &Path) -> Option<u64> {
     let dirs =
         blixard_storage::DiskCopies::snapshot_dirs(state_dir).into_iter().chain([state_dir.join("vms")]);
     // With reflinks, the blocks of a snapshot are counted twice.
-    let has = dirs.fold(space.free, |sum, dir| sum.saturating_add(used(&dir, DEPTH_MAX))).min(space.whole);
+    let shares = blixard_storage::DiskVolumes::new(state_dir).shares_mib() << 20;
+    let has = dirs
+        .fold(space.free.saturating_add(shares), |sum, dir| sum.saturating_add(used(&dir, DEPTH_MAX)))
+        .min(space.whole);
     Some(has.saturating_sub(space.reserve_beside_volumes()) >> 20)
 }
 

@@ -38,6 +38,9 @@ pub(crate) struct Volume {
     /// `volume delete --instance` takes it.
     pub(crate) instance: u64,
     pub(crate) size_mib: u64,
+    /// The space that the files of a share took when they were last measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) measured_mib: Option<u64>,
     /// Path of the disk image, relative to the VM's directory on the volume's host.
     pub(crate) image: String,
     /// Whether the VM's spec lists the volume.
@@ -66,7 +69,7 @@ impl HasBacking for Volume {
 
 impl Volume {
     pub(crate) fn known_size_mib(&self) -> Option<u64> {
-        self.backing().size_mib(self.size_mib)
+        self.backing().size_mib(self.size_mib).or(self.measured_mib)
     }
 
     pub(crate) fn size_text(&self) -> String {
@@ -103,6 +106,7 @@ impl From<v1::Volume> for Volume {
             node: if volume.rbd_image.is_empty() { volume.node } else { CEPH.to_owned() },
             instance: volume.life,
             size_mib: volume.size_mib,
+            measured_mib: volume.measured_mib,
             image: volume.image,
             wanted: volume.wanted,
             in_use: volume.in_use,

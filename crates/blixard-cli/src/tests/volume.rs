@@ -7,6 +7,7 @@ use super::daemon::{Daemon, Script};
 fn data() -> Volume {
     Volume {
         rbd_image: String::new(),
+        measured_mib: None,
         volume: "shop/db:data".to_owned(),
         node: "a".to_owned(),
         state: VolumeState::Made.into(),

@@ -88,7 +88,12 @@ impl Volume {
 
     /// The space that the image takes in the state directory of `node`.
     pub(crate) fn disk_mib(&self) -> u64 {
-        if self.rbd.is_some() || self.backing().is_in_place() { 0 } else { self.size_mib }
+        if self.rbd.is_some() || self.backing().is_in_place() { 0 } else { self.counted_mib() }
+    }
+
+    /// The size of an image, or the measured size of a share.
+    pub(crate) fn counted_mib(&self) -> u64 {
+        self.size_mib.max(self.measured_mib.unwrap_or_default())
     }
 }
 

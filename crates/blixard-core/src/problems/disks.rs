@@ -1,6 +1,9 @@
 //! The disks of nodes and the volumes of guests that are filling up, and the volumes that overlap.
 
-use blixard_types::VmId;
+use std::cmp::Reverse;
+
+use blixard_model::codec::HasBacking as _;
+use blixard_types::{NodeId, VmId};
 
 use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Space, Subject};
 use crate::model::Vm;
@@ -38,14 +41,16 @@ fn shortage(space: &Space) -> (Fill, String) {
 
 fn fullest<'a>(all: impl Iterator<Item = &'a Space>) -> Option<((Fill, String), &'a Space)> {
     // Directories of one file system are equally full, and the first is the most general.
-    all.map(|space| (shortage(space), space)).min_by_key(|((fill, _), _)| std::cmp::Reverse(*fill))
+    all.map(|space| (shortage(space), space)).min_by_key(|((fill, _), _)| Reverse(*fill))
 }
 
 pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
     for (id, node) in &view.state.nodes {
         let name = &node.name;
         let short = |left: &str, place: &str| {
-            let summary = format!("has only {left} free {place}");
+            let shares = largest_shares(view, *id)
+                .map_or_default(|shares| format!("; its largest shares are {shares}"));
+            let summary = format!("has only {left} free {place}{shares}");
             Problem::new(
                 Kind::Disk,
                 Subject::Node(name.to_string()),
@@ -69,6 +74,25 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
     for (id, vm) in view.state.vms.iter().filter(|(_, vm)| has_volumes(vm)) {
         volumes(view, measured, (id, vm), found);
     }
+}
+
+/// The shares in a host's state directory, because only they can take any amount of its space and inodes.
+fn largest_shares(view: &ClusterView<'_>, node: NodeId) -> Option<String> {
+    const LISTED: usize = 3;
+    let mut shares = Vec::new();
+    for (vm, volumes) in &view.state.volumes {
+        let here = volumes
+            .iter()
+            .filter(|(_, volume)| volume.node == node && volume.backing().is_managed_directory());
+        shares.extend(here.filter_map(|(name, volume)| Some((Reverse(volume.measured_mib?), vm, name))));
+    }
+    shares.sort();
+    let listed: Vec<_> = shares
+        .iter()
+        .take(LISTED)
+        .map(|(Reverse(size_mib), vm, name)| format!("{vm}:{name} ({size_mib} MiB)"))
+        .collect();
+    (!listed.is_empty()).then(|| listed.join(", "))
 }
 
 /// Only the host of a VM, or of its volume, speaks for it.

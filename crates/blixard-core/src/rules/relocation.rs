@@ -129,6 +129,6 @@ impl ClusterState {
             .map(|(name, volume)| (name, volume.size_mib))
             .collect();
         let there = self.volumes_of(id).filter(|(_, record)| record.node == node && record.disk_mib() > 0);
-        there.map(|(name, record)| wanted.get(name).copied().unwrap_or_default().max(record.size_mib)).sum()
+        there.map(|(name, record)| wanted.get(name).copied().unwrap_or_default().max(record.disk_mib())).sum()
     }
 }

@@ -140,6 +140,16 @@ impl DiskVolumes {
     }
 }
 
+impl DiskVolumes {
+    /// The space that the shares in the state directory took when they were last measured.
+    #[must_use]
+    pub fn shares_mib(&self) -> u64 {
+        let shares =
+            self.local_volumes().into_iter().filter(|(_, image)| image.backing().is_managed_directory());
+        shares.filter_map(|(id, _)| Register::read(&self.state_dir, &id.vm).ok()?.share_mib(&id.name)).sum()
+    }
+}
+
 impl Places for DiskVolumes {
     fn adopt(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
@@ -185,7 +195,19 @@ impl Places for DiskVolumes {
 
     fn measure(&self, volume: VolumeId, share: Image) -> BoxFuture<'_, Result<u64, VolumeError>> {
         let path = self.share_path(&volume.vm, &volume.name, &share.image, share.instance);
-        Box::pin(async move { self.script.size_mib(&path).await })
+        Box::pin(async move {
+            let size_mib = self.script.size_mib(&path).await?;
+            if share.backing().is_managed_directory() {
+                let VolumeId { vm, name } = volume.clone();
+                let record =
+                    move |state_dir: &Path| Register::read(state_dir, &vm)?.set_share_mib(&name, size_mib);
+                // A full disk must not hide the size of the share that has filled it.
+                if let Err(error) = self.with_vm_lock(&volume.vm, record).await {
+                    tracing::warn!(%volume, error = chain(&error), "cannot record the size of a share");
+                }
+            }
+            Ok(size_mib)
+        })
     }
 
     fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>> {

@@ -50,6 +50,7 @@ pub(super) async fn table(visit: &Visit, shown: &[&Volume]) -> Markup {
         };
         let size = Backing::decode(&volume.image)
             .size_mib(volume.size_mib)
+            .or(volume.measured_mib)
             .map_or_else(|| "unknown".to_owned(), mebibytes);
         cells![name, status(volume), place, size, used, image]
     });

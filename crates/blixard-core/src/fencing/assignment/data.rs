@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
 
+use blixard_model::Backing;
 use blixard_model::codec::{HasBacking as _, SpecLabels as _};
 use blixard_types::spec::{Keep, Volume, VolumeKind};
 use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
@@ -31,7 +32,7 @@ pub struct DataOrders {
     /// The volume that grows as it fills, of each VM that runs here with one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub growing: BTreeMap<VmId, GrowingVolume>,
-    /// The shares on this host that count against a quota, and whose sizes it therefore reports.
+    /// The shares on this host that count against its disk or a quota, and whose sizes it therefore reports.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub measured: BTreeMap<VolumeId, Image>,
     /// Set if the host could not decode the orders. It then leaves everything as it is.
@@ -229,11 +230,15 @@ impl DataOrders {
         if has_backups && state.volumes_of(id).any(|(_, volume)| volume.node == host) {
             self.backed_up.insert(id.clone());
         }
-        if state.disk_quota_mib(id.tenant()).is_some() && state.host_has(host, Feature::MeasuredShares) {
+        if state.host_has(host, Feature::MeasuredShares) {
+            let has_quota = state.disk_quota_mib(id.tenant()).is_some();
+            let counts = |backing: Backing<'_>| {
+                backing.is_managed_directory() || (has_quota && backing.is_directory())
+            };
             let is_here = |name: &VolumeName| {
-                state.volumes_of(id).any(|(known, volume)| {
-                    known == name && volume.node == host && volume.backing().is_directory()
-                })
+                state
+                    .volumes_of(id)
+                    .any(|(known, volume)| known == name && volume.node == host && counts(volume.backing()))
             };
             let shares = state.created_images(id, is_here).map_or_default(|(_, shares)| shares);
             self.measured

@@ -164,11 +164,7 @@ impl ClusterState {
         for id in owners {
             // A move is no reason to exceed a quota.
             let counts = |image: &&Volume| !matches!(image.disposition, VolumeDisposition::Superseded { .. });
-            let images = self
-                .images_of(id)
-                .map(|(_, image)| image)
-                .filter(counts)
-                .map(|image| image.size_mib.max(image.measured_mib.unwrap_or_default()));
+            let images = self.images_of(id).map(|(_, image)| image).filter(counts).map(Volume::counted_mib);
             let copies = self.data.copies_of(id).map(|(_, size_mib)| size_mib);
             uses.entry(id.tenant().clone()).or_default().disk_mib += images.chain(copies).sum::<u64>();
         }

@@ -122,6 +122,19 @@ fn share_that_grows_beyond_the_quota_stops_its_vm() {
 }
 
 #[test]
+fn relative_share_counts_against_its_host_without_a_quota() {
+    let mut cluster = sharing(Some(&[]), false, json!({}));
+    let share = json!({ "shares": [{ "tag": "b", "source": "files", "protocol": "9p", "state": true }] });
+    cluster.push(&[("app", "one", share)]);
+    cluster.prove("app", true);
+    let (volume, _) = cluster.orders(1).measured.pop_first().unwrap();
+    let before_mib = cluster.state.usage(NodeId(1)).disk_mib;
+    let report = DataReport::Measured { volume, size_mib: 46 };
+    cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    assert_eq!(cluster.state.usage(NodeId(1)).disk_mib - before_mib, 45);
+}
+
+#[test]
 fn state_share_stays_on_its_host_and_has_one_writer() {
     let mut cluster = with_state();
     let request = MoveRequest { to: NodeId(2), live: None, is_drain: false };
