@@ -136,6 +136,8 @@ features! {
         FlakeHistory: "keeping the recent deployments of each flake",
         SecretOrigin: "recording where in the history a secret was generated",
         LocalBackups: "recording that only one host has a backup",
+        ShortQuarantine: "ending the wait after a recovery once every node has rejoined or is off",
+        NamedShortage: "the node's name in the rejection of a VM that does not fit",
         RunWhileStopped: "`task run` for a stopped task without a schedule",
     }
 }

@@ -90,6 +90,10 @@ fn other_source(take_over: TakeOver) -> Command {
     Command::Deploy(other)
 }
 
+fn no_room_on_n1(name: &str, shortage: crate::model::Shortage) -> Rejection {
+    Rejection::InsufficientCapacity { vm: vm(name), node: NodeId(1), name: Some("n1".to_owned()), shortage }
+}
+
 #[test]
 fn unknown_vm_is_rejected() {
     let unknown = Rejection::UnknownVm { vm: vm("ghost") };
@@ -114,7 +118,10 @@ fn placement_needs_host_capacity_and_wanted_vm() {
     check(place("halted", 1, 1), &Rejection::NotWanted { vm: vm("halted") });
     let shortage = Shortage { resource: Resource::MemoryMib, needed: 1001, free: 800 };
     let (vm, node) = (vm("big"), NodeId(1));
-    check(place("big", 1, 1), &Rejection::InsufficientCapacity { vm, node, shortage });
+    check(
+        place("big", 1, 1),
+        &Rejection::InsufficientCapacity { vm, node, name: Some("n1".to_owned()), shortage },
+    );
 }
 
 #[test]

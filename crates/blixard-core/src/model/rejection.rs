@@ -115,9 +115,16 @@ pub enum Rejection {
     TimingChangePending,
     /// The VM does not fit on the host. A running VM keeps its disks until it stops, while a volume grows immediately.
     /// To turn ephemeral space into a larger volume, stop the VM first.
-    #[error("VM {vm} does not fit on node {node}: {shortage}")]
+    #[error("VM {vm} does not fit on {}: {shortage}", name.clone().unwrap_or_else(|| format!("node {node}")))]
     #[serde(rename = "no-room")]
-    InsufficientCapacity { vm: VmId, node: NodeId, shortage: Shortage },
+    InsufficientCapacity {
+        vm: VmId,
+        node: NodeId,
+        /// Set from state machine version 13, because the state stores rejections.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+        shortage: Shortage,
+    },
     #[error("cannot place VM {vm} on {node}: {reason}")]
     Unfit { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
     /// No host could run the VM's new generation, so the deployment is rejected and the VM is not stopped.

@@ -6,7 +6,9 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{MembershipRejection, Rejection};
-use crate::model::{ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Run, Vm};
+use crate::model::{
+    ClusterState, Departure, Eligibility, Feature, Node, Presence, Quarantine, Role, Run, Shortage, Vm,
+};
 use crate::rules::host;
 
 impl ClusterState {
@@ -34,7 +36,12 @@ impl ClusterState {
         self.check_fence(vm, node, host)?;
         let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         let fits = session.facts.capacity().fits(self.usage(node), self.needs(id, spec));
-        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
+        fits.map_err(|shortage| self.no_room(id, node, shortage))
+    }
+
+    pub(crate) fn no_room(&self, vm: &VmId, node: NodeId, shortage: Shortage) -> Rejection {
+        let name = self.has(Feature::NamedShortage).then(|| self.name_of(node));
+        Rejection::InsufficientCapacity { vm: vm.clone(), node, name, shortage }
     }
 
     /// Checks the host against the VM's requirements again. The scheduler's plan may predate a change of the host

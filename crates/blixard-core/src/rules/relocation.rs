@@ -112,7 +112,7 @@ impl ClusterState {
         let disk_mib = images_mib + self.unattached_on(node);
         let used = used.and(Usage { disk_mib, ..Usage::default() });
         let fits = session.facts.capacity().fits(used, wanted);
-        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
+        fits.map_err(|shortage| self.no_room(id, node, shortage))
     }
 
     fn volumes_grow(&self, id: &VmId, spec: &Spec) -> bool {

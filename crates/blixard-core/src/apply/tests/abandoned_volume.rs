@@ -5,6 +5,7 @@ use std::assert_matches;
 use blixard_types::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, NodeId};
 
+use super::no_room_on_n1;
 use crate::fencing::assignment::assignments_of;
 use crate::fixture::{
     Cluster, back, delete_volume, discard, facts, forget_volumes, lost, place, register, report, running,
@@ -51,7 +52,7 @@ fn abandoned_volume_uses_space_until_deleted() {
     cluster.ok(back(1));
     cluster.deploy("other", "a", with_disk(60));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 60, free: 40 };
-    let full = Err(Rejection::InsufficientCapacity { vm: vm("other"), node: NodeId(1), shortage });
+    let full = Err(no_room_on_n1("other", shortage));
     assert_eq!(cluster.apply(place("other", 1, 1)), full);
     assert_eq!(plan(&cluster.state, cluster.at).placements, []);
     // The VM's current volume is in use. The abandoned one must be named by its instance.

@@ -5,6 +5,7 @@ use std::assert_matches;
 use blixard_types::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VolumeId};
 
+use super::no_room_on_n1;
 use crate::fencing::assignment::{Intent, VolumeInstance, assignments_of};
 use crate::fixture::{
     Cluster, daemon, definition, delete, delete_volume, deploy, desired, discard, facts, failed,
@@ -196,7 +197,7 @@ fn volume_grows_with_spec_and_never_shrinks() {
     assert_eq!(cluster.state.oversized_volumes(&vm("db"), &local(300)), []);
     let too_large = cluster.apply(deploy(vec![definition("db", "c", local(1001))]));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 1001, free: 1000 };
-    assert_eq!(too_large, Err(Rejection::InsufficientCapacity { vm: vm("db"), node: NodeId(1), shortage }));
+    assert_eq!(too_large, Err(no_room_on_n1("db", shortage)));
     // Growth is also checked after the VM was deleted.
     stop(&mut cluster, 1);
     cluster.ok(delete("db"));
@@ -274,7 +275,7 @@ fn volumes_use_disk_even_without_placement() {
     cluster.deploy("big", "a", with(&[("data", 901, VolumeKind::Local)]));
     let full = cluster.apply(place("big", 1, 1));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 901, free: 900 };
-    assert_eq!(full, Err(Rejection::InsufficientCapacity { vm: vm("big"), node: NodeId(1), shortage }));
+    assert_eq!(full, Err(no_room_on_n1("big", shortage)));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
     // An existing volume is not counted twice.
     cluster.deploy("other", "a", with(&[("data", 880, VolumeKind::Local)]));
@@ -399,11 +400,7 @@ fn additional_volume_must_fit_on_same_host() {
     for placed in [true, false] {
         let refused = cluster.apply(deploy(vec![definition("db", "b", more(101))]));
         let shortage = Shortage { resource: Resource::DiskMib, needed: 201, free: 200 };
-        assert_eq!(
-            refused,
-            Err(Rejection::InsufficientCapacity { vm: vm("db"), node: NodeId(1), shortage }),
-            "{placed}"
-        );
+        assert_eq!(refused, Err(no_room_on_n1("db", shortage)), "{placed}");
         if placed {
             assert_eq!(cluster.state.vms, before);
             stop(&mut cluster, 1);

@@ -131,7 +131,7 @@ impl ClusterState {
             .at_least(Usage { disk_mib: operation.size_mib(), ..Usage::default() });
         let capacity = host.session.as_ref().map(|session| session.facts.capacity());
         let fits = capacity.map_or(Ok(()), |capacity| capacity.fits(self.usage(node), needs));
-        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: clone.vm.clone(), node, shortage })
+        fits.map_err(|shortage| self.no_room(&clone.vm, node, shortage))
     }
 }
 
