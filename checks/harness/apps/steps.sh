@@ -25,7 +25,7 @@ eventually() {
 
 deploy_version() {
     echo "$1" >version.nix
-    blixard deploy 2>&1 | tee /root/output >&2
+    blixard deploy "${@:2}" 2>&1 | tee /root/output >&2
 }
 
 push() {
@@ -141,7 +141,7 @@ update() {
     # The manual's steps for moving a volume's data.
     in_guest ntfy 'systemctl stop ntfy-sh; mount --mkdir --bind /var /run/state
         cp -a /var/lib/private/ntfy-sh/. /run/state/lib/private/ntfy-sh'
-    deploy_version 3
+    deploy_version 3 --start-empty
     newest_commit_is first
     has_message first
     in_guest forge 'id aardvark'
