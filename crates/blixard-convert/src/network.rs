@@ -204,7 +204,7 @@ fn node_to(id: NodeId, node: &MapNode) -> wire::Node {
             port: tunnel.port.into(),
         }),
         report: Some(encode_network_report(&node.report)),
-        is_lost: node.is_lost,
+        is_stale: node.is_stale,
     }
 }
 
@@ -217,7 +217,7 @@ fn node_from(node: wire::Node) -> Result<MapNode, ConvertError> {
         endpoint: (!node.endpoint.is_empty()).then(|| node_address(&node.endpoint)).transpose()?,
         tunnel: node.tunnel.map(tunnel).transpose()?,
         report: decode_network_report(node.report.unwrap_or_default())?,
-        is_lost: node.is_lost,
+        is_stale: node.is_stale,
     })
 }
 
@@ -323,7 +323,7 @@ mod tests {
             endpoint,
             tunnel: Some(tunnel),
             report: example_report(),
-            is_lost: true,
+            is_stale: true,
         }
     }
 

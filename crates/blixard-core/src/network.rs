@@ -7,7 +7,6 @@ pub mod haproxy;
 pub mod hypervisor;
 pub mod ipv6;
 pub mod kept_table;
-mod lost_nodes;
 pub mod map;
 pub mod names;
 mod own_taps;
@@ -19,6 +18,7 @@ pub mod refusals;
 pub mod report;
 pub mod rules;
 pub mod sites;
+mod stale_nodes;
 
 use blixard_types::Spec;
 use blixard_types::spec::NetworkMode;

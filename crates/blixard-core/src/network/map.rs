@@ -51,7 +51,7 @@ pub struct MapNode {
     pub report: NodeReport,
     /// Whether the node may have missed changes of the map.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_lost: bool,
+    pub is_stale: bool,
 }
 
 /// A VM in the network map. Its settings are those of the running generation, or else of the target generation.
@@ -208,7 +208,7 @@ impl MapNode {
             endpoint: node.address.clone(),
             tunnel: state.network.tunnels.get(&id).cloned(),
             report: state.network.reports.get(&id).cloned().unwrap_or_default(),
-            is_lost: node.presence != Presence::Present,
+            is_stale: super::stale_nodes::is_stale(state, node),
         }
     }
 }
@@ -372,6 +372,11 @@ impl MapTracker {
         if state.network.tunnel_revision > self.seen {
             outdated.nodes.extend(state.nodes.keys());
         }
+        // An event of any VM can make a node stale whose daemon is stopped, and no event marks the end of an extension.
+        outdated
+            .nodes
+            .extend(state.nodes.iter().filter(|(_, node)| node.extension.is_some()).map(|(id, _)| id));
+        outdated.nodes.extend(self.map.all_nodes().filter(|(_, node)| node.is_stale).map(|(id, _)| id));
         let mut presence_changed = BTreeSet::new();
         for event in state.events_after(self.seen).ok()? {
             if let EventKind::NodeLost { node }

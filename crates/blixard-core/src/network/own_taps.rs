@@ -10,7 +10,7 @@ use super::hypervisor::AWAY_FROM_NODES;
 use super::refusals;
 use super::rules::{exceptions, list};
 
-/// The connections of the guest. A packet needs its entry only on its way through the host.
+/// The source and destination of each packet that the guest sends. An entry must last only until that packet leaves the host.
 const SENT: &str = "set sent { type ipv4_addr . ipv4_addr; flags dynamic,timeout; timeout 2s; size 65535; }";
 
 /// The connections that were just dropped. TCP tries again after a second, and another VM may soon have the guest's address.

@@ -56,7 +56,7 @@ pub(super) fn example() -> NetworkMap {
         endpoint: Some(format!("192.0.2.{id}:7440").parse().unwrap()),
         tunnel: Some(Tunnel { address: address(100 + id), key: format!("key{id}"), port: 7441 }),
         report: NodeReport::default(),
-        is_lost: false,
+        is_stale: false,
     };
     let vm = |last, node| MapVm {
         instance_of: None,

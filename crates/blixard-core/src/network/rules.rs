@@ -16,7 +16,7 @@ use super::hypervisor::AWAY_FROM_NODES;
 use super::map::NetworkMap;
 use super::plan::{LINK_PREFIX, PROBE_LINKS, TUNNEL_LINK, Underlay};
 use super::ports::{Backend, PortTable};
-use super::{lost_nodes, probes, refusals};
+use super::{probes, refusals, stale_nodes};
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
 pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
@@ -42,7 +42,7 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTa
         port_chains(ports),
         probed_ports(ports),
         guard::marking_chain(),
-        chains(range, &lost_nodes::rule(map, node)),
+        chains(range, &stale_nodes::rule(map, node)),
     ];
     format!("{REMOVE}table ip blixard {{\n{}}}\n", parts.concat())
 }
@@ -233,7 +233,7 @@ fn round_robin(matched: &str, backends: &[Backend]) -> String {
 
 /// A guest's connection to a published port of any node is translated here, so no packet of a guest needs to reach a
 /// node. Destination NAT to an address outside the range comes from another table, such as Docker's.
-fn chains(range: AddressRange, from_lost_nodes: &str) -> String {
+fn chains(range: AddressRange, from_stale_nodes: &str) -> String {
     let (gateway, guest, tunnel) =
         (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
     let [sender, receiver] = PROBE_LINKS;
@@ -314,7 +314,7 @@ ip daddr != {range} jump limits
 }}
 chain through_host {{
 type filter hook forward priority -10;
-{from_lost_nodes}ct state established goto still_allowed
+{from_stale_nodes}ct state established goto still_allowed
 {MARK_NEW}
 ct state related accept
 oifname {guest} goto to_guest

@@ -199,7 +199,7 @@ fn map(hosts: u64, vms: impl IntoIterator<Item = u32>) -> NetworkMap {
                 endpoint: None,
                 tunnel: None,
                 report: NodeReport::default(),
-                is_lost: false,
+                is_stale: false,
             },
         )
     };

@@ -21,6 +21,25 @@ fn map_has_the_addresses_of_every_role() {
 }
 
 #[test]
+fn node_with_a_stopped_daemon_is_stale_from_the_next_deployment() {
+    let mut cluster = Tracked::created_at(StateMachineVersion::V12);
+    let is_stale = |cluster: &Tracked| cluster.copy.nodes[&NodeId(2)].is_stale;
+    let with_lease =
+        |start| session(2, start, crate::model::NodeFacts { restart_lease_ms: 60_000, ..facts(4096) });
+    cluster.ok(add("web", publishing(Protocol::Tcp, 8080)));
+    cluster.ok(with_lease(2));
+    cluster.ok(Command::Fence(FenceCommand::ExtendLease {
+        node: NodeId(2),
+        daemon: crate::fixture::daemon(2, 2),
+    }));
+    assert!(!is_stale(&cluster));
+    cluster.ok(add("web", networked()));
+    assert!(is_stale(&cluster));
+    cluster.ok(with_lease(3));
+    assert!(!is_stale(&cluster));
+}
+
+#[test]
 fn report_is_bounded_and_needs_version_10() {
     let mut net = Tracked::created_at(StateMachineVersion::V10);
     assert!(net.refused(report_addresses(1, REPORT_ENTRIES_MAX + 1)).contains("too large"));
