@@ -164,6 +164,9 @@ pub struct ClusterState {
     /// The range and the addresses of the cluster network. Set only from state machine version 5.
     #[serde(default, skip_serializing_if = "ClusterNetwork::is_default")]
     pub network: ClusterNetwork,
+    /// The revision from which `network.egress` defaults to `internet`. Set only by the upgrade to state machine version 13.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub private_egress_since: Revision,
     /// The encrypted secrets and the fingerprint of their key. Set only from state machine version 6.
     #[serde(default, skip_serializing_if = "Secrets::is_default")]
     pub secrets: Secrets,
@@ -209,6 +212,11 @@ pub struct ClusterState {
     /// The events that have left `events`, without the routine ones. Set only from state machine version 10.
     #[serde(default, skip_serializing_if = "EventLog::is_empty")]
     pub older_events: EventLog,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(revision: &Revision) -> bool {
+    revision.0 == 0
 }
 
 /// The identity of a cluster.

@@ -34,6 +34,9 @@ impl ClusterState {
         if is_new(Feature::SettingsHistory) {
             self.inherit_settings(context);
         }
+        if is_new(Feature::PrivateEgress) && !self.vms.is_empty() {
+            self.private_egress_since = context.revision;
+        }
         if is_new(Feature::NoReplicatedCache) {
             self.evaluations.evict_all();
             self.drop_unused_specs();

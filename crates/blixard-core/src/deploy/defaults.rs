@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_model::codec::SpecLabels as _;
 use blixard_model::definition::{Backup, FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS, Storage};
 use blixard_types::spec::{Egress, Network, NetworkMode, OnPartition};
-use blixard_types::{RepositoryName, Spec};
+use blixard_types::{RepositoryName, Spec, VmId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::{ClusterState, Feature};
@@ -83,6 +83,16 @@ fn limit_egress(state: &ClusterState, vm: &mut ValidatedVm, has_limit: bool) {
     }
 }
 
+/// Whether the VM still has a generation from the time when `"all"` was the default.
+fn has_former_egress(state: &ClusterState, id: &VmId) -> bool {
+    let mut generations = state.vms.get(id).into_iter().flat_map(|vm| vm.generations.values());
+    !state.has(Feature::PrivateEgress)
+        || generations.any(|generation| {
+            generation.revision <= state.private_egress_since
+                && state.specs.get(&generation.spec).is_some_and(|spec| spec.egress().is_all())
+        })
+}
+
 pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
     for vm in vms {
         let target = state.vms.get(&vm.vm).and_then(|present| present.target_generation());
@@ -101,7 +111,8 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
         let boot_key = |spec: &Spec| spec.switch_order().map(|order| order.boot_key);
         let kept = deployed.or_else(|| running.filter(|spec| boot_key(spec) == boot_key(&vm.spec)));
         let drops_network = |spec: &Spec| spec.network.is_some() && vm.spec.network.is_none();
-        if !kept.is_some_and(|spec| spec.egress().is_all() && !drops_network(spec)) {
+        let was_written = |spec: &Spec| spec.network.is_some() && !has_former_egress(state, &vm.vm);
+        if !kept.is_some_and(|spec| spec.egress().is_all() && !drops_network(spec) && !was_written(spec)) {
             limit_egress(state, vm, kept.is_some());
         }
         // The first release has stored `stop` as the default.
@@ -180,6 +191,16 @@ mod tests {
             );
         }
         assert_eq!(egress(&cluster(), "b", r#","identity":{},"network":{"egress":"all"}"#), Egress::All);
+    }
+
+    #[test]
+    fn removed_egress_keeps_its_access_only_if_that_was_the_default() {
+        let (mut cluster, network) = (cluster(), r#","identity":{},"network":{}"#);
+        let [open] = evaluated("b", r#","identity":{},"network":{"egress":"all"}"#);
+        cluster.deploy("db", "b", open.spec);
+        assert_eq!(egress(&cluster, "b", network), Egress::Internet);
+        cluster.state.private_egress_since = cluster.state.applied.revision();
+        assert_eq!(egress(&cluster, "b", network), Egress::All);
     }
 
     #[test]
