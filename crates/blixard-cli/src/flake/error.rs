@@ -35,7 +35,7 @@ pub(crate) enum LockError {
     #[error("cannot read {} for the flake", path.display())]
     Directory { path: PathBuf, source: io::Error },
     #[error(
-        "only its owner may read {}{}, but without Git, Nix would copy it to the store, where every user can",
+        "other users may not read {}{}, but without Git, Nix would copy it to the store, where every user can",
         path.display(),
         if *others == 0 { String::new() } else { format!(" (and {others} more)") }
     )]

@@ -18,6 +18,8 @@ use super::tree::decoded;
 /// The bits with which the group and other users read a file, or enter a directory.
 const READABLE: u32 = 0o044;
 const SEARCHABLE: u32 = 0o011;
+const GROUP: u32 = 0o070;
+const OTHERS: u32 = 0o007;
 
 /// The directory that Nix would copy whole.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,8 +44,9 @@ struct Entry {
 }
 
 impl Entry {
-    fn is_private(&self) -> bool {
-        self.metadata.mode() & if self.metadata.is_dir() { SEARCHABLE } else { READABLE } == 0
+    /// `readers` has the bits of those who must be able to read it.
+    fn is_private(&self, readers: u32) -> bool {
+        self.metadata.mode() & readers & if self.metadata.is_dir() { SEARCHABLE } else { READABLE } == 0
     }
 }
 
@@ -74,19 +77,23 @@ impl PlainDirectory {
 
     /// Fails if the directory has a private file, ignored or not.
     pub(super) fn check_whole(&self) -> Result<(), LockError> {
-        refuse_private(&self.list(WalkBuilder::new(&self.root).standard_filters(false))?)
+        self.refuse_private(&self.list(WalkBuilder::new(&self.root).standard_filters(false))?)
     }
 
     /// Fails if a file that is not ignored is private. Returns `None` if no file is ignored.
     pub(super) fn without_ignored(self) -> Result<Option<CleanCopy>, LockError> {
         let is_in_workspace = self.root.ancestors().skip(1).any(|parent| parent.join(".jj").is_dir());
         let mut walk = WalkBuilder::new(&self.root);
-        walk.standard_filters(false).git_ignore(true).require_git(false).parents(is_in_workspace);
+        walk.standard_filters(false)
+            .git_ignore(true)
+            .git_exclude(true)
+            .require_git(false)
+            .parents(is_in_workspace);
         walk.git_global(is_in_workspace || self.root.join(".jj").is_dir());
         let entries = self.list(walk.filter_entry(|entry| !is_tool_directory(entry.file_name())))?;
         let above = self.root.ancestors().skip(1).filter(|_| is_in_workspace);
         self.directories(&entries).chain(above).try_for_each(check_gitignore)?;
-        refuse_private(&entries)?;
+        self.refuse_private(&entries)?;
         if self.is_complete(&entries).map_err(|source| self.unreadable(source))? {
             return Ok(None);
         }
@@ -94,6 +101,16 @@ impl PlainDirectory {
         let files = entries.iter().filter(|entry| !entry.metadata.is_dir());
         let newest = files.map(|entry| entry.metadata.mtime()).max().unwrap_or_default();
         Ok(Some(CleanCopy { original: self, copy, last_modified: newest.try_into().unwrap_or_default() }))
+    }
+
+    /// A file for its group is private too, unless the flake is.
+    fn refuse_private(&self, entries: &[Entry]) -> Result<(), LockError> {
+        let flake = fs::metadata(self.root.join("flake.nix"));
+        let is_public = flake.is_ok_and(|flake| flake.mode() & READABLE & OTHERS != 0);
+        let mut private =
+            entries.iter().filter(|entry| entry.is_private(if is_public { OTHERS } else { GROUP | OTHERS }));
+        let Some(first) = private.next() else { return Ok(()) };
+        Err(LockError::Private { path: first.path.clone(), others: private.count() })
     }
 
     fn unreadable(&self, source: io::Error) -> LockError {
@@ -205,12 +222,6 @@ fn check_gitignore(directory: &Path) -> Result<(), LockError> {
     }
 }
 
-fn refuse_private(entries: &[Entry]) -> Result<(), LockError> {
-    let mut private = entries.iter().filter(|entry| entry.is_private());
-    let Some(first) = private.next() else { return Ok(()) };
-    Err(LockError::Private { path: first.path.clone(), others: private.count() })
-}
-
 /// Escapes the same bytes as Nix, because the result identifies the flake that owns a VM.
 fn url(path: &Path) -> String {
     let escape = |&byte: &u8| {
@@ -275,6 +286,19 @@ mod tests {
         let with_keys = flake(&[("keys/key", b"", 0o644)]);
         fs::set_permissions(with_keys.path().join("keys"), fs::Permissions::from_mode(0o700)).unwrap();
         assert_matches!(cleaned(&with_keys), Err(LockError::Private { path, .. }) if path.ends_with("keys"));
+    }
+
+    #[test]
+    fn file_for_its_group_is_private_unless_the_flake_is_too() {
+        assert_matches!(cleaned(&flake(&[("ci.token", b"", 0o640)])), Err(LockError::Private { .. }));
+        assert_matches!(cleaned(&flake(&[("flake.nix", b"", 0o640), ("vm.nix", b"", 0o640)])), Ok(None));
+    }
+
+    #[test]
+    fn path_flake_leaves_out_what_git_excludes() {
+        let flake = flake(&[(".git/info/exclude", b".env", 0o644), (".env", b"", 0o644)]);
+        let clean = PlainDirectory::of(&url(flake.path())).unwrap().without_ignored().unwrap().unwrap();
+        assert!(!clean.copy.path().join(".env").exists());
     }
 
     #[test]
