@@ -148,6 +148,7 @@ impl ClusterState {
                 self.secrets.values.get(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
                 let previous = self.secrets.previous.get(id).cloned();
                 let previous = previous.ok_or_else(|| SecretRejection::NoPrevious { id: id.clone() })?;
+                self.check_not_rolling_back(id)?;
                 let values = BTreeMap::from([(id.clone(), previous)]);
                 check_room(&self.secrets.values, &values)?;
                 self.roll_out_secrets(values, &Reason::Rollback, context);

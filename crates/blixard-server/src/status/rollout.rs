@@ -29,6 +29,9 @@ pub(super) fn rejection(rejection: &RolloutRejection) -> Status {
                 "check `blixard deployment show {number}`, which may have done the same, before you roll back again"
             )
         }
+        Why::RollingBack { number, .. } => {
+            format!("run `blixard deployment wait {number}`, and check the result before you roll back again")
+        }
         Why::OfSecrets { .. } => {
             "use `blixard secret rollback`, or choose a deployment of a flake".to_owned()
         }

@@ -230,6 +230,15 @@ impl ClusterState {
         };
         self.check_no_open_rename(first)?;
         self.check_reverted(first)?;
+        // Two operators who react to the same failure mean the same generation.
+        if let Some((number, record, _)) = self.latest_step(first)
+            && generation.is_none()
+            && record.is_open()
+            && matches!(record.kind, DeploymentKind::VmRollback | DeploymentKind::Rollback { .. })
+            && self.has(Feature::CheckedRollback)
+        {
+            return Err(RolloutRejection::RollingBack { subject: format!("VM {name}"), number }.into());
+        }
         // After an earlier rollback, the generation before the latest deployment is not the next lower one.
         let step = self.latest_step(first).filter(|(_, record, _)| record.kind == DeploymentKind::Deploy);
         let step = step.map(|(_, _, step)| step).filter(|step| step.after == vm.target);

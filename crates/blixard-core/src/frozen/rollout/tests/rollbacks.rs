@@ -85,6 +85,15 @@ fn vm_rollback_changes_one_vm_or_group() {
 }
 
 #[test]
+fn second_vm_rollback_needs_a_generation_while_the_first_runs() {
+    let mut world = history(&["b", "c"]);
+    let to = |generation| RolloutCommand::RollbackVm { vm: vm("db"), generation };
+    world.command(to(None)).unwrap();
+    assert!(world.command(to(None)).unwrap_err().to_string().contains("already rolling VM default/db back"));
+    assert_eq!(roll_back(&mut world, to(Some(GenerationNumber(1)))).unwrap(), ["c", "a"]);
+}
+
+#[test]
 fn recreated_vm_is_not_rolled_back_to_a_number_of_its_predecessor() {
     let mut world = history(&["b"]);
     world.cluster.ok(fixture::delete("db"));

@@ -159,7 +159,16 @@ fn staged_values_are_applied_in_one_deployment() {
         (3, "second", 2)
     );
     assert!(world.cluster.apply(change(ValueCommand::Apply { ids })).is_err());
-    world.cluster.ok(change(ValueCommand::Rollback { id: "key".parse().unwrap() }));
+    let rollback = change(ValueCommand::Rollback { id: "key".parse().unwrap() });
+    world.cluster.ok(rollback.clone());
+    assert!(
+        world
+            .cluster
+            .apply(rollback)
+            .unwrap_err()
+            .to_string()
+            .contains("already rolling secret default/key back")
+    );
     world.pass(60_000);
     assert_eq!((world.starts.len(), world.current(), world.least_backends), (6, "first", 2));
 }
