@@ -17,6 +17,7 @@ impl ClusterState {
             Admission::Returning(id) => {
                 // The machine has stopped its guests, so no placement from before the recovery lasts.
                 self.end_placements(Some(id), |_, _| true, context);
+                self.stop_awaiting(id);
                 id
             }
             Admission::New => self.registry.highest_node.next(),

@@ -40,6 +40,7 @@ impl ClusterState {
             }
             FenceCommand::EndQuarantine { stamp } => {
                 self.check_leader_stamp(stamp, context)?;
+                self.registry.awaited.clear();
                 let before = std::mem::take(&mut self.fencing.quarantine);
                 Ok(if before == Quarantine::Over { Outcome::Unchanged } else { context.changed() })
             }
@@ -140,7 +141,17 @@ impl ClusterState {
             waited || matches!(vm.in_partition, InPartition::MayRun | InPartition::Replaced)
         };
         let ended = self.end_placements(Some(node), over, context);
-        Ok(if newly || ended > 0 { context.changed() } else { Outcome::Unchanged })
+        let was_awaited = self.stop_awaiting(node);
+        Ok(if newly || was_awaited || ended > 0 { context.changed() } else { Outcome::Unchanged })
+    }
+
+    /// Records that a node runs no VM from before the recovery. The last one ends the quarantine. Returns whether it was awaited.
+    pub(super) fn stop_awaiting(&mut self, node: NodeId) -> bool {
+        let was_awaited = self.registry.awaited.remove(&node);
+        if was_awaited && self.registry.awaited.is_empty() {
+            self.fencing.quarantine = Quarantine::Over;
+        }
+        was_awaited
     }
 
     /// Ends the placements of the VMs that match `which`, on one host or on all hosts.
@@ -245,8 +256,12 @@ impl ClusterState {
         let floor = Epoch(floor_of(incarnation));
         self.retired_epoch = self.retired_epoch.max(floor);
         self.vms.values_mut().for_each(|vm| vm.last_epoch = vm.last_epoch.max(floor));
+        self.registry.awaited.clear();
         if let Some(survivor) = survivor {
             self.cut_off_all_but(survivor, incarnation);
+            if self.has(Feature::ShortQuarantine) {
+                self.registry.awaited.extend(self.nodes.keys().filter(|node| **node != survivor));
+            }
             self.review_version();
             self.review_pause(context);
         }

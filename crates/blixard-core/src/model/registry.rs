@@ -5,7 +5,7 @@
 //! without a revocation list. A recovery advances both counters to its incarnation's range, which also revokes the
 //! numbers that it does not know.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use blixard_types::{CertificateSerial, Incarnation, NodeId, NodeName, Sha256Hash};
 use serde::{Deserialize, Serialize};
@@ -66,6 +66,9 @@ pub struct Registry {
     pub cluster_key_exposed: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub api_key_exposed: bool,
+    /// During the wait after a recovery, the nodes that may still run VMs of the former cluster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub awaited: BTreeSet<NodeId>,
 }
 
 /// A stored join token, which allows one machine to join the cluster.
