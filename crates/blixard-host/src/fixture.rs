@@ -132,6 +132,7 @@ pub(crate) fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host
         rbd: None,
         store: Arc::new(nix),
         new_roots: crate::RootQueue::default(),
+        stopped: tokio::sync::watch::Sender::default(),
         closures: Arc::new(Stub),
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Stub),

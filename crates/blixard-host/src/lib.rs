@@ -91,6 +91,8 @@ pub struct Host {
     /// The connections to the agents in the guests.
     pub guests: guest::Guests,
     pub network: network::ClusterNetwork,
+    /// The VMs that the last grant runs here, but that are not up.
+    pub stopped: tokio::sync::watch::Sender<Vec<blixard_types::VmId>>,
     pub clock: Arc<dyn Clock>,
     pub offload: Offload,
 }

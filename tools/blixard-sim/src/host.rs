@@ -62,6 +62,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         rbd: None,
         store: Arc::new(machine.nix()),
         new_roots: blixard_host::RootQueue::default(),
+        stopped: tokio::sync::watch::Sender::default(),
         closures: Arc::new(Closures { net, node, sim_machines }),
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Probe { machine: machine.clone(), rng: shared.rng.fork() }),

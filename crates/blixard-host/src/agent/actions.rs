@@ -26,6 +26,12 @@ impl Agent {
         }
         let Some(granted) = self.gate.assignments() else { return };
         let now = self.host.clock.boot();
+        let wanted =
+            granted.assignments.iter().filter(|(_, assignment)| matches!(assignment.intent, Intent::Run(_)));
+        let stopped = wanted
+            .map(|(vm, _)| vm)
+            .filter(|vm| !self.units.get(*vm).is_some_and(blixard_core::ports::units::ObservedUnit::is_up));
+        self.host.stopped.send_replace(stopped.cloned().collect());
         let plan = reconcile::plan(granted, &self.units, &self.slots, now);
         self.plan_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
         let mut cleanups = Vec::new();

@@ -81,6 +81,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         gauge: facts::gauge(config),
         store: nix,
         new_roots: blixard_host::RootQueue::default(),
+        stopped: tokio::sync::watch::Sender::default(),
         closures,
         journal: Arc::new(Journalctl::new("journalctl")),
         probe: Arc::new(NetworkProbe),

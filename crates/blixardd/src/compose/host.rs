@@ -162,7 +162,7 @@ async fn local(
     listener: tokio::net::UnixListener,
     socket_access: SocketAccess,
 ) -> Result<(), RunError> {
-    let servers = &servers;
+    let servers = &servers.reporting(host.stopped.subscribe());
     blixard_transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))

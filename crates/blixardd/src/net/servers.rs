@@ -25,10 +25,10 @@ use blixard_host::{AccessError, ServerAccess};
 use blixard_pki::SigningRequest;
 use blixard_server::{Keyring, RotationServers, follow_rotation, run_certificate_renewal_with};
 use blixard_transport::mesh::Mesh;
-use blixard_types::{NodeAddress, NodeId, NodeName};
+use blixard_types::{NodeAddress, NodeId, NodeName, VmId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -62,13 +62,16 @@ pub(crate) enum NoServer {
 
 impl From<NoServer> for Status {
     fn from(error: NoServer) -> Self {
-        let hint = "this node is not a server and only forwards calls; run `systemctl status blixardd` on the \
-             servers. On one that is up, `blixard status` says how to end the outage; if all are permanently lost, run \
-             `blixardd recover --from BACKUP` on a new server. `systemctl list-units 'blixard-vm*-run.service'` lists the \
-             VMs that still run here";
-        // A command that waits repeats the call, because the server may only be restarting.
-        with_hint(blixard_api::restart::stopping(error.to_string()), hint)
+        outage(error.to_string())
     }
+}
+
+fn outage(text: String) -> Status {
+    let hint = "this node is not a server and only forwards calls; run `systemctl status blixardd` on the \
+         servers. On one that is up, `blixard status` says how to end the outage; if all are permanently lost, run \
+         `blixardd recover --from BACKUP` on a new server";
+    // A command that waits repeats the call, because the server may only be restarting.
+    with_hint(blixard_api::restart::stopping(text), hint)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -112,11 +115,31 @@ pub(crate) struct Servers {
     mesh: Mesh,
     /// Notified when a server reports that the cluster's certificate authority is being replaced.
     rotating: Arc<Notify>,
+    /// The VMs that this host should run, but does not.
+    stopped: watch::Receiver<Vec<VmId>>,
 }
 
 impl Servers {
     pub(crate) fn new(node: NodeId, node_directory: NodeDirectoryCache, mesh: Mesh) -> Self {
-        Self { node, node_directory, mesh, rotating: Arc::default() }
+        Self { node, node_directory, mesh, rotating: Arc::default(), stopped: watch::channel(Vec::new()).1 }
+    }
+
+    /// Makes a forwarded call that finds no server name these VMs.
+    pub(crate) fn reporting(self, stopped: watch::Receiver<Vec<VmId>>) -> Self {
+        Self { stopped, ..self }
+    }
+
+    fn unavailable(&self, error: NoServer) -> Status {
+        const NAMED: usize = 20;
+        let stopped = self.stopped.borrow();
+        if stopped.is_empty() {
+            return error.into();
+        }
+        let mut names: Vec<_> = stopped.iter().take(NAMED).map(ToString::to_string).collect();
+        if stopped.len() > NAMED {
+            names.push(format!("and {} more", stopped.len() - NAMED));
+        }
+        outage(format!("{error}\nstopped on this host until a server is back: {}", names.join(", ")))
     }
 
     /// Asks all servers which one is the leader, until a majority agrees or no more responses are expected.

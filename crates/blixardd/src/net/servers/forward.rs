@@ -91,7 +91,8 @@ async fn await_server(servers: &Servers) -> Result<NodeId, NoServer> {
 /// Forwards a gRPC call to a server without retrying, because a call that was in flight may have been executed.
 async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
     let deploys = request.uri().path().split('/').nth(1) == Some(deploy_service_server::SERVICE_NAME);
-    let server = if deploys { await_server(&servers).await? } else { servers.any().await? };
+    let server = if deploys { await_server(&servers).await } else { servers.any().await };
+    let server = server.map_err(|error| servers.unavailable(error))?;
     let mut channel = servers.mesh.dial_bulk(server);
     let lost = |error| {
         blixard_api::restart::stopping(format!(

@@ -96,6 +96,7 @@ impl FakeHost {
             rbd: None,
             store: Arc::new(store.clone()),
             new_roots: blixard_host::RootQueue::default(),
+            stopped: tokio::sync::watch::Sender::default(),
             closures: Arc::new(Copier { from: builder.clone(), to: store }),
             journal: Arc::new(journal.clone()),
             probe: Arc::new(NetworkProbe),
