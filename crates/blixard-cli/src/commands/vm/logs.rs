@@ -122,14 +122,11 @@ async fn open_console(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> Resu
         since_ms: args.since.map(|since| since.at_ms((session.out.now_ms)())),
         earlier_hosts: true,
     };
-    let client = session.vms();
-    let open = move |since_ms: Option<u64>| {
-        let mut client = client.clone();
-        let request = match since_ms {
-            Some(_) => LogsRequest { since_ms, tail: None, ..asked.clone() },
-            None => asked.clone(),
-        };
-        async move { Ok(client.logs(request).await?.into_inner()) }
+    let mut client = session.vms();
+    let open = async move |resumed_ms: Option<u64>| {
+        let again =
+            resumed_ms.map(|at_ms| LogsRequest { since_ms: Some(at_ms), tail: None, ..asked.clone() });
+        client.logs(again.unwrap_or(asked)).await
     };
     resume::lines(session, args.follow, |line: &LogLine| line.at_ms, open).await
 }

@@ -52,14 +52,11 @@ pub(super) async fn open(
     asked: JournalQuery,
 ) -> Result<Lines<GuestJournalEntry>, Status> {
     let is_followed = asked.follow;
-    let client = session.guests();
-    let open = move |since_ms: Option<u64>| {
-        let mut client = client.clone();
-        let query = match since_ms {
-            Some(_) => JournalQuery { since_ms, tail: None, ..asked.clone() },
-            None => asked.clone(),
-        };
-        async move { Ok(client.query_journal(query).await?.into_inner()) }
+    let mut client = session.guests();
+    let open = async move |resumed_ms: Option<u64>| {
+        let again =
+            resumed_ms.map(|at_ms| JournalQuery { since_ms: Some(at_ms), tail: None, ..asked.clone() });
+        client.query_journal(again.unwrap_or(asked)).await
     };
     resume::lines(session, is_followed, |entry: &GuestJournalEntry| entry.at_ms, open).await
 }

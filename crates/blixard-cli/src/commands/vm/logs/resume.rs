@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use blixard_api::restart::is_disconnection;
 use tokio_stream::Stream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::session::Session;
 
@@ -40,13 +40,17 @@ impl Position {
     }
 }
 
-/// `open` requests the logs as the user asked for them, or all lines from the given time on.
-pub(super) async fn lines<T: 'static, Opened: Future<Output = Result<Streaming<T>, Status>> + 'static>(
+/// `send` requests the logs as the user asked for them, or all lines from the given time on.
+pub(super) async fn lines<T: 'static>(
     session: &Session<'_>,
     is_followed: bool,
     time_of: fn(&T) -> u64,
-    open: impl Fn(Option<u64>) -> Opened + Clone + 'static,
+    send: impl AsyncFnOnce(Option<u64>) -> Result<Response<Streaming<T>>, Status> + Clone + 'static,
 ) -> Result<Lines<T>, Status> {
+    let open = move |since_ms| {
+        let send = send.clone();
+        async move { Ok::<_, Status>(send(since_ms).await?.into_inner()) }
+    };
     let started_ms = (session.out.now_ms)();
     let first = open(None).await?;
     if !is_followed {
