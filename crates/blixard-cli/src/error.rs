@@ -7,6 +7,7 @@ use std::io::{self, Write};
 
 use anstyle::AnsiColor;
 use blixard_api::hint::hint_of;
+use blixard_api::restart::is_disconnection;
 use blixard_pki::AccessToken;
 use blixard_view::{excerpt, lines, one_line};
 use tonic::{Code, Status};
@@ -84,11 +85,20 @@ pub(crate) struct Failure {
     hints: Vec<String>,
     /// Further failures of a command that acts on several VMs.
     others: Vec<Failure>,
+    /// Whether the daemon went away, so that the work can be repeated once it is back.
+    pub(crate) is_disconnection: bool,
 }
 
 impl Failure {
     pub(crate) fn new(kind: ErrorKind, error: impl Into<Box<dyn Error>>) -> Self {
-        Self { kind, error: error.into(), position: None, hints: Vec::new(), others: Vec::new() }
+        Self {
+            kind,
+            error: error.into(),
+            position: None,
+            hints: Vec::new(),
+            others: Vec::new(),
+            is_disconnection: false,
+        }
     }
 
     pub(crate) fn usage(error: impl Into<Box<dyn Error>>) -> Self {
@@ -258,6 +268,12 @@ impl From<serde_json::Error> for Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
+        Self { is_disconnection: is_disconnection(&status), ..Self::of_status(&status) }
+    }
+}
+
+impl Failure {
+    fn of_status(status: &Status) -> Self {
         // A gRPC status with a source error did not come from the daemon: the local transport created it when the
         // connection failed.
         if status.source().is_some() {
@@ -274,7 +290,7 @@ impl From<Status> for Failure {
             "" => status.code().description().to_owned(),
             text => text.to_owned(),
         };
-        Self::new(kind, text).optional_hint(hint_of(&status).as_deref().or(own_hint(status.code())))
+        Self::new(kind, text).optional_hint(hint_of(status).as_deref().or(own_hint(status.code())))
     }
 }
 

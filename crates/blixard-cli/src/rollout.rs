@@ -107,10 +107,13 @@ async fn resume(session: &Session<'_>, progress: &RolloutProgress) -> Option<Str
 }
 
 pub(crate) fn lost() -> Failure {
-    Failure::new(ErrorKind::Unreachable, RolloutError::Lost)
+    let mut failure = Failure::new(ErrorKind::Unreachable, RolloutError::Lost);
+    failure.is_disconnection = true;
+    failure
 }
 
-pub(crate) fn with_background_hint(failure: Failure, progress: &RolloutProgress) -> Failure {
+pub(crate) fn with_background_hint(mut failure: Failure, progress: &RolloutProgress) -> Failure {
+    failure.is_disconnection &= !progress.is_accepted();
     if let Some(number) = progress.number() {
         let hint = format!(
             "the deployment continues in the background; check it with `blixard deployment show {number}` or `blixard vm list`"

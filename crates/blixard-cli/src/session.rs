@@ -22,6 +22,9 @@ use crate::terminal::progress::Reporter;
 /// Timeout of a call, in addition to any time that the call asks the daemon to wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A command that crashes the daemon must not do so forever.
+const REPEATS_MAX: u32 = 2;
+
 /// The daemon connection and the streams of one command.
 pub(crate) struct Session<'a> {
     pub(crate) target: &'a Target,
@@ -51,6 +54,27 @@ impl Session<'_> {
     /// For a command that now only waits. See [`Channel::survive_restarts`].
     pub(crate) fn survive_restarts(&self) {
         self.channel.survive_restarts(self.poll_interval);
+    }
+
+    /// Runs work that a restart of the daemon cancels, and begins it again after such a restart.
+    pub(crate) async fn repeat_after_restart<T>(
+        &mut self,
+        mut work: impl AsyncFnMut(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let mut repeats = 0..REPEATS_MAX;
+        loop {
+            match work(self).await {
+                Err(failure)
+                    if failure.is_disconnection
+                        && self.channel.has_responded()
+                        && repeats.next().is_some() =>
+                {
+                    self.reporter.line("lost the connection to the daemon; beginning again when it is back");
+                    self.survive_restarts();
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Fails if a server is older than this program supports. Call it before a request with a field that such a server

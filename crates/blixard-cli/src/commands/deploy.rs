@@ -3,8 +3,8 @@
 //! ```text
 //! lock (Nix, as the caller) → Upload what the builder lacks → Deploy → evaluating → building → accepted → stages → finished
 //! ```
-//! The daemon evaluates, builds and schedules. An interruption before `accepted` cancels the deployment. After that,
-//! the deployment continues in the background.
+//! The daemon evaluates, builds and schedules. An interruption before `accepted` cancels the deployment, and after a restart of
+//! the daemon it is sent again with the same request ID. After `accepted`, the deployment continues in the background.
 
 pub(super) mod plan;
 mod rehearsal;
@@ -163,10 +163,13 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
         no_eval_cache: args.cache.no_eval_cache,
         restart: args.restart,
     };
+    let attempt = async |session: &mut Session<'_>| {
+        deploy(session, &locked, request.clone(), &args, &mut progress).await
+    };
     let good = tokio::select! {
         // A result that is already available wins over an interruption.
         biased;
-        good = deploy(session, &locked, request, &args, &mut progress) => Some(good),
+        good = session.repeat_after_restart(attempt) => Some(good),
         () = interrupt.as_mut() => None,
         () = deadline.reached() => None,
     };

@@ -44,18 +44,30 @@ pub(crate) struct Channel {
     inner: transport::Channel,
     authorization: Option<HeaderValue>,
     waits_for_limit: Arc<AtomicBool>,
+    has_responded: Arc<AtomicBool>,
     /// The pause between attempts, if calls survive a restart.
     restart_delay: Arc<OnceLock<Duration>>,
 }
 
 impl Channel {
     pub(super) fn new(inner: transport::Channel, authorization: Option<HeaderValue>) -> Self {
-        Self { inner, authorization, waits_for_limit: Arc::default(), restart_delay: Arc::default() }
+        Self {
+            inner,
+            authorization,
+            waits_for_limit: Arc::default(),
+            has_responded: Arc::default(),
+            restart_delay: Arc::default(),
+        }
     }
 
     /// Makes even the first call wait out a rate limit.
     pub(crate) fn wait_for_rate_limit(&self) {
         self.waits_for_limit.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the daemon has accepted a call, and no later call has waited for it in vain.
+    pub(crate) fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 
     /// Repeats every later call that loses the daemon. Each must only read, or have a request ID.
@@ -65,8 +77,8 @@ impl Channel {
 
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, transport::Error> {
         let (mut head, rest) = request.into_parts();
-        if let Some(value) = self.authorization {
-            head.headers.insert(AUTHORIZATION, value);
+        if let Some(value) = &self.authorization {
+            head.headers.insert(AUTHORIZATION, value.clone());
         }
         let recording =
             Arc::new(Mutex::new(Recording { rest, sent: Some(Vec::new()), bytes: 0, attempt: 0 }));
@@ -76,8 +88,13 @@ impl Channel {
             let request = Request::from_parts(head.clone(), Body::new(StreamBody::new(replay)));
             let sent = Instant::now();
             let result = self.inner.clone().oneshot(request).await;
+            let is_away = is_daemon_away(&result);
+            self.has_responded.store(
+                !is_away || (self.has_responded() && self.restart_delay.get().is_none()),
+                Ordering::Relaxed,
+            );
             if let Some(delay) = self.restart_delay.get()
-                && is_daemon_away(&result)
+                && is_away
                 && attempt < RESTART_RETRIES
                 && rewind(&recording, attempt + 1)
             {

@@ -422,8 +422,9 @@ async fn lost_daemon_hint_depends_on_acceptance() {
     --- exit 3
     ");
     let ran = deploy(evaluated(), &FakeNix::new(), "").await;
-    let (_, end) = ran.err.split_once("building microvm-web\n").unwrap();
-    insta::assert_snapshot!(format!("{end}--- exit {}", ran.code), @"
+    assert_eq!(ran.err.matches("beginning again when it is back").count(), 2);
+    let end = ran.err.lines().next_back().unwrap();
+    insta::assert_snapshot!(format!("{end}\n--- exit {}", ran.code), @"
     error: lost the connection to the daemon before the deployment finished
     --- exit 3
     ");

@@ -159,7 +159,7 @@ impl Upload<'_, '_> {
 
 async fn answer(answers: &mut Streaming<UploadResponse>) -> Result<Event, Status> {
     let answer = answers.message().await?.and_then(|answer| answer.event);
-    answer.ok_or_else(|| Status::unavailable("the daemon ended the upload early"))
+    answer.ok_or_else(|| blixard_api::restart::stopping("the daemon ended the upload early"))
 }
 
 fn unexpected() -> Status {

@@ -1,6 +1,8 @@
 //! `blixard volume export`: writes the extents that the daemon streams to a sparse file, or with their holes to a pipe.
 
-use std::io::{self, Read as _, Write};
+mod pipe;
+
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -18,8 +20,7 @@ use tonic::Streaming;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::operation::OperationProgress;
 use crate::session::{Session, call, millis, request_id};
-
-const ATTEMPTS_MAX: u32 = 3;
+use pipe::Pipe;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportVolumeArgs {
@@ -89,7 +90,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     session.print_line(&json, format_args!("{line} to {}", one_line(&path)))
 }
 
-/// A restart of the daemon leaves the export open, so this cancels it. An export to a file then begins again.
+/// Where the extents go.
+enum Output<'a> {
+    File(&'a AtomicWriteFile, &'a Path),
+    Pipe(Pipe),
+}
+
 async fn download(
     session: &mut Session<'_>,
     args: &ExportVolumeArgs,
@@ -97,35 +103,37 @@ async fn download(
 ) -> Result<(u64, u64)> {
     let snapshot = args.snapshot.as_ref().map_or_default(ToString::to_string);
     let request = ExportVolumeRequest { volume: args.volume.to_string(), snapshot };
-    let mut attempts = 1..ATTEMPTS_MAX;
-    loop {
+    let mut output =
+        file.map_or_else(|| Output::Pipe(Pipe::default()), |file| Output::File(file, &args.file));
+    let mut shown = v1::Operation::default();
+    let attempt = async |session: &mut Session<'_>| {
+        if shown.id > 0 {
+            end_interrupted(session, std::mem::take(&mut shown).id).await?;
+        }
+        match &mut output {
+            Output::File(file, path) => file.set_len(0).map_err(unwritable(path))?,
+            Output::Pipe(pipe) => pipe.rewind(),
+        }
         let parts = session.volumes().export(request.clone()).await?.into_inner();
-        let mut shown = v1::Operation::default();
-        let failure =
-            match receive(session, parts, file.map(|file| (file, args.file.as_path())), &mut shown).await {
-                Err(failure) if failure.kind == ErrorKind::Unreachable && shown.id > 0 => failure,
-                received => return received,
-            };
-        session.survive_restarts();
-        let cancel = v1::CancelOperationRequest { request_id: request_id()?, id: shown.id };
-        // It fails if the export has ended.
-        drop(session.operations().cancel(call(cancel)).await);
-        let Some((file, _)) = file.zip(attempts.next()) else { return Err(failure) };
-        crate::operation::next(&session.channel, shown.id, session.poll_interval).await?;
-        session.reporter.line("the connection to the daemon was lost; exporting again");
-        file.set_len(0).map_err(unwritable(&args.file))?;
-    }
+        receive(session, parts, &mut output, &mut shown).await
+    };
+    session.repeat_after_restart(attempt).await
 }
 
-fn write_zeros(out: &mut impl Write, count: u64) -> io::Result<()> {
-    io::copy(&mut io::repeat(0).take(count), out).map(drop)
+/// A restart of the daemon leaves the export open, and a VM has only one operation at a time.
+async fn end_interrupted(session: &Session<'_>, id: u64) -> Result {
+    let cancel = v1::CancelOperationRequest { request_id: request_id()?, id };
+    // It fails if the export has ended.
+    drop(session.operations().cancel(call(cancel)).await);
+    crate::operation::next(&session.channel, id, session.poll_interval).await?;
+    Ok(())
 }
 
 /// Returns the size of the image, and how much of it is data.
 async fn receive(
     session: &mut Session<'_>,
     mut parts: Streaming<ExportVolumeResponse>,
-    file: Option<(&AtomicWriteFile, &Path)>,
+    output: &mut Output<'_>,
     shown: &mut v1::Operation,
 ) -> Result<(u64, u64)> {
     let mut progress = OperationProgress::default();
@@ -142,10 +150,9 @@ async fn receive(
                     .checked_add(data.len() as u64)
                     .filter(|end| offset >= position && *end <= size_bytes)
                     .ok_or_else(incomplete)?;
-                match file {
-                    Some((file, path)) => file.write_all_at(&data, offset).map_err(unwritable(path))?,
-                    None => write_zeros(session.out, offset - position)
-                        .and_then(|()| session.out.write_all(&data))?,
+                match output {
+                    Output::File(file, path) => file.write_all_at(&data, offset).map_err(unwritable(path))?,
+                    Output::Pipe(pipe) => pipe.write_at(session.out, offset, &data)?,
                 }
                 (position, data_bytes) = (end, data_bytes + data.len() as u64);
                 // Whole mebibytes keep the line from changing with every extent.
@@ -158,8 +165,8 @@ async fn receive(
         }
         progress.show(&mut session.reporter, shown);
     }
-    if file.is_none() {
-        write_zeros(session.out, size_bytes - position)?;
+    if let Output::Pipe(pipe) = output {
+        pipe.finish(session.out, size_bytes)?;
     }
     Ok((size_bytes, data_bytes))
 }

@@ -77,7 +77,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
     let size_bytes = disk.size();
     let header =
         Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
-    let (path, data_bytes) = upload(session, header, disk).await?;
+    let mut opened = Some(disk);
+    let attempt = async |session: &mut Session<'_>| {
+        let disk = opened.take().map_or_else(|| Disk::open(&args.file), Ok)?;
+        upload(session, Header { size_bytes: disk.size(), ..header.clone() }, disk).await
+    };
+    let (path, data_bytes) = session.repeat_after_restart(attempt).await?;
     if let Some(size_mib) =
         target.size_mib.filter(|size_mib| !args.file.is_dir() && size_bytes.div_ceil(1 << 20) > *size_mib)
     {
