@@ -94,10 +94,13 @@ impl ClusterState {
 
     /// Keeps what a later VM of this name must know about the volumes.
     pub(super) fn record_last_use(&mut self, id: &VmId) {
+        if !self.has(Feature::AutoRollbackData) {
+            return;
+        }
         let mut generations = self.vms.get(id).into_iter().flat_map(|vm| vm.generations.range(..=vm.target));
         let healthy =
             generations.rfind(|(_, generation)| generation.health_history == HealthHistory::EverHealthy);
-        let Some((_, generation)) = healthy.filter(|_| self.has(Feature::AutoRollbackData)) else { return };
+        let Some((_, generation)) = healthy else { return };
         let mount_points = self.data.settings.get(id).map(|settings| &settings.mount_points);
         for (name, volume) in self.volumes.get_mut(id).into_iter().flatten() {
             let mount_point = mount_points.and_then(|all| all.get(name)).cloned();

@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn removed_egress_keeps_its_access_only_if_that_was_the_default() {
-        let (mut cluster, network) = (cluster(), r#","identity":{},"network":{}"#);
+        let mut cluster = cluster();
+        let network = r#","identity":{},"network":{}"#;
         let [open] = evaluated("b", r#","identity":{},"network":{"egress":"all"}"#);
         cluster.deploy("db", "b", open.spec);
         assert_eq!(egress(&cluster, "b", network), Egress::Internet);

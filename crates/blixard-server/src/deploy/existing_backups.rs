@@ -43,7 +43,7 @@ impl Resolved {
         }
     }
 
-    /// A directory may exist on only one host, so each is asked for one. Fails if a host that could have backups does not say.
+    /// A directory may exist on only one host, so every host lists it. Fails if a host that could have backups does not respond.
     async fn read_repository(
         &self,
         vm: &VmId,
@@ -56,9 +56,11 @@ impl Resolved {
             .server
             .state
             .read(|state| state.hosts().filter(|node| state.data_host(vm, *node).is_ok()).collect());
-        let repository = repository
-            .filter(|_| !nodes.is_empty())
-            .ok_or_else(|| Status::unavailable("no host can read it"))?;
+        let unreadable = || Status::unavailable("no host can read it");
+        let repository = repository.ok_or_else(unreadable)?;
+        if nodes.is_empty() {
+            return Err(unreadable());
+        }
         if repository.backend() != Backend::Directory {
             nodes.truncate(1);
         }

@@ -128,7 +128,8 @@ fn wait_after_a_recovery_ends_when_every_node_has_rejoined_or_is_off() {
     cluster.state.machine_version = StateMachineVersion::V13;
     assert_eq!(join(&mut cluster, Some("n3"), "n3", None), None);
     let (third, _) = cluster.state.node_by_name(&"n3".parse().unwrap()).unwrap();
-    let (incarnation, survivor) = (Incarnation(9), Some(NodeId(1)));
+    let incarnation = Incarnation(9);
+    let survivor = Some(NodeId(1));
     cluster.ok(Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor }));
     assert_eq!(join(&mut cluster, Some("n2"), "n2", Some(2)), None);
     assert_eq!(cluster.state.fencing.quarantine, crate::model::Quarantine::Waiting);

@@ -29,8 +29,10 @@ fn changed() -> Failure {
 
 impl Pipe {
     pub(super) fn rewind(&mut self) {
-        let own = (self.position > 0).then(|| (self.position, self.hasher.finish()));
-        *self = Self { written: self.written.or(own), ..Self::default() };
+        if self.written.is_none() && self.position > 0 {
+            self.written = Some((self.position, self.hasher.finish()));
+        }
+        *self = Self { written: self.written, ..Self::default() };
     }
 
     /// Writes an extent, after the hole before it.
@@ -73,7 +75,8 @@ mod tests {
     use super::*;
 
     fn resumed(again: &[u8]) -> Result<Vec<u8>> {
-        let (mut pipe, mut out) = (Pipe::default(), Vec::new());
+        let mut pipe = Pipe::default();
+        let mut out = Vec::new();
         pipe.write_at(&mut out, 1, b"ab")?;
         pipe.rewind();
         pipe.write_at(&mut out, 1, b"a")?;
