@@ -85,7 +85,7 @@ pub(super) fn examples() -> [SecretCommand; 12] {
         SecretCommand::Change(ValueCommand::Stage { id: id(), ciphertext: "AAAA".to_owned(), key }),
         SecretCommand::Change(ValueCommand::Apply { ids: [id()].into() }),
         SecretCommand::Change(ValueCommand::Discard { id: id() }),
-        SecretCommand::Change(ValueCommand::Rollback { id: id() }),
+        SecretCommand::Change(ValueCommand::Rollback { id: id(), confirm: false }),
         SecretCommand::Change(ValueCommand::Create {
             id: id(),
             ciphertext: "AAAA".to_owned(),

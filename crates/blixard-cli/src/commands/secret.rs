@@ -64,12 +64,15 @@ pub(crate) enum SecretCommand {
     },
     /// Return a secret to its previous value, and roll that out.
     ///
-    /// One previous value is kept, so a second rollback undoes the first.
+    /// One previous value is kept, so a second rollback would undo the first. It needs `--confirm`.
     #[command(after_help = "Example:\n  blixard secret rollback shop/db-password")]
     Rollback {
         /// Secret name: `tenant/name`, or `name` in the tenant `default`.
         #[arg(value_name = "SECRET")]
         secret: SecretId,
+        /// Return to a value that has failed, or that a rollback has taken back.
+        #[arg(short = 'y', long, visible_alias = "yes")]
+        confirm: bool,
     },
     /// List secrets and the VMs that use them. Values are never shown.
     #[command(visible_alias = "ls", after_help = "Example:\n  blixard secret list --tenant shop")]
@@ -118,13 +121,14 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
             print_rollout(session, &rollout)
         }
         SecretCommand::Discard { secret } => {
-            let request = SecretRequest { request_id: request_id()?, secret: secret.to_string() };
+            let request =
+                SecretRequest { request_id: request_id()?, secret: secret.to_string(), confirm: false };
             session.secrets().discard(call(request)).await?.into_inner();
             let line = format_args!("{secret}: discarded the staged value");
             session.print_line(&json!({ "secret": secret, "staged": false }), line)
         }
-        SecretCommand::Rollback { secret } => {
-            let request = SecretRequest { request_id: request_id()?, secret: secret.to_string() };
+        SecretCommand::Rollback { secret, confirm } => {
+            let request = SecretRequest { request_id: request_id()?, secret: secret.to_string(), confirm };
             let rollout = session.secrets().rollback(call(request)).await?.into_inner();
             print_rollout(session, &rollout)
         }

@@ -108,6 +108,7 @@ impl ClusterState {
             by: context.by,
             generated: None,
             origin: None,
+            is_restored: false,
         })
     }
 
@@ -144,11 +145,15 @@ impl ClusterState {
                 self.roll_out_secrets(values, &Reason::Set, context);
             }
             ValueCommand::Apply { ids } => self.apply_staged(ids, context)?,
-            ValueCommand::Rollback { id } => {
-                self.secrets.values.get(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
+            ValueCommand::Rollback { id, confirm } => {
+                let current =
+                    self.secrets.values.get(id).ok_or_else(|| SecretRejection::Unknown { id: id.clone() })?;
+                // Two operators who react to the same failure must not bring the bad value back.
+                if current.is_restored && !confirm {
+                    return Err(SecretRejection::AlreadyRolledBack { id: id.clone() }.into());
+                }
                 let previous = self.secrets.previous.get(id).cloned();
                 let previous = previous.ok_or_else(|| SecretRejection::NoPrevious { id: id.clone() })?;
-                self.check_not_rolling_back(id)?;
                 let values = BTreeMap::from([(id.clone(), previous)]);
                 check_room(&self.secrets.values, &values)?;
                 self.roll_out_secrets(values, &Reason::Rollback, context);

@@ -70,6 +70,9 @@ pub struct Secret {
     /// Unlike `at`, it stays the same when a generated value becomes current again. Set only from version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<SecretOrigin>,
+    /// Whether a rollback, or the failure of the next value, has brought this value back. Set only from version 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 /// Where in the cluster's history a value was generated.

@@ -42,6 +42,7 @@ impl Flake {
                 by: None,
                 generated: None,
                 origin: None,
+                is_restored: false,
             });
         }
         projected

@@ -15,7 +15,7 @@ use blixard_convert::{secret_id, vm_id};
 use blixard_core::last_copy;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
-use blixard_core::model::{ClusterState, KeyPurpose, Principal};
+use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal};
 use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 
@@ -115,7 +115,9 @@ impl SecretService for SecretApi {
     }
 
     async fn rollback(&self, request: Request<SecretRequest>) -> Result<Response<SecretRollout>, Status> {
-        self.change_value(request, |id| ValueCommand::Rollback { id }).await.map(Response::new)
+        let is_checked = self.server.state.read(|state| state.has(Feature::CheckedRollback));
+        let confirm = is_checked && request.get_ref().confirm;
+        self.change_value(request, |id| ValueCommand::Rollback { id, confirm }).await.map(Response::new)
     }
 
     async fn list(

@@ -25,6 +25,9 @@ pub(super) fn rejection(rejection: &SecretRejection) -> Status {
             "run `blixard secret set {id} < FILE`; if another VM has it in `generatedSecrets`, deploy that VM too"
         )),
         SecretRejection::NoPrevious { id } => precondition(&format!("run `blixard secret set {id} < FILE`")),
+        SecretRejection::AlreadyRolledBack { id } => precondition(&format!(
+            "nothing was changed; to return to the value that was taken back, run `blixard secret rollback {id} --confirm`"
+        )),
         SecretRejection::EarlierData { vm, id } => precondition(&format!(
             "if its data is only in a backup, run `blixard backup restore {vm}`, which brings the secret back; otherwise set the earlier \
              value with `blixard secret set {id} < FILE`, or any value if the data does not depend on it"

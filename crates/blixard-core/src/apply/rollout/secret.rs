@@ -8,7 +8,6 @@ use blixard_types::{GenerationNumber, SecretId, TenantName, VmId};
 use super::ApplyContext;
 use super::record::{new_record, new_step};
 use crate::apply::deploy::add_generation;
-use crate::model::rejection::RolloutRejection;
 use crate::model::{
     ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Feature, FlakeIdentity, GENERATIONS_KEPT,
     Generation, HealthHistory, Secret, SecretChange, SecretOrigin, SourceId, StepPhase,
@@ -43,8 +42,9 @@ impl ClusterState {
             let is_revert = matches!(reason, Reason::Revert(_));
             let change = SecretChange { since: context.revision, vms: vms.collect(), is_revert };
             let origin = self.origin_of(&value, reason);
-            let version =
-                self.secrets.replace(&id, Secret { at: context.at, by: context.by, origin, ..value }, change);
+            let is_restored = *reason != Reason::Set && self.has(Feature::CheckedRollback);
+            let value = Secret { at: context.at, by: context.by, origin, is_restored, ..value };
+            let version = self.secrets.replace(&id, value, change);
             self.retry_certificates(&id);
             self.note(context, EventKind::SecretSet { secret: id, version });
         }
@@ -57,21 +57,6 @@ impl ClusterState {
         let kind = DeploymentKind::Secret { goes_back: *reason != Reason::Set };
         let record = new_record(kind, FlakeIdentity { source: &source, named: None }, context);
         self.record_secret_steps(record, points, context);
-    }
-
-    /// A second rollback would bring back the value that the first one replaces.
-    pub(in crate::apply) fn check_not_rolling_back(&self, id: &SecretId) -> Result<(), RolloutRejection> {
-        let source = source_of(std::iter::once(id));
-        let mut records = self.rollouts.deployments.iter();
-        let open = records.find(|(_, record)| {
-            record.is_open() && record.kind.is_rollback() && Some(&record.source) == source.as_ref()
-        });
-        match open {
-            Some((&number, _)) if self.has(Feature::CheckedRollback) => {
-                Err(RolloutRejection::RollingBack { subject: format!("secret {id}"), number })
-            }
-            _ => Ok(()),
-        }
     }
 
     fn origin_of(&self, value: &Secret, reason: &Reason) -> Option<SecretOrigin> {

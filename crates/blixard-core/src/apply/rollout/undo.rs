@@ -237,7 +237,7 @@ impl ClusterState {
             && matches!(record.kind, DeploymentKind::VmRollback | DeploymentKind::Rollback { .. })
             && self.has(Feature::CheckedRollback)
         {
-            return Err(RolloutRejection::RollingBack { subject: format!("VM {name}"), number }.into());
+            return Err(RolloutRejection::RollingBack { vm: name.clone(), number }.into());
         }
         // After an earlier rollback, the generation before the latest deployment is not the next lower one.
         let step = self.latest_step(first).filter(|(_, record, _)| record.kind == DeploymentKind::Deploy);

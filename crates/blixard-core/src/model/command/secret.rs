@@ -56,6 +56,9 @@ pub enum ValueCommand {
     /// Rolls the previous value out.
     Rollback {
         id: SecretId,
+        /// Also if that undoes a rollback. Needs state machine version 13.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        confirm: bool,
     },
     /// Stores a generated value, unless the secret exists. Needs state machine version 12. From 13, `AfterData` makes an existing
     /// secret irreplaceable.

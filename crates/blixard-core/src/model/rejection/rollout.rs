@@ -41,8 +41,8 @@ pub enum RolloutRejection {
     RolledBackMeanwhile { vm: VmId, number: u64 },
     #[error("deployment {number} has changed the flake's history since the preview; nothing was rolled back")]
     ChangedSincePreview { number: u64 },
-    #[error("deployment {number} is already rolling {subject} back")]
-    RollingBack { subject: String, number: u64 },
+    #[error("deployment {number} is already rolling VM {vm} back")]
+    RollingBack { vm: VmId, number: u64 },
     #[error("there is no deployment to undo")]
     NoDeployment,
     #[error(

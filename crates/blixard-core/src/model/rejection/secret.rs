@@ -38,6 +38,8 @@ pub enum SecretRejection {
     NotStaged { id: SecretId },
     #[error("secret {id} has no previous value")]
     NoPrevious { id: SecretId },
+    #[error("secret {id} was already rolled back, and another rollback would undo that")]
+    AlreadyRolledBack { id: SecretId },
     #[error("the secrets {first} and {other} belong to different tenants")]
     SeveralTenants { first: SecretId, other: SecretId },
     #[error("rotating a key needs state machine version 10")]

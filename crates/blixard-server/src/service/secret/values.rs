@@ -55,9 +55,9 @@ impl SecretApi {
     pub(super) async fn change_value(
         &self,
         request: Request<SecretRequest>,
-        command: fn(SecretId) -> ValueCommand,
+        command: impl FnOnce(SecretId) -> ValueCommand,
     ) -> Result<SecretRollout, Status> {
-        let (SecretRequest { request_id, secret }, caller) = self.server.called(request)?;
+        let (SecretRequest { request_id, secret, .. }, caller) = self.server.called(request)?;
         let id = secret_id(&secret)?;
         let ids = BTreeSet::from([id.clone()]);
         self.admit(&ids, &caller).await?;
@@ -72,7 +72,7 @@ impl SecretApi {
         command: ValueCommand,
     ) -> Result<Outcome, Status> {
         let server = &self.server;
-        if let ValueCommand::Rollback { id } = &command {
+        if let ValueCommand::Rollback { id, .. } = &command {
             server.check_stored_value(id, |all| &all.previous).await?;
         } else if let ValueCommand::Apply { ids } = &command {
             for id in ids {

@@ -159,18 +159,14 @@ fn staged_values_are_applied_in_one_deployment() {
         (3, "second", 2)
     );
     assert!(world.cluster.apply(change(ValueCommand::Apply { ids })).is_err());
-    let rollback = change(ValueCommand::Rollback { id: "key".parse().unwrap() });
-    world.cluster.ok(rollback.clone());
-    assert!(
-        world
-            .cluster
-            .apply(rollback)
-            .unwrap_err()
-            .to_string()
-            .contains("already rolling secret default/key back")
-    );
+    let rollback = |id: &str, confirm| change(ValueCommand::Rollback { id: id.parse().unwrap(), confirm });
+    world.cluster.ok(rollback("key", false));
     world.pass(60_000);
     assert_eq!((world.starts.len(), world.current(), world.least_backends), (6, "first", 2));
+    let refused = world.cluster.apply(rollback("key", false)).unwrap_err();
+    assert!(refused.to_string().contains("already rolled back"), "{refused}");
+    world.cluster.ok(rollback("key", true));
+    assert_eq!(world.current(), "second");
 }
 
 #[test]
