@@ -69,7 +69,7 @@ impl Session<'_> {
                         && self.channel.has_responded()
                         && repeats.next().is_some() =>
                 {
-                    self.reporter.line("lost the connection to the daemon; beginning again when it is back");
+                    self.reporter.line("lost the connection to the daemon; trying again when it is back");
                     self.survive_restarts();
                 }
                 result => return result,

@@ -422,7 +422,7 @@ async fn lost_daemon_hint_depends_on_acceptance() {
     --- exit 3
     ");
     let ran = deploy(evaluated(), &FakeNix::new(), "").await;
-    assert_eq!(ran.err.matches("beginning again when it is back").count(), 2);
+    assert_eq!(ran.err.matches("trying again when it is back").count(), 2);
     let end = ran.err.lines().next_back().unwrap();
     insta::assert_snapshot!(format!("{end}\n--- exit {}", ran.code), @"
     error: lost the connection to the daemon before the deployment finished

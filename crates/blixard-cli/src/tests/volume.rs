@@ -235,7 +235,7 @@ async fn export_writes_a_file_only_once_it_is_complete() {
     let parts = [
         Part::Header(Header { size_bytes: 6 }),
         Part::Extent(Extent { offset: 2, data: "ab".into() }),
-        Part::End(End {}),
+        Part::End(End::default()),
     ];
     for (count, expected) in [(2, None), (3, Some(b"\0\0ab\0\0".to_vec()))] {
         let export =

@@ -49,7 +49,7 @@ fn exporting() -> Daemon {
     let parts = [
         Part::Header(Header { size_bytes: 6 }),
         Part::Extent(Extent { offset: 2, data: "ab".into() }),
-        Part::End(End {}),
+        Part::End(End::default()),
     ];
     let export = parts.into_iter().map(|part| Ok(ExportVolumeResponse { part: Some(part) })).collect();
     Daemon::start(Script { export, ..Script::default() })

@@ -94,6 +94,9 @@ pub trait ImageReader: Send {
     /// The size in bytes, holes included.
     fn size(&self) -> u64;
 
+    /// Makes the next extent begin at this offset, or after it.
+    fn seek(&mut self, offset: u64);
+
     /// `None` at the end.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Extent>, CopyError>>;
 }

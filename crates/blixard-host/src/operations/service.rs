@@ -8,7 +8,7 @@ use blixard_api::v1::{
 use blixard_convert::{decode_json, decode_repository, encode_json, vm_id};
 use blixard_core::model::data::StoredBackup;
 use blixard_core::ports::copies::{Copies, CopyError};
-use blixard_types::{OperationId, chain};
+use blixard_types::chain;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -128,6 +128,6 @@ impl HostDataService for Operations {
     type ReadStream = ReceiverStream<Result<ExportVolumeResponse, Status>>;
 
     async fn read(&self, request: Request<ReadExportRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        Ok(Response::new(self.exports.read(OperationId(request.get_ref().operation)).await?.into()))
+        Ok(Response::new(self.exports.read(request.into_inner()).await?.into()))
     }
 }

@@ -177,12 +177,14 @@ impl DataApi {
 pub(super) struct CancelOnDrop {
     pub(super) server: Server,
     pub(super) tasks: BuildsInFlight,
-    pub(super) operation: OperationId,
+    /// `None` once the operation may outlive the call.
+    pub(super) operation: Option<OperationId>,
 }
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        let (server, operation) = (self.server.clone(), self.operation);
+        let Some(operation) = self.operation else { return };
+        let server = self.server.clone();
         if server.state.read(|state| state.data.operation(operation).is_some_and(|open| open.end.is_none())) {
             let command = Command::Data(DataCommand::Cancel { operation, failure: None });
             // It is rejected if the operation is about to end anyway.

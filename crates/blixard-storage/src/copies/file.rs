@@ -308,6 +308,11 @@ impl ImageReader for Reader {
         self.size
     }
 
+    fn seek(&mut self, offset: u64) {
+        self.offset = offset;
+        self.pending.clear();
+    }
+
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Extent>, CopyError>> {
         Box::pin(async {
             while self.pending.is_empty() && self.offset < self.size {

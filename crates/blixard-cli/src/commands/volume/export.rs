@@ -1,26 +1,24 @@
 //! `blixard volume export`: writes the extents that the daemon streams to a sparse file, or with their holes to a pipe.
 
-mod pipe;
-
-use std::io;
+use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
-use blixard_api::v1::export_volume_response::{Extent, Part};
-use blixard_api::v1::{self, ExportVolumeRequest, ExportVolumeResponse};
+use blixard_api::v1::export_volume_response::{End, Extent, Part};
+use blixard_api::v1::{self, ExportVolumeRequest};
 use blixard_types::{SnapshotName, VolumeId};
 use blixard_view::{one_line, size};
 use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
-use tonic::Streaming;
 
 use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::operation::OperationProgress;
-use crate::session::{Session, call, millis, request_id};
-use pipe::Pipe;
+use crate::session::{Session, millis};
+
+const ZEROS_PER_WRITE: usize = 64 << 10;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportVolumeArgs {
@@ -74,10 +72,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     )?;
     let file = (!is_piped).then(|| create(args)).transpose()?;
     let mut interrupt = session.take_interrupt();
-    let (size_bytes, data_bytes) = tokio::select! {
-        received = download(session, args, file.as_ref()) => received?,
+    let mut download = Download::new(args, file.as_ref());
+    tokio::select! {
+        received = download.run(session) => received?,
         () = interrupt.as_mut() => return Err(Failure::new(ErrorKind::Interrupted, "the export was cancelled")),
-    };
+    }
+    let Download { size_bytes, data_bytes, .. } = download;
     session.reporter.status_line("");
     let line = format!("{}: exported {} ({} of data)", args.volume, size(size_bytes), size(data_bytes));
     let Some(file) = file else {
@@ -90,83 +90,97 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     session.print_line(&json, format_args!("{line} to {}", one_line(&path)))
 }
 
-/// Where the extents go.
-enum Output<'a> {
-    File(&'a AtomicWriteFile, &'a Path),
-    Pipe(Pipe),
+fn incomplete() -> Failure {
+    Failure::unfinished("the daemon has sent an incomplete image").hint("export it again")
 }
 
-async fn download(
-    session: &mut Session<'_>,
-    args: &ExportVolumeArgs,
-    file: Option<&AtomicWriteFile>,
-) -> Result<(u64, u64)> {
-    let snapshot = args.snapshot.as_ref().map_or_default(ToString::to_string);
-    let request = ExportVolumeRequest { volume: args.volume.to_string(), snapshot };
-    let mut output =
-        file.map_or_else(|| Output::Pipe(Pipe::default()), |file| Output::File(file, &args.file));
-    let mut shown = v1::Operation::default();
-    let attempt = async |session: &mut Session<'_>| {
-        if shown.id > 0 {
-            end_interrupted(session, std::mem::take(&mut shown).id).await?;
+struct Download<'a> {
+    /// `None` for a pipe.
+    file: Option<&'a AtomicWriteFile>,
+    path: &'a Path,
+    /// The call that continues after the bytes that are written.
+    request: ExportVolumeRequest,
+    size_bytes: u64,
+    /// The part of the image that is not a hole.
+    data_bytes: u64,
+}
+
+impl<'a> Download<'a> {
+    fn new(args: &'a ExportVolumeArgs, file: Option<&'a AtomicWriteFile>) -> Self {
+        let request = ExportVolumeRequest {
+            volume: args.volume.to_string(),
+            snapshot: args.snapshot.as_ref().map_or_default(ToString::to_string),
+            keep_open: true,
+            ..ExportVolumeRequest::default()
+        };
+        Self { file, path: &args.file, request, size_bytes: 0, data_bytes: 0 }
+    }
+
+    async fn run(&mut self, session: &mut Session<'_>) -> Result {
+        let end = session.repeat_after_restart(async |session| self.receive(session).await).await?;
+        self.write_at(session, self.size_bytes, &[])?;
+        if end.is_kept_open {
+            self.request.keep_open = false;
+            // The image is complete. If this fails, the host ends the export after its timeout.
+            drop(session.repeat_after_restart(async |session| self.receive(session).await).await);
         }
-        match &mut output {
-            Output::File(file, path) => file.set_len(0).map_err(unwritable(path))?,
-            Output::Pipe(pipe) => pipe.rewind(),
-        }
-        let parts = session.volumes().export(request.clone()).await?.into_inner();
-        receive(session, parts, &mut output, &mut shown).await
-    };
-    session.repeat_after_restart(attempt).await
-}
+        Ok(())
+    }
 
-/// A restart of the daemon leaves the export open, and a VM has only one operation at a time.
-async fn end_interrupted(session: &Session<'_>, id: u64) -> Result {
-    let cancel = v1::CancelOperationRequest { request_id: request_id()?, id };
-    // It fails if the export has ended.
-    drop(session.operations().cancel(call(cancel)).await);
-    crate::operation::next(&session.channel, id, session.poll_interval).await?;
-    Ok(())
-}
-
-/// Returns the size of the image, and how much of it is data.
-async fn receive(
-    session: &mut Session<'_>,
-    mut parts: Streaming<ExportVolumeResponse>,
-    output: &mut Output<'_>,
-    shown: &mut v1::Operation,
-) -> Result<(u64, u64)> {
-    let mut progress = OperationProgress::default();
-    let mut began = Instant::now();
-    let (mut size_bytes, mut position, mut data_bytes) = (0, 0, 0);
-    let incomplete =
-        || Failure::unfinished("the daemon has sent an incomplete image").hint("export it again");
-    loop {
-        match parts.message().await?.ok_or_else(incomplete)?.part {
-            Some(Part::Operation(operation)) => *shown = operation,
-            Some(Part::Header(header)) => (size_bytes, began) = (header.size_bytes, Instant::now()),
-            Some(Part::Extent(Extent { offset, data })) => {
-                let end = offset
-                    .checked_add(data.len() as u64)
-                    .filter(|end| offset >= position && *end <= size_bytes)
-                    .ok_or_else(incomplete)?;
-                match output {
-                    Output::File(file, path) => file.write_all_at(&data, offset).map_err(unwritable(path))?,
-                    Output::Pipe(pipe) => pipe.write_at(session.out, offset, &data)?,
+    async fn receive(&mut self, session: &mut Session<'_>) -> Result<End> {
+        let mut parts = session.volumes().export(self.request.clone()).await?.into_inner();
+        let mut progress = OperationProgress::default();
+        let mut shown = v1::Operation::default();
+        let mut began = Instant::now();
+        let mut received_bytes = 0_u64;
+        loop {
+            match parts.message().await?.ok_or_else(incomplete)?.part {
+                // A server that cannot continue an export begins another one, with other bytes.
+                Some(Part::Operation(operation))
+                    if self.request.offset > 0 && operation.id != self.request.operation =>
+                {
+                    return Err(incomplete());
                 }
-                (position, data_bytes) = (end, data_bytes + data.len() as u64);
-                // Whole mebibytes keep the line from changing with every extent.
-                let rate = data_bytes.saturating_mul(1000) / millis(began.elapsed()).max(1);
-                (shown.done_bytes, shown.total_bytes, shown.bytes_per_second) =
-                    (position >> 20 << 20, size_bytes, rate >> 20 << 20);
+                Some(Part::Operation(operation)) => {
+                    self.request.operation = operation.id;
+                    shown = operation;
+                }
+                Some(Part::Header(header)) => {
+                    self.size_bytes = header.size_bytes;
+                    began = Instant::now();
+                    received_bytes = 0;
+                }
+                Some(Part::Extent(Extent { offset, data })) => {
+                    self.write_at(session, offset, &data)?;
+                    received_bytes += data.len() as u64;
+                    let rate = received_bytes.saturating_mul(1000) / millis(began.elapsed()).max(1);
+                    // Whole mebibytes keep the line from changing with every extent.
+                    shown.done_bytes = self.request.offset >> 20 << 20;
+                    shown.bytes_per_second = rate >> 20 << 20;
+                    shown.total_bytes = self.size_bytes;
+                }
+                Some(Part::End(end)) => return Ok(end),
+                None => {}
             }
-            Some(Part::End(_)) => break,
-            None => {}
+            progress.show(&mut session.reporter, &shown);
         }
-        progress.show(&mut session.reporter, shown);
     }
-    if let Output::Pipe(pipe) = output {
-        pipe.finish(session.out, size_bytes)?;
+
+    /// Writes an extent. A pipe first gets zeros for the hole before it.
+    fn write_at(&mut self, session: &mut Session<'_>, offset: u64, data: &[u8]) -> Result {
+        let hole = offset.checked_sub(self.request.offset).ok_or_else(incomplete)?;
+        let end = offset
+            .checked_add(data.len() as u64)
+            .filter(|end| *end <= self.size_bytes)
+            .ok_or_else(incomplete)?;
+        if let Some(file) = self.file {
+            file.write_all_at(data, offset).map_err(unwritable(self.path))?;
+        } else {
+            io::copy(&mut BufReader::with_capacity(ZEROS_PER_WRITE, io::repeat(0).take(hole)), session.out)?;
+            session.out.write_all(data)?;
+        }
+        self.request.offset = end;
+        self.data_bytes += data.len() as u64;
+        Ok(())
     }
-    Ok((size_bytes, data_bytes))
 }

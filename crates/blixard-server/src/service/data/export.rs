@@ -1,21 +1,32 @@
 //! `VolumeService.Export`: waits for the host's copy, and relays it to the caller.
 
-use blixard_api::v1::export_volume_response::Part;
+use blixard_api::hint::with_hint;
+use blixard_api::restart::is_disconnection;
+use blixard_api::v1::export_volume_response::{End, Part};
 use blixard_api::v1::{self, ExportVolumeRequest, ExportVolumeResponse, OperationStatus, ReadExportRequest};
 use blixard_convert::volume_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
-use blixard_core::model::data::OperationPhase;
-use blixard_types::{OperationId, VolumeId};
+use blixard_core::model::data::{OperationKind, OperationPhase};
+use blixard_types::{NodeId, OperationId, VmId, VolumeId};
 use tokio::sync::mpsc::Sender;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
-use super::{CancelOnDrop, DataApi};
+use super::{CancelOnDrop, DataApi, PROGRESS_INTERVAL_MS};
 use crate::service::{ResponseStream, answers, parse_optional};
 use crate::{Caller, status};
 
 /// Number of extents that wait for a slow caller.
 const EXTENTS_QUEUED: usize = 2;
+/// The volume's host gets two minutes to restart its daemon.
+const HOST_RETRIES: u64 = 120_000 / PROGRESS_INTERVAL_MS;
+
+type Parts = Sender<ExportVolumeResponse>;
+
+/// Ignores a failure, because a caller that has disconnected drops the future that sends.
+async fn send(parts: &Parts, part: Part) {
+    drop(parts.send(ExportVolumeResponse { part: Some(part) }).await);
+}
 
 fn check(operation: &v1::Operation) -> Result<(), Status> {
     match operation.status() {
@@ -40,34 +51,67 @@ impl DataApi {
         caller.acts_on(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         let VolumeId { vm, name: volume } = id;
-        let begun = self.begin(&caller, &[], &vm, OperationRequest::Export { volume, snapshot }).await?;
+        let operation = if request.operation == 0 {
+            OperationId(
+                self.begin(&caller, &[], &vm, OperationRequest::Export { volume, snapshot }).await?.id,
+            )
+        } else {
+            self.open_export(&vm, OperationId(request.operation)).await?
+        };
         let guard = CancelOnDrop {
             server: self.server.clone(),
             tasks: self.tasks.clone(),
-            operation: OperationId(begun.id),
+            operation: Some(operation),
+        };
+        let read = ReadExportRequest {
+            operation: operation.0,
+            offset: request.offset,
+            keep_open: request.keep_open,
         };
         let api = self.clone();
         Ok(answers(EXTENTS_QUEUED, |parts| async move {
-            let guard = guard;
-            api.relay(&caller, guard.operation, &parts).await
+            let mut guard = guard;
+            let end = api.relay(&caller, read, &parts).await?;
+            if end.is_kept_open {
+                guard.operation = None;
+            }
+            send(&parts, Part::End(end)).await;
+            Ok(())
         }))
     }
 
+    async fn open_export(&self, vm: &VmId, id: OperationId) -> Result<OperationId, Status> {
+        self.server.linearize_unless(false).await?;
+        let is_open = self.server.state.read(|state| {
+            state.data.operation(id).is_some_and(|found| {
+                found.vm == *vm
+                    && found.kind == OperationKind::Export
+                    && found.reader.is_none()
+                    && found.end.is_none()
+            })
+        });
+        if !is_open {
+            let text = format!("operation {id} is no open export of VM {vm}");
+            return Err(with_hint(Status::failed_precondition(text), "export the volume again"));
+        }
+        Ok(id)
+    }
+
+    /// Sends every part except the end.
     async fn relay(
         &self,
         caller: &Caller,
-        id: OperationId,
-        parts: &Sender<ExportVolumeResponse>,
-    ) -> Result<(), Status> {
+        mut read: ReadExportRequest,
+        parts: &Parts,
+    ) -> Result<End, Status> {
         let server = &self.server;
-        // A caller that has disconnected drops this future.
-        let send = async |part| drop(parts.send(ExportVolumeResponse { part: Some(part) }).await);
+        let id = OperationId(read.operation);
         loop {
             let operation =
                 server.next_progress(caller, id, |open| open.phase == OperationPhase::Sending).await?;
             check(&operation)?;
             let is_ready = operation.phase() == v1::OperationPhase::Sending;
-            send(Part::Operation(operation)).await;
+            send(parts, Part::Operation(operation)).await;
             if is_ready {
                 break;
             }
@@ -76,25 +120,25 @@ impl DataApi {
             .state
             .read(|state| state.data.operation(id)?.node)
             .ok_or_else(|| Status::internal("the export has no host"))?;
-        let relayed = async {
-            let mut image = self
-                .hosts
-                .data_of(node)
-                .await?
-                .read(ReadExportRequest { operation: id.0 })
-                .await?
-                .into_inner();
-            while let Some(part) = image.message().await?.and_then(|response| response.part) {
-                if let Part::End(_) = part {
-                    return Ok(part);
+        let mut retries = 0..HOST_RETRIES;
+        let relayed = loop {
+            match self.relay_image(node, &mut read, parts).await {
+                Err(error)
+                    if (is_disconnection(&error) || error.code() == Code::Unavailable)
+                        && retries.next().is_some() =>
+                {
+                    check(&server.next_progress(caller, id, |_| false).await?)?;
                 }
-                send(part).await;
+                relayed => break relayed,
             }
-            Err(Status::aborted("the image is incomplete"))
         };
-        let relayed = relayed.await;
         // The host reports the result a moment later, and the caller may already begin its next operation.
-        for _ in 0..if relayed.is_ok() { 20 } else { 2 } {
+        let waits = match &relayed {
+            Ok(End { is_kept_open: true }) => 0,
+            Ok(_) => 20,
+            Err(_) => 2,
+        };
+        for _ in 0..waits {
             let operation = server.next_progress(caller, id, |_| false).await?;
             if relayed.is_err() {
                 check(&operation)?;
@@ -104,10 +148,27 @@ impl DataApi {
             }
         }
         let host = server.state.read(|state| state.name_of(node));
-        let end = relayed.map_err(|error| {
+        relayed.map_err(|error| {
             Status::unavailable(format!("cannot read the image from {host}: {}", status::first_line(&error)))
-        })?;
-        send(end).await;
-        Ok(())
+        })
+    }
+
+    /// Advances `read` past each extent that it has sent.
+    async fn relay_image(
+        &self,
+        node: NodeId,
+        read: &mut ReadExportRequest,
+        parts: &Parts,
+    ) -> Result<End, Status> {
+        let mut image = self.hosts.data_of(node).await?.read(*read).await?.into_inner();
+        while let Some(part) = image.message().await?.and_then(|response| response.part) {
+            match &part {
+                Part::End(end) => return Ok(*end),
+                Part::Extent(extent) => read.offset = extent.offset.saturating_add(extent.data.len() as u64),
+                Part::Header(_) | Part::Operation(_) => {}
+            }
+            send(parts, part).await;
+        }
+        Err(Status::aborted("the image is incomplete"))
     }
 }

@@ -31,16 +31,13 @@ impl Call {
         for definition in resolved.rehearsed_vms(&built).await.map_err(failed)? {
             let outcome = resolved.rehearse(deployment, &built, definition).await.map_err(failed)?;
             let mut operation = server.begun(caller, &definition.vm, &outcome)?;
-            let guard = CancelOnDrop {
-                server: server.clone(),
-                tasks: tasks.clone(),
-                operation: OperationId(operation.id),
-            };
+            let id = OperationId(operation.id);
+            let _guard = CancelOnDrop { server: server.clone(), tasks: tasks.clone(), operation: Some(id) };
             let mut placed = None;
             while operation.ended_at_ms.is_none() {
-                placed = placed.or_else(|| server.state.read(|state| temporary_vm(state, guard.operation)));
+                placed = placed.or_else(|| server.state.read(|state| temporary_vm(state, id)));
                 emit(events, Event::Rehearsal(operation)).await;
-                operation = server.next_progress(caller, guard.operation, |_| false).await?;
+                operation = server.next_progress(caller, id, |_| false).await?;
             }
             operation.reason =
                 server.with_console(resolved.hosts.as_ref(), definition.vm.tenant(), operation.reason).await;

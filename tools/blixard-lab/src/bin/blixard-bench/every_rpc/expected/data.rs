@@ -68,7 +68,7 @@ pub(super) fn cases(objects: &Objects) -> Vec<Case> {
             "VolumeService/Export",
             Deployer,
             Object,
-            &v1::ExportVolumeRequest { volume: VOLUME.to_owned(), snapshot: missing() },
+            &v1::ExportVolumeRequest { volume: VOLUME.to_owned(), snapshot: missing(), ..Default::default() },
         )
         .failing(NotFound),
         case("VolumeBackupService/Status", Viewer, Cluster, &()),
