@@ -13,7 +13,7 @@ use blixard_core::model::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{CachedVm, EvaluationKey, Files, Principal};
 use blixard_core::time::UnixMillis;
-use blixard_types::spec::OnFailure;
+use blixard_model::spec::OnFailure;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
 
@@ -333,7 +333,7 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
 
 fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
     // The replicas of a group are adjacent, so their spec is parsed once.
-    let mut previous: Option<(String, blixard_types::Spec)> = None;
+    let mut previous: Option<(String, blixard_model::Spec)> = None;
     let definition = |vm: envelope::VmDefinition| {
         let spec = match &previous {
             Some((json, spec)) if *json == vm.spec => spec.clone(),

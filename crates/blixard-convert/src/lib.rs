@@ -35,9 +35,9 @@ mod volume;
 
 use blixard_api::v1;
 use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
+use blixard_model::Spec;
 use blixard_types::{
-    ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, Spec, StorePath, VmId, VolumeId,
-    VolumeName,
+    ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, StorePath, VmId, VolumeId, VolumeName,
 };
 
 pub use closure::{ManifestReader, fetch_closure, manifest_parts, manifest_request};

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::model::{ClusterState, NodeReport, PortConflict, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::status::ingress::sign_in_bypass;
+use blixard_model::Spec;
+use blixard_model::spec::Protocol;
 use blixard_types::network::AddressRange;
-use blixard_types::spec::Protocol;
-use blixard_types::{NodeId, Spec, TenantName, VmId};
+use blixard_types::{NodeId, TenantName, VmId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -351,7 +352,7 @@ mod tests {
     fn change() -> MapChange {
         use blixard_core::network::map::OutboundLimit;
         use blixard_core::network::sites::MapProxy;
-        use blixard_types::spec::Egress;
+        use blixard_model::spec::Egress;
 
         let bare = MapNode { endpoint: None, tunnel: None, ..node() };
         let vms = [

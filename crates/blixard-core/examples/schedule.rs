@@ -23,9 +23,10 @@ use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
 use blixard_core::scheduler::{PlacementDecision, Planner};
 use blixard_core::time::UnixMillis;
-use blixard_types::spec::{Constraint, ConstraintOperator, Strategy};
+use blixard_model::Spec;
+use blixard_model::spec::{Constraint, ConstraintOperator, Strategy};
 use blixard_types::{
-    ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, Spec, VmId,
+    ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, VmId,
 };
 
 const HOSTS: u64 = 1000;

@@ -1,9 +1,10 @@
 //! Test fixtures: short constructors for VMs, hosts and commands.
 
-use blixard_types::spec::{Share, ShareProtocol, Volume, VolumeKind};
+use blixard_model::Spec;
+use blixard_model::spec::{Share, ShareProtocol, Volume, VolumeKind};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, LogPosition,
-    Manifest, NodeId, PathRecord, RequestId, Sha256Hash, Spec, StorePath, VmId,
+    Manifest, NodeId, PathRecord, RequestId, Sha256Hash, StorePath, VmId,
 };
 
 use crate::model::access::Policy;

@@ -52,10 +52,11 @@ mod volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Settings;
-use blixard_types::spec::{VmKind, VolumeKind};
+use blixard_model::Spec;
+use blixard_model::spec::{VmKind, VolumeKind};
 use blixard_types::{
     ClusterId, Epoch, GitopsName, Incarnation, LogPosition, NodeId, NodeName, ReceiverName, Revision,
-    Sha256Hash, Spec, VmId, VolumeName,
+    Sha256Hash, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 

@@ -20,8 +20,8 @@ pub mod rules;
 pub mod sites;
 mod stale_nodes;
 
-use blixard_types::Spec;
-use blixard_types::spec::NetworkMode;
+use blixard_model::Spec;
+use blixard_model::spec::NetworkMode;
 
 /// Whether the VM's runner opens the tap in a namespace of its own.
 #[must_use]

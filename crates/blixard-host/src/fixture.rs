@@ -25,7 +25,7 @@ use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
 use blixard_model::definition::Check;
-use blixard_types::spec::{Spec, Volume, VolumeKind};
+use blixard_model::spec::{Spec, Volume, VolumeKind};
 use blixard_types::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
 use blixard_model::definition::{Check, HttpOptions};
-use blixard_types::spec::Check as Target;
+use blixard_model::spec::Check as Target;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Take};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};

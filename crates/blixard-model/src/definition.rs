@@ -17,7 +17,7 @@ mod update;
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{
+use crate::spec::{
     Account, Agent, Hypervisor, Identity, Interface, KvmUse, Placement, Resources, Restart, Schedule, VmKind,
     input,
 };

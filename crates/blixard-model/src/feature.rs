@@ -6,8 +6,8 @@
 //! The features up to version 12 exist only to replay stored logs. A cluster without [`Feature::Changes`] accepts no
 //! change, so other code may assume them.
 
-use blixard_types::Spec;
-use blixard_types::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind};
+use crate::Spec;
+use crate::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind};
 
 use crate::StateMachineVersion;
 use crate::codec::HasBacking;

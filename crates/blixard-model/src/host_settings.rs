@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::Account;
+use crate::spec::Account;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostSettings {

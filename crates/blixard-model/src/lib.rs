@@ -11,6 +11,7 @@ mod host_settings;
 pub mod path_set;
 pub mod rollout_wait;
 mod settings;
+pub mod spec;
 pub mod time;
 mod version;
 
@@ -18,4 +19,5 @@ pub use definition::{Backing, Definition};
 pub use feature::Feature;
 pub use host_settings::HostSettings;
 pub use settings::{GuardedPaths, GuardedPorts, Settings};
+pub use spec::{Spec, SpecError};
 pub use version::{StateMachineVersion, UPGRADE_STEPS};

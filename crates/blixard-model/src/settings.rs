@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{DataSettings, PathPrefix, Rollout};
-use blixard_types::{Sha256Hash, Spec};
+use crate::Spec;
+use crate::spec::{DataSettings, PathPrefix, Rollout};
+use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::{CheckOptions, Health};

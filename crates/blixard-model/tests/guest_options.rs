@@ -8,7 +8,7 @@ mod guest_options {
     use std::path::PathBuf;
 
     use blixard_model::Definition;
-    use blixard_types::spec::Unit;
+    use blixard_model::spec::Unit;
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
@@ -344,6 +344,6 @@ mod guest_options {
         assert!(spec.interfaces[0].multi_queue, "several vCPUs need multiple queues");
         assert_eq!(spec.account, None, "it gets a dedicated account");
         let worker = Definition::parse(&read("worker.spec.json")).unwrap();
-        assert_eq!(worker.kind, blixard_types::spec::VmKind::Task);
+        assert_eq!(worker.kind, blixard_model::spec::VmKind::Task);
     }
 }

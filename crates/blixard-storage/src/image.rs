@@ -13,8 +13,8 @@ use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_model::Backing;
+use blixard_model::spec::OwnNumber;
 use blixard_types::VmId;
-use blixard_types::spec::OwnNumber;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,

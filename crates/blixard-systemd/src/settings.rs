@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use blixard_core::host::unit::IDENTITY_DIR;
 use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, TransientUnit};
+use blixard_model::spec::{Account, ENV_IDENTITY};
 use blixard_types::lease_watchdog::EXIT_STOPPED;
-use blixard_types::spec::{Account, ENV_IDENTITY};
 use zbus::zvariant::Value;
 
 use crate::hardening::{Allowed, baseline, unprivileged};

@@ -1,4 +1,4 @@
-//! Types that all layers share: IDs, names, the VM spec, closure references and unit names.
+//! Types that all layers share: IDs, names, closure references and unit names.
 //!
 //! This crate has plain data, its validation and its canonical text form. It uses no I/O, async, time or randomness.
 
@@ -16,7 +16,6 @@ mod name;
 pub mod network;
 mod nix;
 mod secret;
-pub mod spec;
 mod store_path;
 mod subnet;
 pub mod text;
@@ -36,7 +35,9 @@ pub use name::{
     SnapshotName, TenantName, VmId, VmName, VolumeId, VolumeName,
 };
 pub use nix::{derivation_name, nix_string};
-pub use secret::{HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRETS_PER_VM_MAX, SecretId, SecretIdError};
-pub use spec::{Spec, SpecError};
+pub use secret::{
+    HOST_KEY_CREDENTIAL, SECRET_MAX_BYTES, SECRET_NAME_RULE, SECRETS_PER_VM_MAX, SecretId, SecretIdError,
+    is_secret_name,
+};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
 pub use subnet::{Subnet, SubnetError};

@@ -14,7 +14,8 @@ pub const SECRETS_PER_VM_MAX: usize = 32;
 /// The credential that carries a VM's private SSH host key.
 pub const HOST_KEY_CREDENTIAL: &str = "blixard.ssh_host_key";
 
-pub(crate) const NAME_RULE: &str =
+/// The rule that [`is_secret_name`] checks.
+pub const SECRET_NAME_RULE: &str =
     "a secret's name has 1 to 128 letters, digits, `-`, `_` or `.`, and starts with a letter or digit";
 
 /// A secret of a tenant, written `tenant/name`, or `name` in the tenant `default`.
@@ -31,11 +32,13 @@ pub enum SecretIdError {
     #[error(transparent)]
     Tenant(#[from] NameError),
     /// The secret's own name is invalid.
-    #[error("{NAME_RULE}")]
+    #[error("{SECRET_NAME_RULE}")]
     Name,
 }
 
-pub(crate) fn is_name(text: &str) -> bool {
+/// Whether a secret may have this name.
+#[must_use]
+pub fn is_secret_name(text: &str) -> bool {
     text.len() <= 128
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -47,7 +50,11 @@ impl SecretId {
     /// # Errors
     /// Fails if the name is invalid.
     pub fn new(tenant: TenantName, name: &str) -> Result<Self, SecretIdError> {
-        if is_name(name) { Ok(Self { tenant, name: name.to_owned() }) } else { Err(SecretIdError::Name) }
+        if is_secret_name(name) {
+            Ok(Self { tenant, name: name.to_owned() })
+        } else {
+            Err(SecretIdError::Name)
+        }
     }
 
     /// The tenant whose VMs may use the secret.

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::model::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
 use blixard_model::codec::labels;
-use blixard_types::spec::{Account, Hypervisor, is_pci_address};
+use blixard_model::spec::{Account, Hypervisor, is_pci_address};
 use blixard_types::{NodeAddress, NodeName, TenantName, VolumeName};
 use serde::Deserialize;
 

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::accounts::{AccountError, Accounts};
+use blixard_model::spec::{Account, OwnNumber};
 use blixard_types::VmId;
-use blixard_types::spec::{Account, OwnNumber};
 
 /// Clones share state.
 #[derive(Debug, Clone, Default)]

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
+use blixard_model::spec::Account;
 use blixard_types::VmId;
-use blixard_types::spec::Account;
 
 /// A device in its initial state.
 #[derive(Debug, Clone, Copy)]

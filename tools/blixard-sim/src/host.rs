@@ -17,9 +17,9 @@ use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, MoveLinks, Offload, Operations, ServerAccess};
 use blixard_model::definition;
+use blixard_model::spec::Check;
 use blixard_server::{Server, succession};
 use blixard_types::DaemonId;
-use blixard_types::spec::Check;
 use tonic::transport::Channel;
 
 use crate::machine::{Closures, Mover, SimMachine, Systemd, Watchdog};

@@ -4,7 +4,7 @@ use std::fs::{read_to_string, write};
 
 use blixard_api::v1::export_volume_response::{End, Extent, Header, Part};
 use blixard_api::v1::{ExportVolumeResponse, Vm, VmStatus};
-use blixard_types::Spec;
+use blixard_model::Spec;
 use serde_json::json;
 
 use super::daemon::{Daemon, Script};

@@ -11,8 +11,9 @@ use blixard_core::model::{
     Desired, DirectoryUse, Files, HealthStatus, HostPolicy, NodeFacts, Preemption, Role, SharedStorage,
     Sharing, VmReport,
 };
-use blixard_types::spec::{Check, DataSettings, Hypervisor, OnPartition, Rollout};
-use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, Spec, StorePath, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{Check, DataSettings, Hypervisor, OnPartition, Rollout};
+use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId};
 
 use super::*;
 

@@ -2,7 +2,8 @@
 
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HealthStatus, HostPolicy, SharedStorage};
-use blixard_types::{ClosureRef, Sha256Hash, Spec};
+use blixard_model::Spec;
+use blixard_types::{ClosureRef, Sha256Hash};
 use prost::Message;
 
 use blixard_core::fencing::assignment::data::DataOrders;

@@ -6,8 +6,9 @@ use blixard_core::deploy::progress::Stage;
 use blixard_core::model::VmReport;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::time::UnixMillis;
-use blixard_types::spec::{Restart, Schedule, VmKind};
-use blixard_types::{GenerationNumber, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Restart, Schedule, VmKind};
+use blixard_types::GenerationNumber;
 
 use crate::fixture::{Cluster, failed, place, report, spec, vm};
 

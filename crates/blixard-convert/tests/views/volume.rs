@@ -3,8 +3,8 @@
 use blixard_api::v1::{self, VmStatus, VolumeState};
 use blixard_convert::{vm_view, volume_view};
 use blixard_core::model::{Desired, HealthStatus, NodeFacts, VmReport};
-use blixard_types::Spec;
-use blixard_types::spec::VolumeKind;
+use blixard_model::Spec;
+use blixard_model::spec::VolumeKind;
 
 use crate::fixture::{
     Cluster, delete_volume, desired, discard, facts, lost, place, report, running, session, spec, vm, volume,

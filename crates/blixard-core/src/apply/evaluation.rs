@@ -1,6 +1,6 @@
 //! Adds entries to the evaluation cache, and withdraws them.
 
-use blixard_types::spec::{OnFailure, Rollout};
+use blixard_model::spec::{OnFailure, Rollout};
 
 use super::ApplyContext;
 use crate::model::command::{CacheEvaluation, Outcome};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking as _;
-use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, VolumeName};
+use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
 use super::ApplyContext;
 use super::lifecycle::reset_for_retry;

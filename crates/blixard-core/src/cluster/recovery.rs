@@ -259,7 +259,7 @@ mod operator_tests;
 mod tests {
     use super::*;
     use crate::fixture::{Cluster, facts, place, register, session, spec, volume};
-    use blixard_types::spec::{OnPartition, Spec, VolumeKind};
+    use blixard_model::spec::{OnPartition, Spec, VolumeKind};
 
     /// 2026-01-01, 00:01.
     const NOW: UnixMillis = UnixMillis(1_767_225_660_000);

@@ -42,7 +42,8 @@ pub fn conflicts(
 mod tests {
     use std::collections::BTreeSet;
 
-    use blixard_types::{NodeId, Spec};
+    use blixard_model::Spec;
+    use blixard_types::NodeId;
 
     use super::*;
     use crate::deploy::notes;

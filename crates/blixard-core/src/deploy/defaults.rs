@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use blixard_model::Spec;
 use blixard_model::codec::SpecLabels as _;
 use blixard_model::definition::{Backup, FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS, Storage};
-use blixard_types::spec::{Egress, Network, NetworkMode, OnPartition};
-use blixard_types::{RepositoryName, Spec, VmId};
+use blixard_model::spec::{Egress, Network, NetworkMode, OnPartition};
+use blixard_types::{RepositoryName, VmId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::{ClusterState, Feature};
@@ -51,7 +52,7 @@ fn default_repository(
         let members = former.iter().chain([vm]).flat_map(|name| state.members_of(name));
         let mut present =
             members.filter_map(|(id, _)| state.data.protected.get(id)?.settings.backup.as_ref());
-        let is_default = |backup: &&blixard_types::spec::Backup| {
+        let is_default = |backup: &&blixard_model::spec::Backup| {
             let default = Backup::to(backup.to.clone());
             (&backup.schedule, backup.keep) == (&default.schedule, default.keep)
         };
@@ -129,7 +130,7 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
 mod tests {
     use blixard_model::Definition;
     use blixard_model::codec::{encode_protection, encode_spec};
-    use blixard_types::spec::Protection;
+    use blixard_model::spec::Protection;
 
     use super::*;
     use crate::fixture::{Cluster, SYSTEM, policy, spec, store_path, vm};

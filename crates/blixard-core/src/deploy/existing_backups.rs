@@ -201,8 +201,9 @@ impl Search<'_> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::spec::VolumeKind;
-    use blixard_types::{ClusterId, Spec};
+    use blixard_model::Spec;
+    use blixard_model::spec::VolumeKind;
+    use blixard_types::ClusterId;
 
     use super::*;
     use crate::deploy::notes;

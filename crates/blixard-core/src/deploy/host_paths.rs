@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use blixard_model::Backing;
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::storage::host_images;
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_types::{NodeId, VmId};
 
 use super::live_copies::{Obstacles, possible_hosts};
 use super::validate::ValidatedVm;

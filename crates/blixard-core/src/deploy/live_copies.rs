@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use blixard_model::Backing;
+use blixard_model::Spec;
 use blixard_model::codec::{HasBacking, SpecLabels as _};
-use blixard_types::spec::{Hypervisor, VmKind, VolumeKind};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::spec::{Hypervisor, VmKind, VolumeKind};
+use blixard_types::{NodeId, VmId};
 
 use crate::deploy::unkept_files::restarts;
 use crate::deploy::validate::ValidatedVm;

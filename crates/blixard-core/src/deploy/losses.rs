@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::spec::Backup;
 use blixard_types::VmId;
-use blixard_types::spec::Backup;
 
 use crate::model::command::{DeployRollout, Note};
 use crate::model::ingress::{Cover, Guard, Ingress};

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use blixard_model::Spec;
 use blixard_model::codec::{HasBacking, SpecLabels as _};
 use blixard_model::definition::UpdateStrategy;
-use blixard_types::spec::{InterfaceKind, OnPartition, ShareProtocol};
+use blixard_model::spec::{InterfaceKind, OnPartition, ShareProtocol};
 use blixard_types::text::one_line;
-use blixard_types::{Spec, VmId, VolumeId};
+use blixard_types::{VmId, VolumeId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::deploy::{covered_paths, generated_secrets};

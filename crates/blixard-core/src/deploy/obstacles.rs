@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::spec::VmKind;
 use blixard_types::VmId;
-use blixard_types::spec::VmKind;
 
 use crate::model::{ClusterState, HealthHistory, Restart, Vm};
 
@@ -58,8 +58,8 @@ pub(crate) fn skipped_rollback(state: &ClusterState, id: &VmId, vm: &Vm) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::{rollback_obstacles, skipped_rollback};
-    use blixard_types::Spec;
-    use blixard_types::spec::VolumeKind;
+    use blixard_model::Spec;
+    use blixard_model::spec::VolumeKind;
 
     use crate::fixture::{
         Cluster, definition, deploy, place, policy, report, running, spec, starting, vm, volume,

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Settings;
-use blixard_types::spec::OnFailure;
+use blixard_model::spec::OnFailure;
 use blixard_types::{Sha256Hash, VmId};
 use serde_json::{Value, json};
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::VmId;
 
 use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, Note};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{SecretId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::{SecretId, VmId};
 
 use super::validate::ValidatedVm;
 use super::{dry_run, generated_secrets, replicas};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use blixard_model::codec;
+use blixard_model::spec::{DataSettings, Protection, Rollout, Routes};
 use blixard_types::VmId;
-use blixard_types::spec::{DataSettings, Protection, Rollout, Routes};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, DeployRollout};

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::Spec;
 use blixard_model::definition::Difference;
 use blixard_model::{Settings, codec};
-use blixard_types::{Spec, VmId};
+use blixard_types::VmId;
 use serde_json::{Value, json};
 
 use crate::model::ClusterState;
@@ -100,7 +101,7 @@ fn differences(before: &Spec, after: &Spec) -> Vec<Difference> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::spec::VolumeKind;
+    use blixard_model::spec::VolumeKind;
 
     use super::*;
     use crate::fixture::{spec, volume};

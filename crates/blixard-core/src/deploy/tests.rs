@@ -1,6 +1,6 @@
 //! Test data for deployments that have not been built yet.
 
-use blixard_types::Spec;
+use blixard_model::Spec;
 
 use super::validate::ValidatedVm;
 use crate::fixture::{SYSTEM, store_path, vm};

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use blixard_model::codec::{self, labels};
 use blixard_model::definition::{Definition, Share, UpdateStrategy};
-use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, ShareProtocol};
-use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
+use blixard_model::spec::{Claim, Hypervisor, Interface, InterfaceKind, ShareProtocol};
+use blixard_model::{Spec, SpecError};
+use blixard_types::{NameError, StorePath, VmId, VmName};
 use serde_json::Value;
 
 use crate::deploy::microvm_nix::{self, AdoptedItems};

@@ -13,11 +13,12 @@ pub mod trace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use blixard_model::Spec;
 use blixard_model::codec::SpecLabels;
+use blixard_model::spec::{Account, MovePolicy, NetworkMode};
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Account, MovePolicy, NetworkMode};
 use blixard_types::{
-    ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId, VolumeName,
+    ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeName,
 };
 
 use crate::model::data::OperationPhase;

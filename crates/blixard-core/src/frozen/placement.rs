@@ -5,8 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{LABEL_VM, Strategy};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{LABEL_VM, Strategy};
+use blixard_types::{NodeId, VmId};
 
 use crate::model::pending::{HostRefusal, RefusalReason, WaitingOn};
 use crate::model::rejection::Rejection;

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use blixard_types::spec::{Health, failed_units};
+use blixard_model::spec::{Health, failed_units};
 
 use super::reconcile::{Round, VmMemory};
 use crate::fencing::assignment::{Expectations, RunIntent};

@@ -8,9 +8,10 @@
 
 use std::net::Ipv4Addr;
 
+use blixard_model::Spec;
+use blixard_model::spec::{Interface, MacvtapMode};
+use blixard_types::VmId;
 use blixard_types::network::{AddressRange, GUEST_MTU, GUEST_TAP};
-use blixard_types::spec::{Interface, MacvtapMode};
-use blixard_types::{Spec, VmId};
 
 use crate::fencing::assignment::Attachment;
 use crate::fencing::assignment::mac_text;

@@ -2,8 +2,8 @@
 
 use blixard_model::codec::SpecLabels as _;
 use blixard_model::codec::storage::host_images;
-use blixard_types::spec::ShareProtocol;
-use blixard_types::spec::{Volume, VolumeKind};
+use blixard_model::spec::ShareProtocol;
+use blixard_model::spec::{Volume, VolumeKind};
 use blixard_types::{Epoch, VmId, VolumeName};
 
 use crate::fencing::assignment::RunIntent;

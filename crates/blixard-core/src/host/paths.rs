@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Spec;
 use blixard_types::lease_watchdog::EPOCHS_DIR;
 use blixard_types::unit::RunUnitName;
-use blixard_types::{Spec, VmId, VolumeName};
+use blixard_types::{VmId, VolumeName};
 
 use crate::model::Sharing;
 use crate::ports::units::Credential;

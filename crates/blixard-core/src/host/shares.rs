@@ -4,8 +4,8 @@
 //! serves 9p shares itself, with the permissions of its account.
 
 use blixard_model::codec::HasBacking;
+use blixard_model::spec::{Share, ShareProtocol};
 use blixard_types::VmId;
-use blixard_types::spec::{Share, ShareProtocol};
 use blixard_types::unit::FilesUnitName;
 use blixard_types::{Epoch, VolumeName};
 

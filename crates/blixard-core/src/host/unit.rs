@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::SpecLabels;
-use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
-use blixard_types::spec::{
+use blixard_model::spec::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
     VmKind, Volume, encode_arguments,
 };
+use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
 use blixard_types::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,
 };
-use blixard_types::{Epoch, Spec, VmId};
+use blixard_types::{Epoch, VmId};
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::attach;

@@ -16,9 +16,10 @@ mod secret;
 mod task;
 mod volume;
 
+use blixard_model::Spec;
 use blixard_types::{
     CertificateSerial, ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, NodeId,
-    NodeName, OperationId, RequestId, Revision, Sha256Hash, Spec, StorePath, VmId,
+    NodeName, OperationId, RequestId, Revision, Sha256Hash, StorePath, VmId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -305,7 +306,7 @@ pub struct CacheEvaluation {
     /// The flake's `blixard.name`. Needs state machine version 6.
     pub name: Option<FlakeName>,
     /// The flake's `blixard.deployment.onFailure`. Needs state machine version 9.
-    pub on_failure: blixard_types::spec::OnFailure,
+    pub on_failure: blixard_model::spec::OnFailure,
 }
 
 /// The result of an accepted command.

@@ -1,13 +1,14 @@
 //! The devices that a host offers to VMs, and which VM has each.
 //!
 //! A PCI address is built into a runner, and means a different device on each host. So two VMs can use the same address
-//! on different hosts. Unlike a [`blixard_types::spec::Claim`], it is not unique across the cluster. The same
+//! on different hosts. Unlike a [`blixard_model::spec::Claim`], it is not unique across the cluster. The same
 //! rules keep VMs apart that share a claim, such as the name of a tap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{Claim, Interface, InterfaceKind};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{Claim, Interface, InterfaceKind};
+use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Feature, Restart, Vm};

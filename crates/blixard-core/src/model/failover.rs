@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::spec::OnPartition;
-use blixard_types::{DaemonId, NodeId, Revision, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::OnPartition;
+use blixard_types::{DaemonId, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Fence, InPartition, Presence, Vm};

@@ -80,8 +80,8 @@ impl AutomationCommand {
 
 #[cfg(test)]
 mod tests {
+    use blixard_model::spec::{Network, OnPartition};
     use blixard_types::NodeId;
-    use blixard_types::spec::{Network, OnPartition};
 
     use super::*;
     use crate::fixture::{restart, spec, vm};

@@ -5,9 +5,10 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::net::{IpAddr, Ipv6Addr};
 
+use blixard_model::Spec;
+use blixard_model::spec::Protocol;
 use blixard_types::network::AddressRange;
-use blixard_types::spec::Protocol;
-use blixard_types::{NodeId, Revision, Spec, VmId};
+use blixard_types::{NodeId, Revision, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Incarnation, OperationId, Revision, SecretId, Sha256Hash, Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::{Incarnation, OperationId, Revision, SecretId, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Event, EventKind, Feature, Generation, HealthHistory, Vm};

@@ -3,9 +3,10 @@
 use std::sync::LazyLock;
 
 use blixard_model::Settings;
+use blixard_model::Spec;
 use blixard_model::definition::CheckOptions;
-use blixard_types::spec::{Protocol, Rollout};
-use blixard_types::{GenerationNumber, Spec, VmId};
+use blixard_model::spec::{Protocol, Rollout};
+use blixard_types::{GenerationNumber, VmId};
 
 use super::{ClusterState, Feature, Generation, HealthHistory, Vm};
 

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::host::is_image_directory_of;
 use blixard_model::codec::storage::host_images;
-use blixard_types::spec::{OnPartition, Share, ShareProtocol};
-use blixard_types::{NodeId, STORE_DIR, Spec, VmId};
+use blixard_model::spec::{OnPartition, Share, ShareProtocol};
+use blixard_types::{NodeId, STORE_DIR, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;

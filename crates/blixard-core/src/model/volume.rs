@@ -18,9 +18,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Backing;
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
-use blixard_types::spec::VolumeKind;
-use blixard_types::{Epoch, NodeId, Spec, StorePath, VmId, VolumeName};
+use blixard_model::spec::VolumeKind;
+use blixard_types::{Epoch, NodeId, StorePath, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Departure, Node, Run, Unplaced, Usage, Vm};
@@ -193,7 +194,7 @@ impl ClusterState {
         &'a self,
         vm: &'a VmId,
         spec: &'a Spec,
-    ) -> impl Iterator<Item = (VolumeName, &'a blixard_types::spec::Volume, Option<&'a Volume>)> {
+    ) -> impl Iterator<Item = (VolumeName, &'a blixard_model::spec::Volume, Option<&'a Volume>)> {
         managed(spec).map(move |(name, wanted)| {
             let record = self.record_for(vm, spec, &name).map(|(_, record)| record);
             (name, wanted, record)
@@ -204,7 +205,7 @@ impl ClusterState {
         &'a self,
         vm: &'a VmId,
         spec: &'a Spec,
-    ) -> impl Iterator<Item = (VolumeName, &'a blixard_types::spec::Volume, Option<&'a Volume>)> {
+    ) -> impl Iterator<Item = (VolumeName, &'a blixard_model::spec::Volume, Option<&'a Volume>)> {
         self.managed_volumes(vm, spec).filter(|(_, wanted, _)| wanted.kind == VolumeKind::Local)
     }
 
@@ -311,7 +312,7 @@ impl ClusterState {
 }
 
 /// The volumes of a spec that get a record.
-pub(crate) fn managed(spec: &Spec) -> impl Iterator<Item = (VolumeName, &blixard_types::spec::Volume)> {
+pub(crate) fn managed(spec: &Spec) -> impl Iterator<Item = (VolumeName, &blixard_model::spec::Volume)> {
     spec.volumes_of(VolumeKind::Local).chain(spec.volumes_of(VolumeKind::Rbd))
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::spec::Speaks;
 use blixard_types::VmId;
-use blixard_types::spec::Speaks;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterState, Vm};

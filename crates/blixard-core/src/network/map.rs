@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use blixard_model::Spec;
+use blixard_model::spec::{Egress, Port, Protocol};
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{Egress, Port, Protocol};
-use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Spec, Subnet, TenantName, VmId};
+use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::details::VmDetails;

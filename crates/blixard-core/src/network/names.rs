@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use blixard_model::spec::Egress;
 use blixard_types::VmId;
 use blixard_types::network::AddressRange;
-use blixard_types::spec::Egress;
 
 use super::map::{MapVm, NetworkMap};
 

@@ -3,8 +3,8 @@
 //! On its bridge, such a guest is a machine with an address of its own. The limit applies where the host would lend the guest its
 //! address, through source NAT. Only the last hook knows that, and only the first knows the tap, so a set connects the two.
 
-use blixard_types::Spec;
-use blixard_types::spec::Egress;
+use blixard_model::Spec;
+use blixard_model::spec::Egress;
 
 use super::hypervisor::AWAY_FROM_NODES;
 use super::refusals;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
 
+use blixard_model::spec::{Egress, Protocol};
 use blixard_types::network::{AddressRange, DNS_PORT};
-use blixard_types::spec::{Egress, Protocol};
 use blixard_types::{NodeId, Subnet, TenantName};
 
 use super::guard::{self, MARK_NEW};

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_types::spec::{HttpRoute, Speaks};
-use blixard_types::{Domain, NodeId, Revision, Sha256Hash, Spec, Subnet, TenantName, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{HttpRoute, Speaks};
+use blixard_types::{Domain, NodeId, Revision, Sha256Hash, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::map::{MapVm, NetworkMap};

@@ -1,7 +1,7 @@
 //! Dedicated user accounts for the VMs on a host.
 
+use blixard_model::spec::Account;
 use blixard_types::VmId;
-use blixard_types::spec::Account;
 
 use super::BoxFuture;
 

@@ -1,7 +1,7 @@
 //! PCI passthrough of host devices to VMs.
 
+use blixard_model::spec::{Account, NoAccount};
 use blixard_types::VmId;
-use blixard_types::spec::{Account, NoAccount};
 
 use super::BoxFuture;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::spec::{Account, Macvtap, OwnNumber};
 use blixard_types::VmId;
-use blixard_types::spec::{Account, Macvtap, OwnNumber};
 
 use super::BoxFuture;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{Egress, Network};
+use blixard_model::spec::{Egress, Network};
 
 use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Subject};
 

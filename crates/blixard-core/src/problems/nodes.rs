@@ -3,8 +3,8 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::spec::Claim;
 use blixard_types::NodeId;
-use blixard_types::spec::Claim;
 use blixard_types::text::one_line;
 
 use super::{

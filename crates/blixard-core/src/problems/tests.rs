@@ -1,7 +1,8 @@
 //! Each kind of problem appears, reaches notifications, has an entry in the manual, and clears.
 
-use blixard_types::spec::{VmKind, VolumeKind};
-use blixard_types::{NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{VmKind, VolumeKind};
+use blixard_types::NodeId;
 
 use super::*;
 use crate::fixture::*;

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeName, Spec, TenantName, VmId};
+use blixard_model::Spec;
+use blixard_types::{NodeName, TenantName, VmId};
 
 use crate::model::access::{HostResource, Policy, QuotaResource, TenantRole};
 use crate::model::ingress::IngressPolicy;

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::Spec;
 use blixard_model::codec::SpecLabels as _;
-use blixard_types::spec::{Claim, Constraint};
-use blixard_types::{Spec, VmId};
+use blixard_model::spec::{Claim, Constraint};
+use blixard_types::VmId;
 
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Feature, Vm, concerns_one_host};

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_types::spec::Hypervisor;
+use blixard_model::spec::Hypervisor;
 use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
 
 use crate::model::access::QuotaResource;

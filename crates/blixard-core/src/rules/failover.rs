@@ -1,7 +1,8 @@
 //! What a VM does in a partition, and how long a recovery waits for old leases.
 
-use blixard_types::spec::{OnPartition, VolumeKind};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{OnPartition, VolumeKind};
+use blixard_types::{NodeId, VmId};
 
 use crate::model::timings::{Profile, RESTART_LEASE_MS};
 use crate::model::{ClusterState, Feature, InPartition};

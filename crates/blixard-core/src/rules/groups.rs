@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::Rollout;
-use blixard_types::{Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::Rollout;
+use blixard_types::VmId;
 
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{ClusterState, Deletion};

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::Spec;
 use blixard_model::codec::host::lan_constraint;
-use blixard_types::spec::{Constraint, Hypervisor, KvmUse, VolumeKind};
-use blixard_types::{NodeId, Spec, TenantName, VolumeName};
+use blixard_model::spec::{Constraint, Hypervisor, KvmUse, VolumeKind};
+use blixard_types::{NodeId, TenantName, VolumeName};
 
 use crate::model::pending::RefusalReason;
 use crate::model::version::StateMachineVersion;

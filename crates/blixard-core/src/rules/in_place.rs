@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{Health, Placement, Update, VmKind};
-use blixard_types::{GenerationNumber, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{Health, Placement, Update, VmKind};
+use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::{ClusterState, Feature, HealthStatus, Phase, Run, Step, Vm};
 

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{DOMAINS_MAX, Protocol, Routes};
-use blixard_types::{Domain, SecretId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{DOMAINS_MAX, Protocol, Routes};
+use blixard_types::{Domain, SecretId, VmId};
 
 use crate::model::access::HostResource;
 use crate::model::command::DeployRollout;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::Spec;
+use blixard_model::spec::Protocol;
 use blixard_types::network::{AddressRange, DNS_PORT, TUNNEL_PORT};
-use blixard_types::spec::Protocol;
-use blixard_types::{NodeAddress, NodeId, Spec, VmId};
+use blixard_types::{NodeAddress, NodeId, VmId};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::NetworkRejection;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::spec::Rollout;
 use blixard_types::VmId;
-use blixard_types::spec::Rollout;
 
 use crate::model::{ClusterState, Deployment, Step, Vm};
 

@@ -1,6 +1,7 @@
 //! The limits that a VM's volumes and its previous host put on its next placement.
 
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::{NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Pin, PinReason, Usage, Vm};

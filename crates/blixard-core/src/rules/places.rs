@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use blixard_model::Backing;
+use blixard_model::spec::{Spec, VolumeKind, paths_overlap};
 use blixard_types::VmId;
-use blixard_types::spec::{Spec, VolumeKind, paths_overlap};
 
 use super::host::{self, HostRequirement};
 use crate::model::pending::WaitingOn;

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::VolumeKind;
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::VolumeKind;
+use blixard_types::{NodeId, VmId};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::Rejection;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::spec::{Claim, VolumeKind};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{Claim, VolumeKind};
+use blixard_types::{NodeId, VmId};
 
 use crate::model::data::Operation;
 use crate::model::rejection::{DataRejection as Refused, Rejection, RenameObstacle};

@@ -1,6 +1,7 @@
 //! Checks that a VM's secrets exist, and that a new key would stay secret.
 
-use blixard_types::{SecretId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::{SecretId, VmId};
 
 use crate::model::data::BackupPolicy;
 use crate::model::rejection::{DataRejection, Rejection, SecretRejection};

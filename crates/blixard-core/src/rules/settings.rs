@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Settings;
-use blixard_types::spec::{Backup, Keep, Protection, VolumeKind};
-use blixard_types::{Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{Backup, Keep, Protection, VolumeKind};
+use blixard_types::VmId;
 
 use crate::model::access::HostResource;
 use crate::model::ingress::{Cover, Guard, Ingress, Site};

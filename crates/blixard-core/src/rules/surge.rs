@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{GenerationNumber, Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};

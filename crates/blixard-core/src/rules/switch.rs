@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::Spec;
 use blixard_model::codec::{SpecLabels, SwitchOrder};
-use blixard_types::{GenerationNumber, Sha256Hash, Spec, VmId};
+use blixard_types::{GenerationNumber, Sha256Hash, VmId};
 
 use super::in_place::guest_view;
 use crate::model::{ClusterState, Feature, HealthHistory, HealthStatus, Phase, Run, Vm};

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use blixard_model::Backing;
+use blixard_model::Spec;
 use blixard_model::codec::SpecLabels as _;
-use blixard_types::spec::VolumeKind;
-use blixard_types::{Epoch, NodeId, Spec, VmId, VolumeId, VolumeName};
+use blixard_model::spec::VolumeKind;
+use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{DataRejection, Rejection, VolumeRejection as Refused};
@@ -83,7 +84,7 @@ impl ClusterState {
 
     /// The volumes that stay larger than the spec, because volumes are never truncated.
     pub fn oversized_volumes(&self, vm: &VmId, spec: &Spec) -> Vec<OversizedVolume> {
-        let kept = |(name, wanted, record): (VolumeName, &blixard_types::spec::Volume, Option<&Volume>)| {
+        let kept = |(name, wanted, record): (VolumeName, &blixard_model::spec::Volume, Option<&Volume>)| {
             let (size_mib, wanted_mib) = (record?.size_mib, wanted.size_mib);
             (wanted_mib < size_mib).then(|| OversizedVolume { id: named(vm, &name), size_mib, wanted_mib })
         };

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::spec::Strategy;
 use blixard_types::NodeId;
-use blixard_types::spec::Strategy;
 
 use crate::model::{Capacity, Usage};
 

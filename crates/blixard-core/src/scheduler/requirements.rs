@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
-use blixard_types::{Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
+use blixard_types::VmId;
 
 use crate::model::{ClusterState, Generation, Usage, host_claims};
 use crate::rules::host::HostRequirement;

@@ -7,8 +7,8 @@ mod standby;
 
 use std::fmt::Write as _;
 
+use blixard_model::spec::KvmUse;
 use blixard_types::GenerationNumber;
-use blixard_types::spec::KvmUse;
 use proptest::prelude::*;
 
 use super::*;

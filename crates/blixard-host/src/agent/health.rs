@@ -143,7 +143,7 @@ mod tests {
     use blixard_core::ports::BoxFuture;
     use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
     use blixard_model::definition;
-    use blixard_types::spec::{Check, Health};
+    use blixard_model::spec::{Check, Health};
     use tokio::time::{Instant, timeout};
 
     use super::*;

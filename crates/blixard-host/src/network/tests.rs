@@ -10,8 +10,8 @@ use blixard_core::model::{NodeReport, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
+use blixard_model::spec::Protocol;
 use blixard_types::network::{AddressRange, TUNNEL_PORT};
-use blixard_types::spec::Protocol;
 use futures_util::stream::BoxStream;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc};
@@ -290,7 +290,7 @@ async fn vm_waits_for_a_busy_host_that_has_its_map() {
 
 #[tokio::test(start_paused = true)]
 async fn vm_does_not_start_before_its_outbound_limit_applies() {
-    use blixard_types::spec::{Egress, Network};
+    use blixard_model::spec::{Egress, Network};
 
     let spec = Spec {
         network: Some(Network { egress: Egress::None, ..Network::default() }),

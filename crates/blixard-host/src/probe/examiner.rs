@@ -9,8 +9,8 @@ use blixard_core::host::reconcile::{Round, VmMemory};
 use blixard_core::model::Diagnosis;
 use blixard_core::time::BootMillis;
 use blixard_guest::wire::{HealthQuery, HealthReport};
+use blixard_model::spec::Check;
 use blixard_types::VmId;
-use blixard_types::spec::Check;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

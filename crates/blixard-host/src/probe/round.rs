@@ -8,8 +8,8 @@ use blixard_core::host::reconcile::Round;
 use blixard_core::ports::health::CheckPass;
 use blixard_guest::wire::{HealthQuery, HealthReport};
 use blixard_model::definition::{Check, Health};
+use blixard_model::spec::{Check as Target, failed_units};
 use blixard_types::VmId;
-use blixard_types::spec::{Check as Target, failed_units};
 
 use crate::Host;
 

@@ -1,8 +1,8 @@
 //! The PCI devices that a VM gets by passthrough.
 
 use blixard_core::model::offers;
+use blixard_model::spec::Spec;
 use blixard_types::VmId;
-use blixard_types::spec::Spec;
 
 use super::HostFailure;
 use crate::Host;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use blixard_core::ports::devices::{DeviceError, Devices as _};
 use blixard_fakes::devices::contract::{self, DISK, FIXTURE};
 use blixard_linux::pci::{Tree, VfioDevices};
+use blixard_model::spec::OwnNumber;
 use blixard_types::VmId;
-use blixard_types::spec::OwnNumber;
 
 /// Imitates the kernel's reaction to a sysfs write.
 fn kernel(file: &Path, text: &str) -> io::Result<()> {

@@ -8,7 +8,8 @@ use blixard_core::model::data::{BackupFailure, BackupStatus, Protected};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{DeploymentEnd, Desired, HealthStatus, Phase, Run};
 use blixard_core::time::UnixMillis;
-use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Spec};
+use blixard_model::Spec;
+use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
 
 use super::*;
 use crate::testing::{Scraped, closure, web};

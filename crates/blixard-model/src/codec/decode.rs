@@ -1,7 +1,7 @@
 //! Rebuilds a definition from the three released types.
 
-use blixard_types::Spec;
-use blixard_types::spec::{self as released, DataSettings, HttpRoute, OnPartition, Rollout, Route};
+use crate::Spec;
+use crate::spec::{self as released, DataSettings, HttpRoute, OnPartition, Rollout, Route};
 
 use super::{SpecLabels, encode, labels};
 use crate::definition::{

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::spec::{
+use crate::Spec;
+use crate::spec::{
     self as released, DataSettings, HttpRoute, OnPartition, Placement, Protection, Rollout, Route, Routes,
     VolumeKind,
 };
-use blixard_types::{Spec, VolumeName};
+use blixard_types::VolumeName;
 
 use super::labels;
 use super::storage::DIRECTORY_SIZE_MIB;

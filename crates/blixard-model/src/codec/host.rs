@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{Account, Constraint, ConstraintOperator, LABEL_LAN, LABEL_LANS};
+use crate::spec::{Account, Constraint, ConstraintOperator, LABEL_LAN, LABEL_LANS};
 
 use crate::HostSettings;
 

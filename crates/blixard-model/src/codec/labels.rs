@@ -8,8 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{LABEL_BOOT, LABEL_LANS};
-use blixard_types::{Spec, VolumeName};
+use crate::Spec;
+use crate::spec::{LABEL_BOOT, LABEL_LANS};
+use blixard_types::VolumeName;
 use serde_json::Value;
 
 use crate::definition::{Definition, IgnoredKey, RunnerFacts, UpdateStrategy};

@@ -2,8 +2,8 @@
 //!
 //! An `image` that ends with a slash is the directory of a share, and its stored size is always 1 MiB.
 
-use blixard_types::Spec;
-use blixard_types::spec::{Share, Volume};
+use crate::Spec;
+use crate::spec::{Share, Volume};
 
 use crate::Backing;
 

@@ -1,7 +1,7 @@
 //! The key `backup`.
 
+use crate::spec::{Keep, Schedule, input};
 use blixard_types::RepositoryName;
-use blixard_types::spec::{Keep, Schedule, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::spec::{self as released, HeaderValue, input};
 use blixard_types::Domain;
-use blixard_types::spec::{self as released, HeaderValue, input};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 

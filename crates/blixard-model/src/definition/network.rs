@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{
+use crate::SpecError;
+use crate::spec::{
     Egress, HeaderName, HeaderValue, InterfaceKind, NetworkMode, PathPrefix, Protocol, RequestTarget, Speaks,
     SpecProblem, input,
 };
-use blixard_types::{Domain, SpecError, Subnet, TenantName};
+use blixard_types::{Domain, Subnet, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use blixard_types::SpecError;
-use blixard_types::spec::{OnPartition, input};
+use crate::SpecError;
+use crate::spec::{OnPartition, input};
 use serde_json::Value;
 
 use super::Definition;

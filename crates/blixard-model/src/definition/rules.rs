@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::spec::SpecProblem;
-use blixard_types::spec::input::{check_http_routes, duplicate, rule_broken};
-use blixard_types::{NameError, Spec, SpecError, VmId, VolumeName};
+use crate::spec::SpecProblem;
+use crate::spec::input::{check_http_routes, duplicate, rule_broken};
+use crate::{Spec, SpecError};
+use blixard_types::{NameError, VmId, VolumeName};
 
 use super::{Backing, Definition};
 use crate::codec::{encode_data_settings, encode_rollout, encode_spec};

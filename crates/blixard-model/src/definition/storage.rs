@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use blixard_types::spec::{FileSystem, ShareProtocol, VolumeKind, input};
+use crate::spec::{FileSystem, ShareProtocol, VolumeKind, input};
 use blixard_types::{STORE_DIR, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 mod keys;
 mod rollout;
 
-use blixard_types::spec::Rollout;
-use blixard_types::{Spec, SpecError};
+use crate::spec::Rollout;
+use crate::{Spec, SpecError};
 use serde_json::{Value, json};
 
 use super::*;

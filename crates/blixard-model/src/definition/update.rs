@@ -1,6 +1,6 @@
 //! The key `update`.
 
-use blixard_types::spec::{Promote, VmKind, VolumeKind, input};
+use crate::spec::{Promote, VmKind, VolumeKind, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -15,7 +15,7 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::rules::groups::workloads_of;
 use blixard_core::rules::refuse_first;
 use blixard_core::schedule::cron::DueTimes;
-use blixard_types::spec::{Backup, HttpRoute, Protection, Route};
+use blixard_model::spec::{Backup, HttpRoute, Protection, Route};
 use blixard_types::{Domain, VmId};
 
 use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, secrets, size, to_status};

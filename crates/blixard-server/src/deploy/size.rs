@@ -73,7 +73,8 @@ mod tests {
     use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
-    use blixard_types::{ClusterId, LogPosition, RequestId, Spec};
+    use blixard_model::Spec;
+    use blixard_types::{ClusterId, LogPosition, RequestId};
 
     use super::*;
     use crate::StateStore;

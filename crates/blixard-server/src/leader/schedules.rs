@@ -9,8 +9,8 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_core::time::UnixMillis;
+use blixard_model::spec::Schedule;
 use blixard_types::VmId;
-use blixard_types::spec::Schedule;
 use futures_util::future::join_all;
 
 use crate::Server;
@@ -103,8 +103,9 @@ impl Timetable {
 mod tests {
     use blixard_core::model::Trigger;
     use blixard_core::model::command::Envelope;
-    use blixard_types::spec::VmKind;
-    use blixard_types::{LogPosition, RequestId, Spec};
+    use blixard_model::Spec;
+    use blixard_model::spec::VmKind;
+    use blixard_types::{LogPosition, RequestId};
 
     use super::*;
     use crate::leader::leases::tests::bench::Bench;

@@ -14,8 +14,8 @@ use blixard_core::model::rejection::TaskRejection;
 use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
+use blixard_model::spec::arguments_problem;
 use blixard_types::VmId;
-use blixard_types::spec::arguments_problem;
 use tonic::{Request, Response, Status};
 
 use crate::{Caller, Server, status};

@@ -94,9 +94,9 @@ mod tests {
     use blixard_core::model::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
+    use blixard_model::Spec;
     use blixard_types::{
-        ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash, Spec,
-        StorePath,
+        ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash, StorePath,
     };
 
     use super::super::{CHECKPOINT_VERSION, CheckpointFile, StateStore};

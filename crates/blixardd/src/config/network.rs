@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
+use blixard_model::spec::{LAN_NAME_RULE, is_lan_name};
 use blixard_types::network::TUNNEL_PORT;
-use blixard_types::spec::{LAN_NAME_RULE, is_lan_name};
 use serde::Deserialize;
 
 use super::{InvalidKey, ensure};

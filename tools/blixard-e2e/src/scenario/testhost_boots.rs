@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use blixard_types::Spec;
+use blixard_model::Spec;
 
 use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use blixard_core::ports::devices::{DeviceError, Devices};
+use blixard_model::spec::OwnNumber;
 use blixard_types::VmId;
-use blixard_types::spec::OwnNumber;
 
 use super::Device;
 

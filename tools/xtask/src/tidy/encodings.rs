@@ -60,7 +60,7 @@ mod tests {
     fn encodings_are_rejected_outside_the_codec() {
         for code in [
             r#"labels.get("blixard/new")"#,
-            "use blixard_types::spec::is_directory;",
+            "use blixard_model::spec::is_directory;",
             "volume.image.ends_with('/')",
             r#"reason.contains("the guest cannot be copied while it runs")"#,
         ] {

@@ -1,7 +1,7 @@
 //! `blixard vm scale`.
 
+use blixard_model::spec::REPLICAS_MAX;
 use blixard_types::VmId;
-use blixard_types::spec::REPLICAS_MAX;
 use clap::Args;
 
 use crate::error::Result;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use blixard_api::v1::import_volume_request::{End, Header, Part};
 use blixard_api::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
 use blixard_model::Backing;
-use blixard_types::spec::{Spec, VolumeKind};
+use blixard_model::spec::{Spec, VolumeKind};
 use blixard_types::{NameError, VolumeId};
 use blixard_view::one_line;
 use clap::Args;

@@ -1,6 +1,6 @@
 //! The size of encoded deployments.
 
-use blixard_types::spec::DataSettings;
+use blixard_model::spec::DataSettings;
 
 use super::*;
 

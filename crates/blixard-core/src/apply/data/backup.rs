@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::spec::Protection;
 use blixard_types::VmId;
-use blixard_types::spec::Protection;
 
 use super::{ApplyContext, cut};
 use crate::model::command::Deploy;

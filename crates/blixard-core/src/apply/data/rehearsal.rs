@@ -3,7 +3,7 @@
 
 use blixard_model::Settings;
 use blixard_model::codec::HasBacking;
-use blixard_types::spec::VolumeKind;
+use blixard_model::spec::VolumeKind;
 use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
 
 use super::ApplyContext;

@@ -18,8 +18,9 @@ mod upkeep;
 
 use std::assert_matches;
 
-use blixard_types::spec::{Hypervisor, VolumeKind};
-use blixard_types::{NodeId, OperationId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Hypervisor, VolumeKind};
+use blixard_types::{NodeId, OperationId};
 
 use crate::fencing::assignment::data::{DataOrders, Step};
 use crate::fencing::assignment::{Index, assignments_of};

@@ -6,9 +6,10 @@ mod reports;
 use std::assert_matches;
 use std::net::Ipv4Addr;
 
+use blixard_model::Spec;
+use blixard_model::spec::{Check, Identity, Network, NetworkMode, Port, Protocol};
 use blixard_types::network::{DNS_PORT, TUNNEL_PORT};
-use blixard_types::spec::{Check, Identity, Network, NetworkMode, Port, Protocol};
-use blixard_types::{ClusterId, Incarnation, Spec};
+use blixard_types::{ClusterId, Incarnation};
 
 use super::*;
 use crate::fencing::assignment::{Attachment, Intent, assignments_of};
@@ -330,7 +331,7 @@ fn removed_node_frees_its_address() {
 fn vm_on_lost_host_is_unhealthy() {
     let mut net = Tracked::new();
     let mut kept = networked();
-    kept.placement.on_partition = blixard_types::spec::OnPartition::Keep;
+    kept.placement.on_partition = blixard_model::spec::OnPartition::Keep;
     net.ok(add("web", kept));
     net.start("web", 1, 1);
     net.ok(lost(1));

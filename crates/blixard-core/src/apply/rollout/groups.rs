@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::VmId;
 
 use super::ApplyContext;
 use crate::model::command::{Deploy, TakeOver};

@@ -4,7 +4,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use blixard_types::{Spec, VmId, VolumeName};
+use blixard_model::Spec;
+use blixard_types::{VmId, VolumeName};
 
 use crate::apply::ApplyContext;
 use crate::model::command::{Deploy, DeployData, DeployRollout};

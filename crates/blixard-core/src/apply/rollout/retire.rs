@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::spec::OnFailure;
 use blixard_types::VmId;
-use blixard_types::spec::OnFailure;
 
 use super::ApplyContext;
 use crate::model::{ClusterState, Deletion, Deployment, DeploymentResult, Files, Step, StepPhase};

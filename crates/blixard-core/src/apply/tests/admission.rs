@@ -1,7 +1,8 @@
 //! Names that the policy reserves, labels that it fixes, and the return of a node after a recovery.
 
-use blixard_types::spec::{OnPartition, VolumeKind};
-use blixard_types::{Incarnation, NodeId, Sha256Hash, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{OnPartition, VolumeKind};
+use blixard_types::{Incarnation, NodeId, Sha256Hash};
 
 use crate::access::changes::policy_warnings;
 use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, volume};

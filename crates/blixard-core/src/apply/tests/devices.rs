@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::Spec;
+use blixard_model::Spec;
 
 use crate::fixture::{
     Cluster, definition, deploy, facts, place, report, running, session, spec, starting, vm,

@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
+use blixard_model::spec::{DataSettings, OnFailure, Rollout};
 use blixard_types::Sha256Hash;
-use blixard_types::spec::{DataSettings, OnFailure, Rollout};
 
 use crate::fixture::{Cluster, delete, spec, store_path};
 use crate::model::command::{CacheEvaluation, Command, Outcome};

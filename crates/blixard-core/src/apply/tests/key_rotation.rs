@@ -1,6 +1,7 @@
 //! Rotations of the cluster key and of the API's key.
 
-use blixard_types::{Incarnation, NodeId, SecretId, Sha256Hash, Spec};
+use blixard_model::Spec;
+use blixard_types::{Incarnation, NodeId, SecretId, Sha256Hash};
 
 use crate::fixture::{Cluster, place, register, spec};
 use crate::model::access::UserName;

@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
-use blixard_types::spec::{ShareProtocol, VolumeKind};
-use blixard_types::{GenerationNumber, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{ShareProtocol, VolumeKind};
+use blixard_types::GenerationNumber;
 use proptest::prelude::*;
 use serde_json::json;
 

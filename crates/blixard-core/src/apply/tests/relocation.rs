@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
-use blixard_types::spec::{Constraint, ConstraintOperator, VolumeKind};
-use blixard_types::{GenerationNumber, NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Constraint, ConstraintOperator, VolumeKind};
+use blixard_types::{GenerationNumber, NodeId};
 
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{

@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
-use blixard_types::spec::{Interface, InterfaceKind, VmKind, VolumeKind};
-use blixard_types::{GenerationNumber, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Interface, InterfaceKind, VmKind, VolumeKind};
+use blixard_types::GenerationNumber;
 
 use crate::deploy::progress::{Stage, stages};
 use crate::fixture::{

@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
-use blixard_types::spec::{Restart, VmKind};
-use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Restart, VmKind};
+use blixard_types::{Epoch, GenerationNumber, NodeId};
 
 use crate::deploy::progress::{Stage, stages};
 use crate::fixture::{Cluster, desired, failed, lost, place, report, restart, running, spec, vm};

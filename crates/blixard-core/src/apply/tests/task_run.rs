@@ -1,7 +1,8 @@
 //! The runs of tasks: requests, cancellation and schedules.
 
-use blixard_types::spec::{Identity, Restart, Schedule, VmKind};
-use blixard_types::{GenerationNumber, NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Identity, Restart, Schedule, VmKind};
+use blixard_types::{GenerationNumber, NodeId};
 
 use crate::deploy::progress::{Stage, stages};
 use crate::fencing::assignment::{Intent, assignments_of};

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::spec::{Spec, VolumeKind};
+use blixard_model::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VolumeId};
 
 use super::no_room_on_n1;

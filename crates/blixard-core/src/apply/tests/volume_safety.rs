@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::{Spec, VolumeKind};
+use blixard_model::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 use proptest::prelude::*;
 

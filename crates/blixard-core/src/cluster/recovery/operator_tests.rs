@@ -1,6 +1,6 @@
 //! Tests of the operator's confirmations, and of the steps that follow a recovery.
 
-use blixard_types::spec::{OnPartition, Spec, VolumeKind};
+use blixard_model::spec::{OnPartition, Spec, VolumeKind};
 
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};

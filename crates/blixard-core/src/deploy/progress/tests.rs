@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
+use blixard_model::spec::OnPartition;
 use blixard_types::Epoch;
-use blixard_types::spec::OnPartition;
 
 use super::*;
 use crate::fixture::{

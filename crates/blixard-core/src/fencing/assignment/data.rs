@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 
 use blixard_model::Backing;
 use blixard_model::codec::{HasBacking as _, SpecLabels as _};
-use blixard_types::spec::{Keep, Volume, VolumeKind};
+use blixard_model::spec::{Keep, Volume, VolumeKind};
 use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -433,7 +433,7 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         cluster: state.identity?.cluster,
         taken: operation.copied.unwrap_or(operation.started),
         // Retention runs for the whole repository.
-        keep: blixard_types::spec::Keep::default(),
+        keep: blixard_model::spec::Keep::default(),
         initializes: *initializes,
         limit_kib: state
             .data

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::Spec;
 use blixard_model::definition::{CheckOptions, Health};
-use blixard_types::spec::{Check, Protocol, VmKind};
-use blixard_types::{Spec, VmId};
+use blixard_model::spec::{Check, Protocol, VmKind};
+use blixard_types::VmId;
 
 use super::RunIntent;
 use crate::model::{ClusterState, Generation, HealthHistory, PORTS_CHECKED_MAX, StepPhase, Vm};

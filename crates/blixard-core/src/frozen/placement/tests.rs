@@ -1,6 +1,6 @@
 //! Pins the frozen decisions on random clusters. The digest is that of the scheduler of version 9, and must not change.
 
-use blixard_types::spec::VolumeKind;
+use blixard_model::spec::VolumeKind;
 use blixard_types::{Epoch, Sha256Hash};
 
 use super::*;

@@ -11,8 +11,9 @@ mod secrets;
 mod surge;
 mod switch;
 
-use blixard_types::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};
-use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};
+use blixard_types::{Epoch, GenerationNumber, NodeId};
 
 use super::*;
 use crate::deploy::waves;
@@ -378,7 +379,7 @@ fn old_flake_cancels_the_rollout_in_progress() {
 fn lost_or_silent_host_does_not_block_the_others() {
     for is_lost in [true, false] {
         let mut pinned = web("a", |_| {});
-        pinned.2.placement.on_partition = blixard_types::spec::OnPartition::Keep;
+        pinned.2.placement.on_partition = blixard_model::spec::OnPartition::Keep;
         let mut world = World::with(std::slice::from_ref(&pinned));
         let node = world.host("web-0");
         world.silent.push(node);

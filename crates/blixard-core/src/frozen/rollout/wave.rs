@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::spec::Promote;
 use blixard_types::VmId;
-use blixard_types::spec::Promote;
 
 use super::judge::STUCK_MS;
 use super::{Action, GUARD_LEAD_MS, Planner, WITHDRAW_MS, Wait};

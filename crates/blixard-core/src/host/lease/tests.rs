@@ -139,7 +139,7 @@ fn failures_are_deferred_while_lease_is_expired() {
 fn keep_vm_needs_grant_but_no_watchdog() {
     let mut host = HostLease::default();
     let mut spec = spec(100);
-    spec.placement.on_partition = blixard_types::spec::OnPartition::Keep;
+    spec.placement.on_partition = blixard_model::spec::OnPartition::Keep;
     let run = RunIntent {
         continues: None,
         expectations: None,

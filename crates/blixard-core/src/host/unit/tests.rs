@@ -1,7 +1,7 @@
 //! The units that specs result in.
 
+use blixard_model::spec::{LABEL_LANS, Network, NetworkMode};
 use blixard_types::network::AddressRange;
-use blixard_types::spec::{LABEL_LANS, Network, NetworkMode};
 use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::*;

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::storage::host_images;
-use blixard_types::spec::{
+use blixard_model::spec::{
     Egress, InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
 };
-use blixard_types::{Domain, Spec, Subnet, TenantName, VmId, VolumeName};
+use blixard_types::{Domain, Subnet, TenantName, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{PolicyError, number};
@@ -195,7 +196,7 @@ impl Allow {
         check("directories", &self.directories, is_plain_directory, directory)?;
         check("imageDirectories", &self.image_directories, is_plain_directory, directory)?;
         check("devices", &self.devices, is_pci_address, "a PCI address such as 0000:01:00.0")?;
-        check("lans", &self.lans, blixard_types::spec::is_lan_name, "the name of a LAN")?;
+        check("lans", &self.lans, blixard_model::spec::is_lan_name, "the name of a LAN")?;
         check("bridges", &self.bridges, |name| is_name(name, 15), "an interface name")?;
         check("accounts", &self.accounts, |name| is_name(name, 31), "the name of a Unix user or group")
     }

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::VolumeKind;
+use blixard_model::Spec;
+use blixard_model::spec::VolumeKind;
 use blixard_types::text::count;
-use blixard_types::{Spec, TenantName, VmId};
+use blixard_types::{TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::number;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_types::{ClusterId, Sha256Hash, SnapshotName, Spec, VmId, VolumeId, VolumeName};
+use blixard_model::Spec;
+use blixard_types::{ClusterId, Sha256Hash, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{Image, Images};
@@ -159,7 +160,7 @@ impl ClusterState {
 
     /// Whether two specs have the same volumes, apart from what a rename changes.
     pub(crate) fn has_same_volumes(&self, id: &VmId, first: &Spec, second: &Spec) -> bool {
-        let is_same = |(one, other): (&blixard_types::spec::Volume, &blixard_types::spec::Volume)| {
+        let is_same = |(one, other): (&blixard_model::spec::Volume, &blixard_model::spec::Volume)| {
             let is_alias = |name| self.names_of(id, &name).skip(1).any(|known| known.as_str() == other.name);
             one == other
                 || one.volume_name().is_some_and(is_alias)
@@ -174,11 +175,11 @@ impl ClusterState {
         if self.has_same_volumes(id, earlier, later) {
             return true;
         }
-        let is_kept = |old: &blixard_types::spec::Volume| {
+        let is_kept = |old: &blixard_model::spec::Volume| {
             later
                 .volumes
                 .iter()
-                .any(|new| *old == blixard_types::spec::Volume { size_mib: old.size_mib, ..new.clone() })
+                .any(|new| *old == blixard_model::spec::Volume { size_mib: old.size_mib, ..new.clone() })
         };
         self.has(Feature::RollbackOnLargerVolumes) && earlier.volumes.iter().all(is_kept)
     }

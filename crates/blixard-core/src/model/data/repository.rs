@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use blixard_types::spec::{Keep, Schedule, is_plain_directory};
+use blixard_model::spec::{Keep, Schedule, is_plain_directory};
 use blixard_types::{RepositoryName, SecretId, TenantName};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use blixard_model::path_set::{PathSet, is_below};
-use blixard_types::spec::{Auth, PathPrefix};
+use blixard_model::spec::{Auth, PathPrefix};
 use blixard_types::{Domain, Subnet, VmId};
 use serde::{Deserialize, Serialize};
 

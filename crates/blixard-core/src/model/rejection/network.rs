@@ -1,7 +1,7 @@
 //! Why a command for the cluster network is rejected.
 
+use blixard_model::spec::Protocol;
 use blixard_types::network::AddressRange;
-use blixard_types::spec::Protocol;
 use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 

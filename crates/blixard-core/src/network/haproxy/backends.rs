@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::spec::{Auth, HeaderName, PathPrefix, Speaks};
+use blixard_model::spec::{Auth, HeaderName, PathPrefix, Speaks};
 use blixard_types::{Domain, TenantName, VmId};
 use data_encoding::BASE64;
 

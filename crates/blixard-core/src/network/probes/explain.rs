@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::spec::Protocol;
 use blixard_types::network::{AddressRange, DNS_PORT};
-use blixard_types::spec::Protocol;
 
 use super::{DUMMY_ADDRESS, Origin, Probe, Traffic};
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};

@@ -181,7 +181,7 @@ pub struct Evaluated {
     /// The flake output `blixard.name`.
     pub name: Option<FlakeName>,
     /// The flake output `blixard.deployment.onFailure`.
-    pub on_failure: blixard_types::spec::OnFailure,
+    pub on_failure: blixard_model::spec::OnFailure,
     /// The tenants that have a repository in the flake output `blixard.cluster`.
     pub repository_tenants: Vec<String>,
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::HostSettings;
-use blixard_types::spec::{ConstraintOperator, Interface, InterfaceKind};
+use blixard_model::spec::{ConstraintOperator, Interface, InterfaceKind};
 
 use super::*;
 use crate::fixture::{

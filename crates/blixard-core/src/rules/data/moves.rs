@@ -1,10 +1,11 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::SpecLabels;
 use blixard_model::codec::reason::MoveFailure;
-use blixard_types::spec::{Hypervisor, MovePolicy, VolumeKind};
-use blixard_types::{NodeId, Spec, VmId, VolumeName};
+use blixard_model::spec::{Hypervisor, MovePolicy, VolumeKind};
+use blixard_types::{NodeId, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{

@@ -1,13 +1,14 @@
 //! Plans a rehearsal: a temporary VM that runs a generation on a copy of real data, and reaches nothing.
 
 use blixard_model::Settings;
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::SpecLabels;
 use blixard_model::codec::storage::host_images;
 use blixard_model::definition::Health;
-use blixard_types::spec::ShareProtocol;
-use blixard_types::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_model::spec::ShareProtocol;
+use blixard_model::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
+use blixard_types::{NodeId, VmId};
 
 use crate::model::command::{Download, VmDefinition};
 use crate::model::data::{CopySource, Operation, OperationKind, OperationPhase};

@@ -1,8 +1,9 @@
 //! Plans the restore of a snapshot or a backup.
 
+use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
-use blixard_types::spec::{Volume as SpecVolume, VolumeKind};
-use blixard_types::{GenerationNumber, NodeId, SnapshotName, Spec, VmId, VolumeId, VolumeName};
+use blixard_model::spec::{Volume as SpecVolume, VolumeKind};
+use blixard_types::{GenerationNumber, NodeId, SnapshotName, VmId, VolumeId, VolumeName};
 
 use crate::model::command::Download;
 use crate::model::data::{

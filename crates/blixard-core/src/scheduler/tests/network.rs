@@ -1,7 +1,8 @@
 //! Placement of VMs that need a host's LAN interface, or an address from a full range.
 
-use blixard_types::spec::{Identity, LABEL_LAN, Network, NetworkMode};
-use blixard_types::{ClusterId, NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::{Identity, LABEL_LAN, Network, NetworkMode};
+use blixard_types::{ClusterId, NodeId};
 
 use super::shown;
 use crate::fixture::{

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use blixard_types::spec::{
+use blixard_model::spec::{
     Constraint, ConstraintOperator, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Spec, Strategy, Volume,
     VolumeKind,
 };

@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_types::Spec;
-use blixard_types::spec::{OnPartition, Placement, VmKind, VolumeKind};
+use blixard_model::Spec;
+use blixard_model::spec::{OnPartition, Placement, VmKind, VolumeKind};
 
 use super::super::explain::explain;
 use super::*;

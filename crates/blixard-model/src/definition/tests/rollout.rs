@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use blixard_types::spec::{Promote, Rollout, UpdateStrategy};
-use blixard_types::{Spec, SpecError, VmId};
+use crate::spec::{Promote, Rollout, UpdateStrategy};
+use crate::{Spec, SpecError};
+use blixard_types::VmId;
 
 use super::encoded;
 

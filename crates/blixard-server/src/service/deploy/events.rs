@@ -8,7 +8,8 @@ use blixard_core::deploy::dry_run::Absence;
 use blixard_core::model::ClusterState;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixProgress;
-use blixard_types::{Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::VmId;
 use tokio::sync::mpsc;
 
 use crate::deploy::prune::{Fate, Unlisted};

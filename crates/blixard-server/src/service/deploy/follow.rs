@@ -264,8 +264,9 @@ mod tests {
     use blixard_core::model::Desired;
     use blixard_core::model::command::{Command, MembershipCommand, VmChange};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_types::spec::{Identity, Network, Port, Protocol};
-    use blixard_types::{GenerationNumber, NodeId, Spec};
+    use blixard_model::Spec;
+    use blixard_model::spec::{Identity, Network, Port, Protocol};
+    use blixard_types::{GenerationNumber, NodeId};
     use tokio::sync::mpsc;
 
     use super::*;

@@ -99,8 +99,8 @@ mod tests {
     use blixard_core::model::access::Grants;
     use blixard_core::model::{DeploymentEnd, DeploymentKind, DeploymentResult};
     use blixard_core::time::UnixMillis;
+    use blixard_model::spec::OnFailure;
     use blixard_types::Revision;
-    use blixard_types::spec::OnFailure;
     use tonic::Code;
 
     use super::*;

@@ -1,7 +1,8 @@
 //! Which node may receive secrets and the cluster key, and how secrets affect VMs.
 
 use blixard_core::model::Restart;
-use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, Spec, VmId};
+use blixard_model::Spec;
+use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tonic::{Code, Extensions};
 
 use super::peer::{Release, SecretPeerApi, release};

@@ -26,12 +26,12 @@ use blixard_core::model::{
     CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
     NamedFlake, NodeFacts, Preemption, Principal, Role, VmReport,
 };
-use blixard_types::spec::{
+use blixard_model::Spec;
+use blixard_model::spec::{
     DataSettings, Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind,
 };
 use blixard_types::{
-    ClosureRef, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash, Spec,
-    StorePath,
+    ClosureRef, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash, StorePath,
 };
 
 use super::*;
@@ -181,9 +181,9 @@ fn instances() -> Vec<Command> {
                 out: store_path("web-1"),
                 system: "x86_64-linux".to_owned(),
                 spec: Spec::minimal(1, 512).digest().unwrap(),
-                rollout: blixard_types::spec::Rollout::default(),
+                rollout: blixard_model::spec::Rollout::default(),
             }],
-            on_failure: blixard_types::spec::OnFailure::default(),
+            on_failure: blixard_model::spec::OnFailure::default(),
             configurations: None,
             name: None,
         }),
@@ -191,7 +191,7 @@ fn instances() -> Vec<Command> {
 }
 
 /// What a flake's keys are stored as. The digests show that this is what the released parsers gave.
-fn encoded(json: &serde_json::Value) -> (Spec, blixard_types::spec::Rollout, DataSettings) {
+fn encoded(json: &serde_json::Value) -> (Spec, blixard_model::spec::Rollout, DataSettings) {
     let definition = Definition::parse(json).unwrap();
     let mut spec = codec::encode_spec(&definition);
     // Release 0.3.0 has stored reserved labels as they were written.

@@ -17,6 +17,7 @@ use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
+use blixard_model::Spec;
 use blixard_pki::KeyFiles;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
@@ -24,7 +25,7 @@ use blixard_server::{
     CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Server, StateStore, leader,
     services,
 };
-use blixard_types::{ClosureRef, ClusterId, DeploymentId, NodeId, Sha256Hash, Spec, StorePath};
+use blixard_types::{ClosureRef, ClusterId, DeploymentId, NodeId, Sha256Hash, StorePath};
 use clap::Args;
 use futures_util::future::BoxFuture;
 use serde::Serialize;

@@ -9,10 +9,11 @@ use anyhow::{Context as _, bail};
 use blixard_core::model::command::{Command, NetworkCommand, PlacementCommand};
 use blixard_core::model::{ClusterState, Run};
 use blixard_core::network::map::MapVm;
+use blixard_model::Spec;
+use blixard_model::spec::{Identity, Network};
 use blixard_server::Server;
 use blixard_types::network::TUNNEL_PORT;
-use blixard_types::spec::{Identity, Network};
-use blixard_types::{NodeId, Spec, VmId};
+use blixard_types::{NodeId, VmId};
 use tokio::time::timeout;
 
 use crate::idle::{self, Cluster, FIRST_HOST, propose, until};

@@ -4,9 +4,8 @@ use blixard_convert::encode_envelope;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
 use blixard_core::time::UnixMillis;
-use blixard_types::{
-    DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, Spec, StorePath,
-};
+use blixard_model::Spec;
+use blixard_types::{DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, StorePath};
 
 /// Returns the size of the command that deploys one VM with this many closure paths, excluding its spec.
 pub(crate) fn measure(paths: u32) -> anyhow::Result<usize> {

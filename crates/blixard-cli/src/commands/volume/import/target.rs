@@ -4,8 +4,9 @@
 //! VM cannot start anywhere else: on another host it would get an empty volume.
 
 use blixard_api::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState};
-use blixard_types::spec::VolumeKind;
-use blixard_types::{Spec, VolumeId};
+use blixard_model::Spec;
+use blixard_model::spec::VolumeKind;
+use blixard_types::VolumeId;
 
 use crate::error::{ErrorKind, Failure, Result};
 

@@ -3,8 +3,8 @@
 use std::assert_matches;
 
 use blixard_model::codec::reason::MoveFailure;
+use blixard_model::spec::{MovePolicy, Rollout, ShareProtocol};
 use blixard_types::Epoch;
-use blixard_types::spec::{MovePolicy, Rollout, ShareProtocol};
 
 use super::*;
 use crate::fencing::assignment::Intent;

@@ -1,6 +1,6 @@
 //! Rehearsals, and the verification of backups.
 
-use blixard_types::spec::Check;
+use blixard_model::spec::Check;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 mod routes;
 
-use blixard_types::spec::{Egress, Route};
+use blixard_model::spec::{Egress, Route};
 use blixard_types::{Domain, Sha256Hash};
 
 use super::*;

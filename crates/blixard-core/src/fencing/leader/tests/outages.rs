@@ -1,6 +1,6 @@
 //! The lease rules for ordinary outages: the quorum, pauses, extensions, and VMs that outlive their lease.
 
-use blixard_types::spec::{OnPartition, Volume, VolumeKind};
+use blixard_model::spec::{OnPartition, Volume, VolumeKind};
 
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};

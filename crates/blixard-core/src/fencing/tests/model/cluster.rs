@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::spec::OnPartition;
-use blixard_types::{DaemonId, LogPosition, NodeId, RequestId, Spec, VmId};
+use blixard_model::Spec;
+use blixard_model::spec::OnPartition;
+use blixard_types::{DaemonId, LogPosition, NodeId, RequestId, VmId};
 
 use super::Flaw;
 use super::agent::Agent;

@@ -1,7 +1,7 @@
 //! Models the exceptions to prompt fencing: pauses of failover, lease extensions, and VMs that outlive their lease.
 
-use blixard_types::Spec;
-use blixard_types::spec::OnPartition;
+use blixard_model::Spec;
+use blixard_model::spec::OnPartition;
 
 use super::Flaw;
 use super::cluster::{MACHINES, Model, SECOND};

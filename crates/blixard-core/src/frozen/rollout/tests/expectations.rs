@@ -1,6 +1,6 @@
 //! What a generation's host must check during a rollout, and how its diagnosis affects the rollout.
 
-use blixard_types::spec::UpdateStrategy;
+use blixard_model::spec::UpdateStrategy;
 
 use super::*;
 use crate::fencing::assignment::Expectations;

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::spec::{UpdateStrategy, VolumeKind};
+use blixard_model::spec::{UpdateStrategy, VolumeKind};
 
 use super::*;
 use crate::fixture::{delete, desired, discard, policy, volume};

@@ -1,6 +1,6 @@
 //! How the end of a task is handled.
 
-use blixard_types::spec::VmKind;
+use blixard_model::spec::VmKind;
 
 use super::*;
 

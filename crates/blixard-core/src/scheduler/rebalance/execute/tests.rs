@@ -7,8 +7,9 @@ use crate::model::rejection::Rejection;
 use crate::model::{Desired, Eligibility, HealthStatus, MOVES_MAX, VmReport};
 use crate::scheduler;
 use crate::time::UnixMillis;
-use blixard_types::spec::VolumeKind;
-use blixard_types::{NodeId, Spec};
+use blixard_model::Spec;
+use blixard_model::spec::VolumeKind;
+use blixard_types::NodeId;
 
 /// Four VMs fill host 1. Host 2 is empty.
 fn cluster() -> Cluster {

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use blixard_types::Spec;
-use blixard_types::spec::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind};
+use blixard_model::Spec;
+use blixard_model::spec::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind};
 use proptest::prelude::*;
 
 use super::*;
@@ -142,7 +142,7 @@ fn preference_outranks_memory_balance() {
 fn packed_pinned_and_unhealthy_vms_stay() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let mut packed = spec(200);
-    packed.placement.strategy = blixard_types::spec::Strategy::Binpack;
+    packed.placement.strategy = blixard_model::spec::Strategy::Binpack;
     runs(&mut cluster, "packed", 1, packed);
     let mut pinned = spec(200);
     pinned.volumes = vec![volume("data", 1, VolumeKind::Local)];

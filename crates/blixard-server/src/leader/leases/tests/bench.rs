@@ -15,9 +15,10 @@ use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatu
 use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};
 use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::UnixMillis;
+use blixard_model::Spec;
 use blixard_pki::KeyFiles;
 use blixard_types::{
-    ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId, Sha256Hash, Spec,
+    ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId, Sha256Hash,
     StorePath, VmId,
 };
 use futures_util::FutureExt;
@@ -127,7 +128,7 @@ impl Bench {
         &self,
         name: &str,
         spec: Spec,
-        routes: blixard_types::spec::Routes,
+        routes: blixard_model::spec::Routes,
     ) -> VmId {
         let vm: VmId = name.parse().unwrap();
         let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();

@@ -1,7 +1,7 @@
 //! The golden log of state machine version 9: replicas, rollouts and rollbacks.
 
 use blixard_core::model::command::{Control, RolloutCommand};
-use blixard_types::spec::{OnFailure, Promote, Rollout};
+use blixard_model::spec::{OnFailure, Promote, Rollout};
 
 use super::*;
 
@@ -15,8 +15,8 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let mut all = definitions.reduce(|all, one| Deploy { vms: [all.vms, one.vms].concat(), ..one }).unwrap();
     let (replicas, after) = (Some(replicas), vec!["store".parse().unwrap()]);
     let settings = Rollout {
-        strategy: blixard_types::spec::UpdateStrategy::Restart,
-        protection: blixard_types::spec::Protection::default(),
+        strategy: blixard_model::spec::UpdateStrategy::Restart,
+        protection: blixard_model::spec::Protection::default(),
         routes: [].into(),
         replicas,
         max_parallel: 1,

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use blixard_model::spec::OnFailure;
 use blixard_types::VmId;
-use blixard_types::spec::OnFailure;
 use serde_json::{Value, json};
 
 use super::oracle::{self, definitions, urls};

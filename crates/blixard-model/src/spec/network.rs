@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::parse::{duplicate, is_file_name, range, rule_broken};
 use super::{Check, InterfaceKind, SUBNETS_MAX, Spec, SpecError};
-use crate::{Subnet, TenantName};
+use blixard_types::{Subnet, TenantName};
 
 /// The network that Blixard gives a VM.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -153,7 +153,7 @@ impl TryFrom<WrittenCheck> for Check {
             WrittenCheck::Tcp { address, port } => Self::Tcp { address: target(address, port)? },
             WrittenCheck::Http { address, port, path, host } => {
                 // An international name is sent in ASCII. Validation refuses any other text that is not ASCII.
-                let ascii = |host: String| match host.parse::<crate::Domain>() {
+                let ascii = |host: String| match host.parse::<blixard_types::Domain>() {
                     Ok(domain) if !host.is_ascii() => domain.into(),
                     _ => host,
                 };

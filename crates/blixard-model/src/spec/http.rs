@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::text::{HeaderName, HeaderValue, PathPrefix, RequestTarget};
 use super::parse::{duplicate, range, rule_broken};
 use super::{DOMAINS_MAX, Route, Routes, Spec, SpecError};
-use crate::{Domain, TenantName, VmId};
+use blixard_types::{Domain, TenantName, VmId};
 
 /// The most headers or exceptions in a list.
 const ENTRIES_MAX: u64 = 32;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parse::{duplicate, rule_broken};
 use super::{SpecError, units};
-use crate::VolumeName;
+use blixard_types::VolumeName;
 
 /// A network interface of a VM. Its settings are fixed when the VM is built.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parse::{duplicate, range, rule_broken};
 use super::{Protocol, Spec, SpecError};
-use crate::{Domain, Subnet};
+use blixard_types::{Domain, Subnet};
 
 /// The most domains in a cluster.
 pub const DOMAINS_MAX: usize = 1000;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::parse::{duplicate, range, rule_broken};
 use super::{Spec, SpecError};
-use crate::secret::{NAME_RULE, is_name};
-use crate::{HOST_KEY_CREDENTIAL, SECRETS_PER_VM_MAX};
+use blixard_types::{HOST_KEY_CREDENTIAL, SECRETS_PER_VM_MAX};
+use blixard_types::{SECRET_NAME_RULE, is_secret_name};
 
 impl Spec {
     /// Whether the VM receives credentials from the cluster, which needs state machine version 6.
@@ -21,8 +21,8 @@ impl Spec {
 
     pub(super) fn check_secrets(&self) -> Result<(), SpecError> {
         range("secrets", self.secrets.len() as u64, 0..=SECRETS_PER_VM_MAX as u64)?;
-        if let Some((at, name)) = self.secrets.iter().enumerate().find(|(_, name)| !is_name(name)) {
-            return rule_broken(format!("secrets[{at}]"), name, NAME_RULE);
+        if let Some((at, name)) = self.secrets.iter().enumerate().find(|(_, name)| !is_secret_name(name)) {
+            return rule_broken(format!("secrets[{at}]"), name, SECRET_NAME_RULE);
         }
         let mut seen: BTreeSet<&str> = self.credentials.keys().map(String::as_str).collect();
         let repeated = self.cluster_credentials().find(|name| !seen.insert(*name));

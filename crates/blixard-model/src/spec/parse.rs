@@ -14,7 +14,7 @@ use super::{
 
 /// Why a spec is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {problem}", crate::text::one_line(.key))]
+#[error("{}: {problem}", blixard_types::text::one_line(.key))]
 pub struct SpecError {
     /// The dotted path of the key, such as `health.checks[0].address`, or `spec` for the whole spec.
     pub key: String,
@@ -32,7 +32,7 @@ pub enum SpecProblem {
         found: String,
     },
     /// The spec has a value of the wrong type, or a missing or unknown key. Holds serde's message.
-    #[error("{}", crate::text::one_line(.0))]
+    #[error("{}", blixard_types::text::one_line(.0))]
     Shape(String),
     /// A number in the spec is outside its allowed range.
     #[error("{value} is out of range, expected {low} to {high}")]
@@ -202,7 +202,7 @@ impl Spec {
         for (at, volume) in self.volumes.iter().enumerate() {
             range(&format!("volumes[{at}].sizeMib"), volume.size_mib, 1..=1 << 30)?;
             check_image(at, volume)?;
-            if volume.name.parse::<crate::VolumeName>().is_err() {
+            if volume.name.parse::<blixard_types::VolumeName>().is_err() {
                 let rule = "expected lower-case letters, digits and `-`";
                 return rule_broken(format!("volumes[{at}].name"), &volume.name, rule);
             }

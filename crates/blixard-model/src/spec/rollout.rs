@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, Protection, Routes, Spec, VmKind, VolumeKind};
-use crate::VmId;
+use blixard_types::VmId;
 
 /// The largest number of replicas in a group.
 pub const REPLICAS_MAX: u32 = 1000;

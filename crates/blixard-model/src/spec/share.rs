@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SpecError;
 use super::parse::{duplicate, is_file_name, rule_broken};
-use crate::STORE_DIR;
+use blixard_types::STORE_DIR;
 
 /// Maximum length of a virtiofs tag in bytes (virtio 1.2, 5.11.4).
 const TAG_MAX: usize = 36;

@@ -62,7 +62,7 @@ pub use task::{
 };
 pub use units::Unit;
 
-use crate::{Sha256Hash, TenantName, VolumeName};
+use blixard_types::{Sha256Hash, TenantName, VolumeName};
 
 /// The version of the VM spec's schema that this program reads and writes.
 pub const SPEC_SCHEMA: u32 = 1;

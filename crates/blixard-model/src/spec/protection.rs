@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parse::{range, rule_broken};
 use super::{Hypervisor, Schedule, Spec, SpecError, VmKind, VolumeKind};
-use crate::RepositoryName;
+use blixard_types::RepositoryName;
 
 const KEEP_MAX: u64 = 10_000;
 

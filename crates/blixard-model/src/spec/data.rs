@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{HttpRoutes, Schedule, Share, Spec};
-use crate::{VmId, VolumeName};
+use blixard_types::{VmId, VolumeName};
 
 /// What a flake says about a VM's data. The serde form is the stored one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
