@@ -20,7 +20,7 @@ let
     && machineOpts != null
     && machineOpts.accel or "" == "tcg";
 
-  # These facts decide the method of a move. blixard-model/src/codec/labels.rs reads their labels.
+  # These facts decide the method of a move. blixard-model/src/legacy/labels.rs reads their labels.
   lacksQmp = cfg.hypervisor == "qemu" && cfg.kind == "service" && config.microvm.socket == null;
   cpuModel = lib.head (lib.splitString "," (lib.defaultTo "host" config.microvm.cpu));
   hasPortableCpu = cfg.liveMigration && pkgs.stdenv.hostPlatform.isx86_64 && cpuModel != "host" && cpuModel != "max";

@@ -13,7 +13,7 @@ use blixard_core::model::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{CachedVm, EvaluationKey, Files, Principal};
 use blixard_core::time::UnixMillis;
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
 
@@ -22,12 +22,13 @@ use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
 use super::secret::{self, adopt_key_from, delete_secret_from, secret_to, set_secret_from};
+use super::spec::{EncodedSpec, SpecForm};
 use super::task::{fire_from, run_from, task_to};
 use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
 use super::{
     ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, random_id, report_from,
-    report_to, role_to, roles_from, spec_from, spec_to, store_path, vm_id,
+    report_to, role_to, roles_from, store_path, vm_id,
 };
 use crate::v1::{self, envelope};
 
@@ -41,15 +42,19 @@ fn id(bytes: [u8; 16]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&bytes)
 }
 
-/// Encodes a log entry.
-/// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
+/// Encodes a log entry for a cluster of any version.
 pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
+    encode_envelope_as(envelope, SpecForm::Legacy)
+}
+
+/// Encodes a log entry, with its specs in this form.
+pub fn encode_envelope_as(envelope: &Envelope, form: SpecForm) -> Result<Vec<u8>, ConvertError> {
     let message = v1::Envelope {
         version: if envelope.by.is_some() { ENVELOPE_VERSION } else { VERSION_WITHOUT_PRINCIPAL },
         request_id: id(envelope.request.0),
         at_ms: envelope.at.0,
         by: envelope.by.map(principal_to),
-        command: Some(command_to(&envelope.command)?),
+        command: Some(command_to(&envelope.command, form)?),
         compressed: bytes::Bytes::new(),
     };
     Ok(message.encode_to_vec())
@@ -95,7 +100,7 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
     }
 }
 
-fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
+fn command_to(command: &Command, form: SpecForm) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     Ok(match command {
         Command::InitCluster { cluster, machine_version } => {
@@ -116,7 +121,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
             let key = bytes::Bytes::copy_from_slice(&key.0);
             To::SetNodeKey(envelope::SetNodeKey { node: node.0, key })
         }
-        Command::Deploy(deploy) => To::Deploy(deploy_to(deploy)?),
+        Command::Deploy(deploy) => To::Deploy(deploy_to(deploy, form)?),
         Command::Place { vm, node, epoch } => {
             To::Place(envelope::Place { vm: vm.to_string(), node: node.0, epoch: epoch.0 })
         }
@@ -164,7 +169,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::StaleEvaluation { stale, is_resolved } => {
             To::StaleEvaluation(encode_json("stale_evaluation", &(stale, is_resolved))?)
         }
-        Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy)?),
+        Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy, form)?),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -305,14 +310,16 @@ fn tunnel_from(tunnel: envelope::AnnounceTunnel) -> Result<Command, ConvertError
     Ok(Command::Network(NetworkCommand::AnnounceTunnel { node: NodeId(tunnel.node), key: tunnel.key, port }))
 }
 
-fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
+fn deploy_to(deploy: &Deploy, form: SpecForm) -> Result<envelope::Deploy, ConvertError> {
     let definition = |vm: &VmDefinition| {
+        let EncodedSpec { legacy, definition } = EncodedSpec::new(&vm.spec, form)?;
         Ok(envelope::VmDefinition {
             vm: vm.vm.to_string(),
             drv: vm.drv.to_string(),
             system: vm.system.clone(),
             closure: Some(closure_to(&vm.closure)),
-            spec: spec_to(&vm.spec)?,
+            spec: legacy,
+            definition,
         })
     };
     Ok(envelope::Deploy {
@@ -333,13 +340,14 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
 
 fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
     // The replicas of a group are adjacent, so their spec is parsed once.
-    let mut previous: Option<(String, blixard_model::Spec)> = None;
+    let mut previous: Option<(EncodedSpec, blixard_model::Definition)> = None;
     let definition = |vm: envelope::VmDefinition| {
+        let encoded = EncodedSpec { legacy: vm.spec, definition: vm.definition };
         let spec = match &previous {
-            Some((json, spec)) if *json == vm.spec => spec.clone(),
-            _ => spec_from(&vm.spec)?,
+            Some((same, spec)) if *same == encoded => spec.clone(),
+            _ => encoded.decode()?,
         };
-        previous = Some((vm.spec, spec.clone()));
+        previous = Some((encoded, spec.clone()));
         Ok(VmDefinition {
             vm: vm_id(&vm.vm)?,
             drv: store_path("drv", &vm.drv)?,

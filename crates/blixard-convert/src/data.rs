@@ -13,7 +13,7 @@ use blixard_core::schedule::backups::{self, BackupHealth};
 use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::Schedule;
+use blixard_model::definition::Schedule;
 use blixard_types::{SnapshotName, VmId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

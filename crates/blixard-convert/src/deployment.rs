@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::{ClusterState, Deployment, DeploymentKind, Step, StepPhase};
 use blixard_core::status::deployment::{reason, status};
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::VmId;
 
 use crate::v1::{self, DeploymentStepStatus};

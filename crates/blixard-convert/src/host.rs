@@ -14,9 +14,10 @@ use blixard_types::{
 };
 
 use super::diagnosis::{expectations_from, expectations_to};
+use super::spec::{EncodedSpec, SpecForm};
 use super::{
-    ConvertError, closure_from, closure_to, facts_from, facts_to, random_id, report_from, report_to,
-    spec_from, spec_to, vm_id, volume_name,
+    ConvertError, closure_from, closure_to, facts_from, facts_to, random_id, report_from, report_to, vm_id,
+    volume_name,
 };
 use crate::v1::{self, assignment, grant};
 
@@ -113,10 +114,9 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
 }
 
 /// Encodes a grant, the leader's reply to a host's heartbeat.
-/// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
-pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
+pub fn encode_grant(grant: &Grant, form: SpecForm) -> Result<v1::Grant, ConvertError> {
     let content = match &grant.content {
-        GrantContent::Whole(set) => grant::Content::Whole(set_to(set)?),
+        GrantContent::Whole(set) => grant::Content::Whole(set_to(set, form)?),
         GrantContent::Unchanged => grant::Content::Unchanged(grant::Unchanged {}),
     };
     Ok(v1::Grant {
@@ -156,7 +156,7 @@ pub fn decode_grant(grant: v1::Grant) -> Result<Grant, ConvertError> {
     })
 }
 
-fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
+fn set_to(set: &AssignmentSet, form: SpecForm) -> Result<v1::AssignmentSet, ConvertError> {
     let retained = |(vm, generations): (&VmId, &BTreeSet<GenerationNumber>)| v1::Retained {
         vm: vm.to_string(),
         generations: generations.iter().map(|generation| generation.0).collect(),
@@ -177,7 +177,7 @@ fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
     };
     let named = |entry: (&VmId, &Assignment)| {
         let instance_of = set.names.get(entry.0).map_or_default(ToString::to_string);
-        assignment_to(entry).map(|assignment| v1::Assignment { instance_of, ..assignment })
+        assignment_to(entry, form).map(|assignment| v1::Assignment { instance_of, ..assignment })
     };
     Ok(v1::AssignmentSet {
         assignments: set.assignments.iter().map(named).collect::<Result<_, _>>()?,
@@ -190,10 +190,13 @@ fn set_to(set: &AssignmentSet) -> Result<v1::AssignmentSet, ConvertError> {
     })
 }
 
-fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignment, ConvertError> {
+fn assignment_to(
+    (vm, assignment): (&VmId, &Assignment),
+    form: SpecForm,
+) -> Result<v1::Assignment, ConvertError> {
     let intent = match &assignment.intent {
-        Intent::Run(run) => Some(assignment::Intent::Run(run_to(run)?)),
-        Intent::Receive(run) => Some(assignment::Intent::Receive(run_to(run)?)),
+        Intent::Run(run) => Some(assignment::Intent::Run(run_to(run, form)?)),
+        Intent::Receive(run) => Some(assignment::Intent::Receive(run_to(run, form)?)),
         Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop { force: false })),
         Intent::Kill => Some(assignment::Intent::Stop(assignment::Stop { force: true })),
         Intent::Unreadable(_) => None,
@@ -201,11 +204,15 @@ fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignmen
     Ok(v1::Assignment { instance_of: String::new(), vm: vm.to_string(), epoch: assignment.epoch.0, intent })
 }
 
-fn run_to(run: &RunIntent) -> Result<assignment::Run, ConvertError> {
+fn run_to(run: &RunIntent, form: SpecForm) -> Result<assignment::Run, ConvertError> {
+    let (EncodedSpec { legacy, definition }, orders) =
+        EncodedSpec::with_orders(&run.spec, &run.orders, form)?;
     Ok(assignment::Run {
         generation: run.generation.0,
         closure: Some(closure_to(&run.closure)),
-        spec: spec_to(&run.spec)?,
+        spec: legacy,
+        definition,
+        orders,
         sources: run.sources.iter().map(|node| node.0).collect(),
         volumes: run.volumes.iter().map(held_to).collect(),
         network: attachment_to(run.network),
@@ -315,10 +322,13 @@ fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), Con
 }
 
 fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
+    let encoded = EncodedSpec { legacy: run.spec, definition: run.definition };
+    let (spec, orders) = encoded.decode_with_orders(&run.orders)?;
     Ok(RunIntent {
         generation: GenerationNumber(run.generation),
         closure: closure_from(run.closure)?,
-        spec: spec_from(&run.spec)?,
+        spec,
+        orders,
         sources: run.sources.into_iter().map(NodeId).collect(),
         volumes: run.volumes.iter().map(held_from).collect::<Result<_, _>>()?,
         network: run.network.map(attachment_from).transpose()?.unwrap_or_default(),

@@ -28,6 +28,7 @@ mod outcome;
 mod placement;
 pub mod principal;
 mod secret;
+mod spec;
 mod status;
 mod task;
 mod vm;
@@ -35,7 +36,6 @@ mod volume;
 
 use blixard_api::v1;
 use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
-use blixard_model::Spec;
 use blixard_types::{
     ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, StorePath, VmId, VolumeId, VolumeName,
 };
@@ -43,7 +43,7 @@ use blixard_types::{
 pub use closure::{ManifestReader, fetch_closure, manifest_parts, manifest_request};
 pub use cluster::{HostLoad, host_loads, node_state, node_view, node_view_with};
 pub use command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
-pub use command::{ENVELOPE_VERSION, decode_envelope, encode_envelope};
+pub use command::{ENVELOPE_VERSION, decode_envelope, encode_envelope, encode_envelope_as};
 pub use data::{
     backup_status_view, decode_json, decode_repository, encode_json, encode_repository, operation_view,
     snapshot_view,
@@ -69,6 +69,7 @@ pub use network::{
 pub use outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use placement::{preemption, rebalance_view};
 pub use secret::secret_id;
+pub use spec::SpecForm;
 pub use status::{deployment_status_to, gitops_status_to, problem_view, severity_to, vm_status_to};
 pub use task::task_run_view;
 pub use vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
@@ -162,15 +163,6 @@ pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, Conve
         path_count: closure.path_count,
         nar_size: closure.nar_size,
     })
-}
-
-pub(crate) fn spec_to(spec: &Spec) -> Result<String, ConvertError> {
-    spec.to_canonical_json().map_err(|error| ConvertError::of("spec", &error))
-}
-
-pub(crate) fn spec_from(text: &str) -> Result<Spec, ConvertError> {
-    let json = serde_json::from_str(text).map_err(|error| ConvertError::of("spec", &error))?;
-    Spec::from_json(&json).map_err(|error| ConvertError::of("spec", &error))
 }
 
 pub(crate) fn role_to(role: Role) -> v1::Role {

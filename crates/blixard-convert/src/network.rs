@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::model::{ClusterState, NodeReport, PortConflict, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::status::ingress::sign_in_bypass;
-use blixard_model::Spec;
-use blixard_model::spec::Protocol;
+use blixard_model::Definition;
+use blixard_model::definition::Protocol;
 use blixard_types::network::AddressRange;
 use blixard_types::{NodeId, TenantName, VmId};
 use serde::Serialize;
@@ -172,7 +172,7 @@ pub(super) fn dns_name(id: &VmId) -> String {
     format!("{}.{}.internal", id.name(), id.tenant())
 }
 
-pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Spec) -> Vec<v1::VmPort> {
+pub(super) fn port_views(state: &ClusterState, id: &VmId, spec: &Definition) -> Vec<v1::VmPort> {
     let sites = || state.ingress.claims_of(state.workload_of(id)).filter(|site| site.redirect.is_none());
     let ports = spec.ports.iter().map(|(name, port)| v1::VmPort {
         name: name.clone(),
@@ -352,7 +352,7 @@ mod tests {
     fn change() -> MapChange {
         use blixard_core::network::map::OutboundLimit;
         use blixard_core::network::sites::MapProxy;
-        use blixard_model::spec::Egress;
+        use blixard_model::definition::Egress;
 
         let bare = MapNode { endpoint: None, tunnel: None, ..node() };
         let vms = [

@@ -11,7 +11,7 @@ use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::event::event_view;
 use super::network::{dns_name, port_views};
-use super::{ConvertError, closure_to, spec_to};
+use super::{ConvertError, closure_to};
 use crate::v1::{self, VmStatus};
 
 /// Decodes a VM's desired state.
@@ -34,7 +34,6 @@ pub(crate) fn desired_to(desired: Desired) -> v1::Desired {
 }
 
 /// Converts a VM to its client API form. `waiting` is the scheduler's latest reason for not placing it.
-/// Fails if the spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn vm_view(
     state: &ClusterState,
     id: &VmId,
@@ -80,7 +79,7 @@ pub fn vm_view_at(
             .iter()
             .map(|(number, generation)| generation_view(state, id, vm, *number, generation))
             .collect(),
-        spec: state.target_spec(vm).map(spec_to).transpose()?.unwrap_or_default(),
+        spec: state.target_spec(vm).map_or_default(|spec| spec.to_legacy().to_json()),
         check_options: check_options_to(state.check_options(vm, vm.target))?,
         failures: vm.failures,
         wishes: vm.desired_state_requests,

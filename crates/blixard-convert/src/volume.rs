@@ -50,7 +50,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         (_, Creation::Created) => v1::VolumeState::Made,
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
-    let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
+    let wanted = spec.is_some_and(|spec| spec.volume(&id.name).is_some());
     let in_use = is_current && state.uses(&id.vm, &id.name);
     let host = state.nodes.get(&volume.node).filter(|_| in_use || volume.rbd.is_none());
     v1::Volume {

@@ -23,8 +23,8 @@ use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
 use blixard_core::scheduler::{PlacementDecision, Planner};
 use blixard_core::time::UnixMillis;
-use blixard_model::Spec;
-use blixard_model::spec::{Constraint, ConstraintOperator, Strategy};
+use blixard_model::Definition;
+use blixard_model::definition::{Constraint, ConstraintOperator, Strategy};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, VmId,
 };
@@ -99,7 +99,7 @@ fn with_hosts() -> Cluster {
 
 fn definition(number: u64) -> VmDefinition {
     let app = number % APPS;
-    let mut spec = Spec::minimal(1 + u32::try_from(app % 4).unwrap(), 1024 << (app % 3));
+    let mut spec = Definition::minimal(1 + u32::try_from(app % 4).unwrap(), 1024 << (app % 3));
     let label: BTreeMap<String, String> = [("app".to_owned(), app.to_string())].into();
     spec.labels = label.clone();
     spec.placement.anti_affinity = label;

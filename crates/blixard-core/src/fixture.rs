@@ -1,7 +1,7 @@
 //! Test fixtures: short constructors for VMs, hosts and commands.
 
-use blixard_model::Spec;
-use blixard_model::spec::{Share, ShareProtocol, Volume, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Share, ShareProtocol, Volume, VolumeKind};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, LogPosition,
     Manifest, NodeId, PathRecord, RequestId, Sha256Hash, StorePath, VmId,
@@ -46,8 +46,8 @@ pub(crate) fn closure(name: &str) -> ClosureRef {
 }
 
 /// A spec with one vCPU that uses exactly this much host memory.
-pub(crate) fn spec(memory_mib: u64) -> Spec {
-    let mut spec = Spec::minimal(1, memory_mib);
+pub(crate) fn spec(memory_mib: u64) -> Definition {
+    let mut spec = Definition::minimal(1, memory_mib);
     spec.resources.overhead_mib = 0;
     spec
 }
@@ -85,7 +85,7 @@ pub(crate) fn equal_closure() -> crate::model::command::PhaseResult {
     }
 }
 
-pub(crate) fn definition(name: &str, runner: &str, spec: Spec) -> VmDefinition {
+pub(crate) fn definition(name: &str, runner: &str, spec: Definition) -> VmDefinition {
     VmDefinition {
         vm: vm(name),
         drv: store_path(&format!("{runner}.drv")),
@@ -109,7 +109,7 @@ pub(crate) fn deploy(vms: Vec<VmDefinition>) -> Command {
 }
 
 /// Deploys a group with this many replicas, and the default settings otherwise.
-pub(crate) fn deploy_replicas(name: &str, count: u32, runner: &str, spec: &Spec) -> Command {
+pub(crate) fn deploy_replicas(name: &str, count: u32, runner: &str, spec: &Definition) -> Command {
     let replicas = (0..count).map(|index| definition(&format!("{name}-{index}"), runner, spec.clone()));
     let mut command = deploy(replicas.collect());
     if let Command::Deploy(deploy) = &mut command {
@@ -186,13 +186,13 @@ pub(crate) fn discard(name: &str) -> Command {
 
 pub(crate) fn volume(name: &str, size_mib: u64, kind: VolumeKind) -> Volume {
     let image = format!("{name}.img");
-    Volume { name: name.to_owned(), image, size_mib, kind, fs_type: None, label: None }
+    Volume { kind, ..Volume::new(name, &image, size_mib) }
 }
 
 /// A host directory that is shared with the guest, with write access.
 pub(crate) fn share(source: &str, protocol: ShareProtocol) -> Share {
     let socket = (protocol == ShareProtocol::Virtiofs).then(|| "share.sock".to_owned());
-    Share { tag: "share".to_owned(), source: source.to_owned(), protocol, read_only: false, socket }
+    Share { socket, ..Share::new("share", source, protocol) }
 }
 
 pub(crate) fn delete_volume(volume: &str) -> Command {
@@ -261,13 +261,16 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// An initialised cluster without nodes.
+    pub(crate) fn at_version(machine_version: blixard_model::StateMachineVersion) -> Self {
+        let mut cluster = Self::default();
+        cluster.ok(Command::InitCluster { cluster: ClusterId([1; 16]), machine_version });
+        cluster
+    }
+
     /// Creates an initialised test cluster with these hosts (ID and memory), each with a connected daemon.
     pub(crate) fn with_hosts(hosts: &[(u64, u64)]) -> Self {
-        let mut cluster = Self::default();
-        cluster.ok(Command::InitCluster {
-            cluster: ClusterId([1; 16]),
-            machine_version: SUPPORTED_VERSIONS.newest,
-        });
+        let mut cluster = Self::at_version(SUPPORTED_VERSIONS.newest);
         for &(node, memory_mib) in hosts {
             cluster.ok(register(node, &[Role::Host]));
             cluster.ok(session(node, 1, facts(memory_mib)));
@@ -317,7 +320,7 @@ impl Cluster {
 
     /// Deploys one test VM with this spec. `runner` names the VM's closure.
     #[track_caller]
-    pub(crate) fn deploy(&mut self, name: &str, runner: &str, spec: Spec) -> Outcome {
+    pub(crate) fn deploy(&mut self, name: &str, runner: &str, spec: Definition) -> Outcome {
         self.ok(deploy(vec![definition(name, runner, spec)]))
     }
 

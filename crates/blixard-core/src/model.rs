@@ -51,9 +51,8 @@ mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Settings;
-use blixard_model::Spec;
-use blixard_model::spec::{VmKind, VolumeKind};
+use blixard_model::definition::{VmKind, VolumeKind};
+use blixard_model::{Definition, Settings};
 use blixard_types::{
     ClusterId, Epoch, GitopsName, Incarnation, LogPosition, NodeId, NodeName, ReceiverName, Revision,
     Sha256Hash, VmId, VolumeName,
@@ -192,7 +191,7 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed_builds: BTreeMap<u64, FailedBuild>,
     /// The VM specs that generations and cached evaluations refer to, keyed by their hash.
-    pub specs: BTreeMap<Sha256Hash, Spec>,
+    pub specs: blixard_model::Specs,
     /// The settings that generations refer to, keyed by their hash. Set only from state machine version 12.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<Sha256Hash, Settings>,
@@ -265,7 +264,7 @@ impl ClusterState {
     }
 
     /// The spec of the generation that a VM should run.
-    pub fn target_spec(&self, vm: &Vm) -> Option<&Spec> {
+    pub fn target_spec(&self, vm: &Vm) -> Option<&Definition> {
         self.specs.get(&vm.target_generation()?.spec)
     }
 
@@ -309,7 +308,7 @@ impl ClusterState {
     /// The resources that a VM uses if it is to run the spec `next`: the maximum of the old and the new generation,
     /// because the running one keeps its memory and ephemeral volumes until it is replaced. New local volumes count if
     /// the VM's other volumes are on this host.
-    pub(crate) fn usage_with(&self, id: &VmId, vm: &Vm, next: Option<&Spec>) -> Usage {
+    pub(crate) fn usage_with(&self, id: &VmId, vm: &Vm, next: Option<&Definition>) -> Usage {
         let runs = self.spec_that_runs(vm).map_or_default(Usage::of);
         let needs = |spec| match self.volumes_on(id, spec) {
             Some(node) if vm.run.host() == Some(node) => self.needs(id, spec),
@@ -319,7 +318,7 @@ impl ClusterState {
     }
 
     /// The spec of the VM generation that its host last reported.
-    pub(crate) fn spec_that_runs(&self, vm: &Vm) -> Option<&Spec> {
+    pub(crate) fn spec_that_runs(&self, vm: &Vm) -> Option<&Definition> {
         self.specs.get(&vm.generations.get(&vm.run.generation()?)?.spec)
     }
 
@@ -351,18 +350,18 @@ impl Usage {
     /// The resources that a placed VM with this spec uses. Local volumes outlive the placement and are counted
     /// separately.
     #[must_use]
-    pub fn of(spec: &Spec) -> Self {
-        let with_it = spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Ephemeral);
+    pub fn of(spec: &Definition) -> Self {
+        let with_it = spec.storage().filter(|volume| volume.kind == VolumeKind::Ephemeral);
         Self {
             memory_mib: spec.resources.memory_mib + spec.resources.overhead_mib,
             vcpus: u64::from(spec.resources.vcpus),
-            disk_mib: with_it.map(|volume| volume.size_mib).sum(),
+            disk_mib: with_it.map(|volume| volume.counted_mib()).sum(),
         }
     }
 
     /// Adds the resources that a VM with this spec uses to this total.
     #[must_use]
-    pub fn plus(self, spec: &Spec) -> Self {
+    pub fn plus(self, spec: &Definition) -> Self {
         self.and(Self::of(spec))
     }
 

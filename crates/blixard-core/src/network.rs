@@ -20,11 +20,11 @@ pub mod rules;
 pub mod sites;
 mod stale_nodes;
 
-use blixard_model::Spec;
-use blixard_model::spec::NetworkMode;
+use blixard_model::Definition;
+use blixard_model::definition::NetworkMode;
 
 /// Whether the VM's runner opens the tap in a namespace of its own.
 #[must_use]
-pub fn has_tap(spec: &Spec) -> bool {
+pub fn has_tap(spec: &Definition) -> bool {
     matches!(spec.network_mode(), Some(NetworkMode::Cluster | NetworkMode::Lan))
 }

@@ -24,8 +24,7 @@ use blixard_fakes::nix::{FakeNix, fake_store_path};
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_model::definition::Check;
-use blixard_model::spec::{Spec, Volume, VolumeKind};
+use blixard_model::definition::{Check, Definition, Volume};
 use blixard_types::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -155,8 +154,8 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
         nar_size: 1,
     };
     let (name, image) = ("data".to_owned(), "data.img".to_owned());
-    let data = Volume { name, image, size_mib: 1, kind: VolumeKind::Local, fs_type: None, label: None };
-    let spec = Spec { volumes: vec![data], ..Spec::minimal(1, 128) };
+    let data = Volume::new(&name, &image, 1);
+    let spec = Definition { disks: vec![data], ..Definition::minimal(1, 128) };
     let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved, rbd: None };
     let volumes = [("data".parse().unwrap(), reserved)].into();
     let run = RunIntent {
@@ -165,6 +164,7 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
         generation: GenerationNumber(1),
         closure,
         spec,
+        orders: blixard_model::StartOrders::default(),
         sources: Vec::new(),
         volumes,
         network: blixard_core::fencing::assignment::Attachment::None,

@@ -24,7 +24,7 @@ use blixard_core::ports::units::ObservedUnit;
 use blixard_guest::handshake::{Client, STREAMS_MAX};
 use blixard_guest::stream;
 use blixard_guest::wire::{COMMAND_TIMEOUT_S, Control, Frame, HealthQuery, HealthReport, Request};
-use blixard_model::spec::{ENV_AGENT, failed_units};
+use blixard_model::definition::{ENV_AGENT, failed_units};
 use blixard_types::VmId;
 use blixard_types::text::one_line;
 use journal::Journals;

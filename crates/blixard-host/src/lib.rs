@@ -46,7 +46,7 @@ use blixard_core::ports::taps::Networks;
 use blixard_core::ports::units::UnitManager;
 use blixard_core::ports::volumes::Volumes;
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_model::spec::Account;
+use blixard_model::definition::Account;
 use tonic::transport::Channel;
 
 pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};

@@ -25,7 +25,7 @@ use blixard_core::network::report::ReportBudget;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{HostNetwork, HostNetworkError, NetworkHealth, Refusals};
 use blixard_core::ports::ingress::Proxy;
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::network::GUEST_MTU;
 use blixard_types::{NodeId, VmId, chain};
 use futures_util::future::OptionFuture;
@@ -120,7 +120,7 @@ impl ClusterNetwork {
     pub(crate) async fn await_rules(
         &self,
         vm: &VmId,
-        spec: &Spec,
+        spec: &Definition,
         attachment: Attachment,
     ) -> Result<(), HostNetworkError> {
         let (Some(shared), Attachment::Cluster { address, .. }) = (&self.0, attachment) else {

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
-use blixard_model::definition::{Check, HttpOptions};
-use blixard_model::spec::Check as Target;
+use blixard_model::definition::{Check, CheckTarget, HttpOptions};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Take};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -30,22 +29,22 @@ impl HealthProbe for NetworkProbe {
     }
 }
 
-fn describe(target: &Target) -> String {
+fn describe(target: &CheckTarget) -> String {
     match target {
-        Target::Tcp { address } => format!("tcp {address}"),
-        Target::Http { address, path, host: None } => format!("http GET http://{address}{path}"),
-        Target::Http { address, path, host: Some(host) } => {
+        CheckTarget::Tcp { address } => format!("tcp {address}"),
+        CheckTarget::Http { address, path, host: None } => format!("http GET http://{address}{path}"),
+        CheckTarget::Http { address, path, host: Some(host) } => {
             format!("http GET http://{address}{path} as {host}")
         }
-        Target::Command { .. } => "command".to_owned(),
+        CheckTarget::Command { .. } => "command".to_owned(),
     }
 }
 
 async fn ask(Check { target, options }: &Check) -> Result<CheckPass, String> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
     match target {
-        Target::Tcp { address } => before(deadline, connect(address)).await.map(|_| CheckPass::Answered),
-        Target::Http { address, path, host } => {
+        CheckTarget::Tcp { address } => before(deadline, connect(address)).await.map(|_| CheckPass::Answered),
+        CheckTarget::Http { address, path, host } => {
             let request = request(path, host.as_ref().unwrap_or(address), options);
             let mut response = before(deadline, Response::to(address, &request)).await?;
             let status = response.status;
@@ -60,7 +59,7 @@ async fn ask(Check { target, options }: &Check) -> Result<CheckPass, String> {
                 && timeout_at(deadline, response.has_https_location()).await == Ok(true);
             Ok(if is_redirected { CheckPass::RedirectedToHttps } else { CheckPass::Answered })
         }
-        Target::Command { .. } => Err("only the guest agent runs commands".to_owned()),
+        CheckTarget::Command { .. } => Err("only the guest agent runs commands".to_owned()),
     }
 }
 
@@ -137,7 +136,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap()
         };
-        let target = Target::Http { address, path: "/healthz".into(), host: Some("a.test".into()) };
+        let target = CheckTarget::Http { address, path: "/healthz".into(), host: Some("a.test".into()) };
         let check = Check { target, options: serde_json::from_str(options).unwrap() };
         let (result, request) = tokio::join!(NetworkProbe.check(check), serve);
         (result.map_err(|failure| failure.reason), request)
@@ -197,7 +196,7 @@ mod tests {
     async fn tcp_check_requires_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let check = Check::from(Target::Tcp { address });
+        let check = Check::from(CheckTarget::Tcp { address });
         assert_eq!(NetworkProbe.check(check.clone()).await, Ok(CheckPass::Answered));
         drop(listener);
         assert!(NetworkProbe.check(check).await.is_err());

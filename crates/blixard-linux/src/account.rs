@@ -1,6 +1,6 @@
 //! Looks up the numbers of a Unix account.
 
-use blixard_model::spec::{Account, NoAccount};
+use blixard_model::definition::{Account, NoAccount};
 
 /// Returns an account's UID and GID. An unreadable /etc/passwd or /etc/group is treated as empty.
 pub(crate) fn numbers(account: &Account) -> Result<(u32, u32), NoAccount> {

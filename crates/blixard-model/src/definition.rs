@@ -1,39 +1,75 @@
 //! Everything that a flake says about a VM, apart from its closure.
 //!
 //! The serde form of [`Definition`] is the one that a flake writes. The parser, the JSON schema and the differences in a
-//! plan all come from it, and the comments on its fields become the schema's descriptions. The [codec](crate::codec)
-//! maps it to the stored forms.
+//! plan all come from it, and the comments on its fields become the schema's descriptions. Sizes are whole MiB and
+//! durations whole milliseconds, as a key's suffix shows.
 
+mod account;
+mod agent;
 mod backup;
+mod claim;
+mod device;
 mod diff;
+pub mod failed_units;
 mod health;
+mod http_text;
+mod identity;
+pub(crate) mod input;
+mod machine;
 mod network;
 mod parse;
+mod partition;
+mod placement;
 mod rules;
 mod runner;
+mod schedule;
 mod secret;
 mod storage;
+mod task;
+mod units;
 mod update;
+mod validate;
 
 use std::collections::BTreeMap;
 
-use crate::spec::{
-    Account, Agent, Hypervisor, Identity, Interface, KvmUse, Placement, Resources, Restart, Schedule, VmKind,
-    input,
-};
 use blixard_types::{NameError, TenantName, VmId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use account::{Account, NoAccount, OwnNumber};
+pub use agent::{Agent, AgentTransport, ENV_AGENT};
 pub use backup::Backup;
+pub use claim::Claim;
+pub use device::{Interface, InterfaceKind, Macvtap, MacvtapMode, is_pci_address};
 pub use diff::Difference;
-pub use health::{Check, CheckOptions, Health, HttpOptions, RequestHeader};
-pub use network::{Auth, Lan, Network, Port};
+pub use health::{Check, CheckOptions, CheckTarget, Health, HttpOptions, RequestHeader};
+pub use http_text::{HeaderName, HeaderValue, PathPrefix, RequestTarget};
+pub use identity::{ENV_IDENTITY, IDENTITY_DISK, Identity};
+pub use input::{SpecError, SpecProblem};
+pub use machine::{Hypervisor, KvmUse, Resources, Restart, VmKind};
+pub use network::{Auth, Egress, LAN_NAME_RULE, Lan, Network, NetworkMode, Port, Protocol, is_lan_name};
 pub use parse::IgnoredKey;
+pub use placement::{
+    Constraint, ConstraintOperator, LABEL_LAN, LABEL_NODE, LABEL_VM, MovePolicy, OnPartition, Placement,
+    Strategy,
+};
 pub use runner::RunnerFacts;
+pub use schedule::Schedule;
 pub use secret::GeneratedSecret;
-pub use storage::{Backing, Share, Storage, Volume};
+pub use storage::{
+    Backing, DIRECTORY_SIZE_MIB, FileSystem, Share, ShareProtocol, Storage, Volume, VolumeKind,
+    is_plain_directory, paths_overlap,
+};
+pub use task::{
+    ARGUMENTS_CREDENTIAL, ENV_ARGUMENTS, arguments_credential, arguments_problem, encode_arguments,
+};
+pub use units::Unit;
 pub use update::{Update, UpdateStrategy};
+
+/// Blixard reserves the labels of VMs and nodes that begin with this.
+pub const LABEL_PREFIX: &str = "blixard/";
+/// The version of the schema that this program reads and writes.
+pub const SPEC_SCHEMA: u32 = 1;
 
 /// The specification of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -71,7 +107,7 @@ pub struct Definition {
     pub live_migration: bool,
     /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
     #[serde(default, deserialize_with = "some_milliseconds", skip_serializing_if = "is_default")]
-    #[schemars(with = "u64", range(max = 3_600_000), transform = input::or_duration)]
+    #[schemars(with = "u64", range(max = 3_600_000), transform = units::or_duration)]
     #[schemars(extend("default" = STOP_TIMEOUT_MS))]
     pub stop_timeout_ms: Option<u64>,
     /// When the VM counts as healthy.
@@ -93,8 +129,8 @@ pub struct Definition {
     #[serde(default)]
     pub interfaces: Vec<Interface>,
     /// The VM's disks.
-    #[serde(default)]
-    pub volumes: Vec<Volume>,
+    #[serde(default, rename = "volumes")]
+    pub disks: Vec<Volume>,
     /// Host directories to share with the guest.
     #[serde(default)]
     pub shares: Vec<Share>,
@@ -143,8 +179,8 @@ pub struct Definition {
     pub schedule: Option<Schedule>,
     /// How long a run of a task may take, in milliseconds, including its retries and the time that it waits for a host.
     /// After that, the task is stopped and the run has failed. By default there is no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "input::timeout")]
-    #[schemars(with = "Option<input::Timeout>")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "task::timeout")]
+    #[schemars(with = "Option<task::Timeout>")]
     pub timeout_ms: Option<u64>,
     /// The default arguments of a task, which may be an empty list. `blixard task run` can replace them only if this is
     /// set. The guest receives them as the credential `blixard.arguments`.
@@ -178,6 +214,9 @@ pub struct Definition {
     pub autostart: Option<bool>,
     #[serde(skip)]
     pub runner: RunnerFacts,
+    /// How often `deploy --restart` was used. Each deployment copies the number from the VM's current generation.
+    #[serde(skip)]
+    pub forced_restarts: u64,
     /// The written keys that have no effect. A deployment warns about each.
     #[serde(skip)]
     pub ignored: Vec<IgnoredKey>,
@@ -189,18 +228,70 @@ pub const STOP_TIMEOUT_MS: u64 = 120_000;
 pub const FORMER_STOP_TIMEOUT_MS: u64 = 30_000;
 
 fn some_milliseconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    input::milliseconds(from).map(Some)
+    units::milliseconds(from).map(Some)
 }
 
 const fn enabled() -> bool {
     true
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 impl Definition {
+    /// A [spec](Self::spec) with these resources, and the first release's defaults for everything else.
+    pub fn minimal(vcpus: u32, memory_mib: u64) -> Self {
+        Self {
+            schema: SPEC_SCHEMA,
+            tenant: TenantName::default(),
+            kind: VmKind::default(),
+            resources: Resources { vcpus, memory_mib, overhead_mib: machine::default_overhead() },
+            hypervisor: Hypervisor::default(),
+            kvm: KvmUse::default(),
+            notify: false,
+            can_shutdown: false,
+            live_migration: false,
+            stop_timeout_ms: Some(FORMER_STOP_TIMEOUT_MS),
+            health: Health::default(),
+            restart: Restart::default(),
+            placement: Placement::default(),
+            update: Update::default(),
+            account: None,
+            interfaces: Vec::new(),
+            disks: Vec::new(),
+            shares: Vec::new(),
+            vsock_cid: None,
+            devices: Vec::new(),
+            credentials: BTreeMap::new(),
+            labels: BTreeMap::new(),
+            agent: None,
+            identity: None,
+            network: None,
+            ports: BTreeMap::new(),
+            secrets: Vec::new(),
+            generated_secrets: BTreeMap::new(),
+            host_key: false,
+            schedule: None,
+            timeout_ms: None,
+            arguments: None,
+            isolated: false,
+            replicas: None,
+            backup: None,
+            auto_backup: true,
+            renamed_from: None,
+            autostart: None,
+            runner: RunnerFacts::default(),
+            forced_restarts: 0,
+            ignored: Vec::new(),
+        }
+    }
+
+    /// In milliseconds. A deployment sets the present default, unless the VM's runner is unchanged.
+    pub fn stop_timeout(&self) -> u64 {
+        self.stop_timeout_ms.unwrap_or(FORMER_STOP_TIMEOUT_MS)
+    }
+
     /// The JSON schema, as committed in `docs/reference/spec-v1.schema.json`.
     pub fn json_schema() -> serde_json::Value {
         schemars::schema_for!(Self).to_value()

@@ -6,11 +6,8 @@
 //! The features up to version 12 exist only to replay stored logs. A cluster without [`Feature::Changes`] accepts no
 //! change, so other code may assume them.
 
-use crate::Spec;
-use crate::spec::{Check, MovePolicy, NetworkMode, OnPartition, VolumeKind};
-
-use crate::StateMachineVersion;
-use crate::codec::HasBacking;
+use crate::definition::{CheckTarget, MovePolicy, NetworkMode, OnPartition, VolumeKind};
+use crate::{Definition, StateMachineVersion};
 
 macro_rules! features {
     ($($version:literal => { $($name:ident: $label:literal,)* })*) => {
@@ -138,19 +135,20 @@ features! {
         LocalBackups: "recording that only one host has a backup",
         ShortQuarantine: "ending the wait after a recovery once every node has rejoined or is off",
         NamedShortage: "the node's name in the rejection of a VM that does not fit",
+        TypedSpecs: "storing a spec without labels and slashes for its typed fields",
         RunWhileStopped: "`task run` for a stopped task without a schedule",
     }
 }
 
 /// Whether a spec has the keys of a feature.
-type UsedBy = fn(&Spec) -> bool;
+type UsedBy = fn(&Definition) -> bool;
 
 /// The keys of a spec that older programs cannot decode, newest first.
 const SPEC_KEYS: [(Feature, UsedBy); 17] = [
     (Feature::PrivateEgress, |spec| !spec.egress().is_all() && !spec.uses_cluster_network()),
-    (Feature::Switch, Spec::switches),
+    (Feature::Switch, Definition::switches),
     (Feature::Places, |spec| {
-        spec.volumes_of(VolumeKind::Local).any(|(_, volume)| !volume.backing().is_managed_image())
+        spec.volumes_of(VolumeKind::Local).any(|(_, volume)| !volume.backing.is_managed_image())
     }),
     (Feature::Lans, |spec| {
         spec.has_ipv6()
@@ -163,26 +161,26 @@ const SPEC_KEYS: [(Feature, UsedBy); 17] = [
     (Feature::TaskArguments, |spec| spec.arguments.is_some()),
     (Feature::TaskTimeout, |spec| spec.timeout_ms.is_some()),
     (Feature::Egress, |spec| !spec.egress().is_all()),
-    (Feature::CheckHost, |spec| spec.health.checks.iter().any(Check::has_host)),
+    (Feature::CheckHost, |spec| spec.health.targets().any(CheckTarget::has_host)),
     (Feature::Isolation, |spec| spec.isolated),
     (Feature::Schedule, |spec| spec.schedule.is_some()),
-    (Feature::Macvtap, Spec::has_macvtap),
-    (Feature::SecretKeys, Spec::has_secret_keys),
-    (Feature::NetworkKeys, Spec::has_network_keys),
-    (Feature::AgentKeys, Spec::has_agent_keys),
+    (Feature::Macvtap, Definition::has_macvtap),
+    (Feature::SecretKeys, Definition::has_secret_keys),
+    (Feature::NetworkKeys, Definition::has_network_keys),
+    (Feature::AgentKeys, Definition::has_agent_keys),
     (Feature::ReplaceOnPartition, |spec| spec.placement.on_partition == OnPartition::Replace),
 ];
 
 impl Feature {
     /// The features that every server must support before this spec is deployed, newest first.
-    pub fn of_spec(spec: &Spec) -> impl Iterator<Item = Self> {
+    pub fn of_spec(spec: &Definition) -> impl Iterator<Item = Self> {
         SPEC_KEYS.into_iter().filter(|(_, is_used)| is_used(spec)).map(|(feature, _)| feature)
     }
 
     /// The version that a host's daemon must support to read this spec. Hosts get `onPartition` only as `stop` or `keep`,
     /// and no keys for moves.
     #[must_use]
-    pub fn host_version(spec: &Spec) -> StateMachineVersion {
+    pub fn host_version(spec: &Definition) -> StateMachineVersion {
         let newest =
             Self::of_spec(spec).find(|feature| !matches!(feature, Self::ReplaceOnPartition | Self::MoveKeys));
         newest.map_or(StateMachineVersion::UNNUMBERED, Self::since)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::spec::Account;
+use crate::definition::Account;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostSettings {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::spec::PathPrefix;
+use crate::definition::PathPrefix;
 use serde::{Deserialize, Serialize};
 
 /// The longest matching prefix decides whether a path is in the set. No entry repeats the value of its parent, so equal

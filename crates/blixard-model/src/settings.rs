@@ -1,14 +1,26 @@
-//! The part of a definition that its spec lacks.
+//! The keys of a definition that the cluster applies itself, in the form in which the state has them in force.
+
+mod data;
+mod http;
+mod join;
+mod protection;
+mod rollout;
+mod routing;
+mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Spec;
-use crate::spec::{DataSettings, PathPrefix, Rollout};
 use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
-use crate::definition::{CheckOptions, Health};
-use crate::{Definition, codec};
+use crate::definition::{CheckOptions, PathPrefix};
+pub use data::DataSettings;
+pub(crate) use http::check_http_routes;
+pub use http::{Auth, HttpRoute, HttpRoutes, Speaks};
+pub(crate) use protection::nightly;
+pub use protection::{Backup, Keep, Protection};
+pub use rollout::{OnFailure, Promote, REPLICAS_MAX, Rollout, UpdateStrategy};
+pub use routing::{DOMAINS_MAX, Route, Routes, SUBNETS_MAX};
 
 /// The ports whose guards cover only some requests, by name.
 pub type GuardedPorts = BTreeMap<String, GuardedPaths>;
@@ -41,30 +53,5 @@ impl Settings {
     /// The key under which the state stores the settings. The defaults are not stored.
     pub fn digest(&self) -> Option<Sha256Hash> {
         (*self != Self::default()).then(|| Sha256Hash::of(&serde_json::to_vec(self).unwrap_or_default()))
-    }
-
-    pub fn definition(&self, spec: &Spec) -> Definition {
-        let mut definition = codec::decode(spec, &self.rollout, &self.data);
-        definition.health = Health::new(&spec.health, &self.check_options);
-        for (name, paths) in &self.guarded_paths {
-            let Some(port) = definition.ports.get_mut(name) else { continue };
-            port.allow_clients_on.clone_from(&paths.clients);
-            if let Some(auth) = &mut port.auth {
-                auth.only.clone_from(&paths.auth);
-                auth.allow_preflight = paths.allow_preflight;
-            }
-        }
-        definition
-    }
-}
-
-impl Definition {
-    pub fn guarded_paths(&self) -> GuardedPorts {
-        let ports = self.ports.iter().map(|(name, port)| {
-            let auth = port.auth.as_ref().map_or_default(|auth| auth.only.clone());
-            let allow_preflight = port.auth.as_ref().is_some_and(|auth| auth.allow_preflight);
-            (name.clone(), GuardedPaths { clients: port.allow_clients_on.clone(), auth, allow_preflight })
-        });
-        ports.filter(|(_, paths)| *paths != GuardedPaths::default()).collect()
     }
 }

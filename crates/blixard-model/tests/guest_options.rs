@@ -8,7 +8,7 @@ mod guest_options {
     use std::path::PathBuf;
 
     use blixard_model::Definition;
-    use blixard_model::spec::Unit;
+    use blixard_model::definition::Unit;
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
@@ -327,7 +327,7 @@ mod guest_options {
 
     #[test]
     fn guest_options_accept_units() {
-        let Definition { resources, stop_timeout_ms, volumes, .. } =
+        let Definition { resources, stop_timeout_ms, disks: volumes, .. } =
             Definition::parse(&read("units.spec.json")).unwrap();
         assert_eq!((resources.memory_mib, resources.overhead_mib), (1536, 1024));
         assert_eq!((stop_timeout_ms, volumes[0].size_mib), (Some(90_000), 10_240));
@@ -340,10 +340,10 @@ mod guest_options {
             (spec.tenant.as_str(), spec.resources.vcpus, spec.resources.memory_mib),
             ("shop", 2, 1024)
         );
-        assert_eq!(spec.volumes[0].image, "data.img");
+        assert_eq!(spec.disks[0].image, "data.img");
         assert!(spec.interfaces[0].multi_queue, "several vCPUs need multiple queues");
         assert_eq!(spec.account, None, "it gets a dedicated account");
         let worker = Definition::parse(&read("worker.spec.json")).unwrap();
-        assert_eq!(worker.kind, blixard_model::spec::VmKind::Task);
+        assert_eq!(worker.kind, blixard_model::definition::VmKind::Task);
     }
 }

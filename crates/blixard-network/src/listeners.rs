@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use blixard_core::model::PortConflict;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use blixard_types::network::DNS_PORT;
 
 use crate::command::run;

@@ -164,7 +164,7 @@ let
           vm.evaluatedConfig
         else
           vm.config or null;
-      # blixard-model/src/codec/labels.rs reads this label.
+      # blixard-model/src/legacy/labels.rs reads this label.
       label."blixard/declared-in" = host;
       finish =
         spec:

@@ -31,7 +31,7 @@ pub(crate) fn hosts_without_room(state: &ClusterState, wanted_mib: u64) -> Vec<N
 /// How much space the VMs need beyond that of their present generations.
 pub(crate) fn added_mib(state: &ClusterState, vms: &[ValidatedVm]) -> u64 {
     let size_mib =
-        |spec: &blixard_model::Spec| spec.volumes.iter().map(|volume| volume.size_mib).sum::<u64>();
+        |spec: &blixard_model::Definition| spec.storage().map(|volume| volume.counted_mib()).sum::<u64>();
     let added_mib = |vm: &ValidatedVm| {
         let present = state.vms.get(&vm.vm).filter(|present| present.run.host().is_some());
         size_mib(&vm.spec)

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_convert::{
-    ConvertError, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome, encode_envelope,
+    ConvertError, OutcomeError, SpecForm, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome,
+    encode_envelope_as,
 };
 use blixard_core::model::Principal;
 use blixard_core::model::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
@@ -43,8 +44,8 @@ pub enum ProposeFailure {
 }
 
 /// Encodes a log entry and enforces the size limit. A deployment that exceeds it is compressed.
-pub(crate) fn encode(envelope: &Envelope) -> Result<Vec<u8>, ProposeFailure> {
-    let mut bytes = encode_envelope(envelope)?;
+pub(crate) fn encode(envelope: &Envelope, form: SpecForm) -> Result<Vec<u8>, ProposeFailure> {
+    let mut bytes = encode_envelope_as(envelope, form)?;
     if bytes.len() > COMMAND_MAX_BYTES && matches!(envelope.command, Command::Deploy(_)) {
         let too_large = ProposeError::TooLarge { size: bytes.len(), limit: UNCOMPRESSED_MAX_BYTES };
         bytes = compress_envelope(&bytes).ok_or(too_large)?;
@@ -96,11 +97,13 @@ impl Proposer {
 
     /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
+        let mut form = SpecForm::Legacy;
         if let Some(store) = &self.state_store {
             store.read(|state| state.admit(&command))?;
+            form = store.spec_form();
         }
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
-        let applied = self.consensus.propose(encode(&envelope)?).await?;
+        let applied = self.consensus.propose(encode(&envelope, form)?).await?;
         Ok(decode_outcome(&applied.outcome)??)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_core::ports::backoff::Backoff;
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
-use blixard_model::spec::FileSystem;
+use blixard_model::definition::FileSystem;
 use rustix::fd::OwnedFd;
 
 /// Timeout for `mkfs`. A sparse image of any size is formatted within a second. This bounds how long a hung disk blocks

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_model::Backing;
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use blixard_types::VmId;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{

@@ -42,8 +42,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_model::codec::storage::DIRECTORY_SIZE_MIB;
-use blixard_model::spec::{Account, OwnNumber};
+use blixard_model::definition::{Account, DIRECTORY_SIZE_MIB, OwnNumber};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 

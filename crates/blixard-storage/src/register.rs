@@ -14,7 +14,7 @@ use blixard_core::model::data::DataId;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::FileSystem;
+use blixard_model::definition::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
 use blixard_core::ports::units::TransientUnit;
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 
 use crate::settings::Setting;
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::Path;
 
 use blixard_core::ports::units::UnitError;
-use blixard_model::spec::Account;
+use blixard_model::definition::Account;
 
 /// File mode of the directories above a VM's directory: others may traverse but not list them.
 const PASSAGE: u32 = 0o711;

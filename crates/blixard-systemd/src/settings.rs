@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use blixard_core::host::unit::IDENTITY_DIR;
 use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, TransientUnit};
-use blixard_model::spec::{Account, ENV_IDENTITY};
+use blixard_model::definition::{Account, ENV_IDENTITY};
 use blixard_types::lease_watchdog::EXIT_STOPPED;
 use zbus::zvariant::Value;
 

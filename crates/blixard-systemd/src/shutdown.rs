@@ -17,7 +17,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome, UnitError};
-use blixard_model::spec::ENV_AGENT;
+use blixard_model::definition::ENV_AGENT;
 use tokio::process::Command;
 use tokio::time::timeout;
 

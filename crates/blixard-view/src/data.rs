@@ -4,7 +4,7 @@ use blixard_api::v1::{
     BackupStatus, MoveMethod, Operation, OperationKind, OperationStatus, Restore, Snapshot, SnapshotReason,
 };
 use blixard_model::codec::exit::split_console;
-use blixard_model::codec::storage::DIRECTORY_SIZE_MIB;
+use blixard_model::definition::DIRECTORY_SIZE_MIB;
 
 use crate::{Label as _, age, one_line, size, utc};
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use blixard_model::spec::{
+use blixard_model::definition::{
     ARGUMENTS_CREDENTIAL, ENV_ARGUMENTS, ENV_IDENTITY, IDENTITY_DISK, arguments_credential,
 };
 use tar::{Builder, EntryType, Header};

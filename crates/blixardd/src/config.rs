@@ -20,8 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use blixard_core::model::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
-use blixard_model::codec::labels;
-use blixard_model::spec::{Account, Hypervisor, is_pci_address};
+use blixard_model::definition::{Account, Hypervisor, LABEL_PREFIX, is_pci_address};
 use blixard_types::{NodeAddress, NodeName, TenantName, VolumeName};
 use serde::Deserialize;
 
@@ -348,7 +347,7 @@ impl Config {
             let reason = "must have another port than `cluster.listen`, such as 7443";
             ensure(api.listen != self.cluster.listen, "api.listen", reason)?;
         }
-        if let Some(label) = node.labels.keys().find(|label| label.starts_with(labels::PREFIX)) {
+        if let Some(label) = node.labels.keys().find(|label| label.starts_with(LABEL_PREFIX)) {
             return invalid("node.labels", format!("{label}: the prefix blixard/ is reserved"));
         }
         ensure(

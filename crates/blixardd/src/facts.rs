@@ -16,7 +16,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_model::HostSettings;
-use blixard_model::spec::Hypervisor;
+use blixard_model::definition::Hypervisor;
 use blixard_types::Sha256Hash;
 
 use crate::config::{Config, uses};

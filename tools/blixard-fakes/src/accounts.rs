@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::accounts::{AccountError, Accounts};
-use blixard_model::spec::{Account, OwnNumber};
+use blixard_model::definition::{Account, OwnNumber};
 use blixard_types::VmId;
 
 /// Clones share state.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
-use blixard_model::spec::Account;
+use blixard_model::definition::Account;
 use blixard_types::VmId;
 
 /// A device in its initial state.

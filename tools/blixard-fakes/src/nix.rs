@@ -193,7 +193,7 @@ impl State {
             configurations,
             defined,
             name: None,
-            on_failure: blixard_model::spec::OnFailure::default(),
+            on_failure: blixard_model::settings::OnFailure::default(),
             repository_tenants: Vec::new(),
         })
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_model::spec::Account;
+use blixard_model::definition::Account;
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use contract::{Content, Fixture};

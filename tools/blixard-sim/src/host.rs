@@ -17,7 +17,7 @@ use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, MoveLinks, Offload, Operations, ServerAccess};
 use blixard_model::definition;
-use blixard_model::spec::Check;
+use blixard_model::definition::CheckTarget;
 use blixard_server::{Server, succession};
 use blixard_types::DaemonId;
 use tonic::transport::Channel;
@@ -137,7 +137,7 @@ impl HealthProbe for Probe {
     fn check(&self, check: definition::Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
         Box::pin(async move {
             tokio::time::sleep(self.rng.millis(1, 200)).await;
-            let (Check::Tcp { address } | Check::Http { address, .. }) = &check.target else {
+            let (CheckTarget::Tcp { address } | CheckTarget::Http { address, .. }) = &check.target else {
                 return Err(CheckFailure { check: "command".to_owned(), reason: "no agent".to_owned() });
             };
             let runs = self.machine.running().iter().any(|run| address_of(&run.vm) == *address);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blixard_model::{Backing, Definition, codec};
+use blixard_model::{Backing, Definition, legacy};
 use blixard_view::{duration, mebibytes, one_line};
 use serde_json::Value;
 
@@ -42,7 +42,7 @@ pub(crate) fn labels(spec: &Value) -> BTreeMap<String, String> {
 
 /// The keys of the VM's definition that its spec stores.
 pub(crate) fn definition(spec: &Value) -> Option<Definition> {
-    Some(codec::decode_spec(&serde_json::from_value(spec.clone()).ok()?))
+    serde_json::from_value::<legacy::Spec>(spec.clone()).ok().map(Definition::from)
 }
 
 pub(crate) fn vcpus(spec: &Value) -> Option<u64> {
@@ -97,4 +97,9 @@ pub(crate) fn health(spec: &Value) -> Option<String> {
     let default = is_default.then(|| "must boot with no failed or crashing unit".to_owned());
     let conditions: Vec<String> = up.into_iter().chain(default).chain(units).chain(checks).collect();
     (!conditions.is_empty()).then(|| conditions.join(", then "))
+}
+
+/// Reads the `spec` of a VM in the API.
+pub(crate) fn parse(json: &str) -> serde_json::Result<Definition> {
+    serde_json::from_str::<legacy::Spec>(json).map(Definition::from)
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_model::codec;
+use blixard_model::legacy::labels::is_reserved;
 use blixard_view::cell;
 
 use super::spec;
@@ -53,7 +53,7 @@ pub(crate) fn build(out: &Out<'_>, vms: &[Vm], with_addresses: bool) -> Table<12
             or_nothing(spec::memory(&vm.spec)),
             or_nothing(vm.started_at_ms.map(|at_ms| out.age(at_ms))),
             or_nothing(deployed_at(vm).map(|at_ms| out.age(at_ms))),
-            label_list(&spec::labels(&vm.spec), codec::labels::is_reserved),
+            label_list(&spec::labels(&vm.spec), is_reserved),
             cell(vm.reason.as_deref().unwrap_or(no_reason)),
             or_nothing(vm.address.as_ref()),
             or_nothing((!ports.is_empty()).then(|| ports.join(","))),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_api::v1::JournalQuery;
-use blixard_model::spec::failed_units;
+use blixard_model::definition::failed_units;
 use blixard_view::indent_below;
 use tonic::Status;
 

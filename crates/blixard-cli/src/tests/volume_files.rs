@@ -4,7 +4,7 @@ use std::fs::{read_to_string, write};
 
 use blixard_api::v1::export_volume_response::{End, Extent, Header, Part};
 use blixard_api::v1::{ExportVolumeResponse, Vm, VmStatus};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use serde_json::json;
 
 use super::daemon::{Daemon, Script};
@@ -35,7 +35,7 @@ async fn import_rejects_a_source_that_does_not_suit_the_volume() {
     for (image, file, problem) in
         [("data.img", "", "is a disk"), ("/srv/data.img", "disk.raw", "uses /srv/data.img in place")]
     {
-        let mut spec = serde_json::to_value(Spec::minimal(1, 128)).unwrap();
+        let mut spec = serde_json::to_value(Definition::minimal(1, 128)).unwrap();
         spec["volumes"] = json!([{ "name": "data", "kind": "local", "image": image, "sizeMib": 64 }]);
         let vms = vec![Vm { spec: spec.to_string(), ..vm("shop/db", VmStatus::Stopped) }];
         let daemon = Daemon::start(Script { vms, ..Script::default() });

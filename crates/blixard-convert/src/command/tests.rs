@@ -11,8 +11,9 @@ use blixard_core::model::{
     Desired, DirectoryUse, Files, HealthStatus, HostPolicy, NodeFacts, Preemption, Role, SharedStorage,
     Sharing, VmReport,
 };
-use blixard_model::Spec;
-use blixard_model::spec::{Check, DataSettings, Hypervisor, OnPartition, Rollout};
+use blixard_model::Definition;
+use blixard_model::definition::{CheckTarget, Hypervisor, OnPartition};
+use blixard_model::settings::{DataSettings, Rollout};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId};
 
 use super::*;
@@ -25,7 +26,7 @@ fn store_path(name: &str) -> StorePath {
     format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
 }
 
-fn definition(vm: &str, name: &str, spec: Spec) -> VmDefinition {
+fn definition(vm: &str, name: &str, spec: Definition) -> VmDefinition {
     let (nar_hash, closure_digest) = (Sha256Hash::of(b"nar"), Sha256Hash::of(b"closure"));
     let (path_count, nar_size) = (u64::MAX, u64::MAX);
     VmDefinition {
@@ -37,17 +38,20 @@ fn definition(vm: &str, name: &str, spec: Spec) -> VmDefinition {
     }
 }
 
-fn rich_spec() -> Spec {
-    let mut spec = Spec::minimal(4, 2048);
+fn rich_spec() -> Definition {
+    let mut spec = Definition::minimal(4, 2048);
     spec.tenant = "shop".parse().unwrap();
     spec.notify = true;
     spec.placement.on_partition = OnPartition::Keep;
     spec.placement.priority = -7;
-    spec.health.checks = vec![Check::Http {
-        address: "[fd00::2]:80".to_owned(),
-        path: "/healthz?a=\"b\"".to_owned(),
-        host: None,
-    }];
+    spec.health.checks = vec![
+        CheckTarget::Http {
+            address: "[fd00::2]:80".to_owned(),
+            path: "/healthz?a=\"b\"".to_owned(),
+            host: None,
+        }
+        .into(),
+    ];
     spec.labels.insert("ä/\u{0}".to_owned(), "\u{1f980}".to_owned());
     spec
 }
@@ -230,8 +234,8 @@ fn commands() -> Vec<Command> {
         deploy(
             TakeOver::Refuse,
             vec![
-                definition("b", "runner-b", Spec::minimal(1, 16)),
-                definition("a", "runner-a", Spec::minimal(1, 16)),
+                definition("b", "runner-b", Definition::minimal(1, 16)),
+                definition("a", "runner-a", Definition::minimal(1, 16)),
             ],
         ),
         Command::Place { vm: vm.clone(), node: NodeId(0), epoch: Epoch(0) },
@@ -373,6 +377,8 @@ fn every_command_round_trips() {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
         assert_eq!(decode_envelope(&bytes).as_ref(), Ok(&envelope));
+        let newer = encode_envelope_as(&envelope, SpecForm::Definition).unwrap();
+        assert_eq!(decode_envelope(&newer).as_ref(), Ok(&envelope));
         assert_eq!(encode_envelope(&envelope).unwrap(), bytes, "the encoding must be deterministic");
     }
 }
@@ -466,9 +472,9 @@ fn command_from_newer_version_is_not_skipped() {
 fn deployment_with_missing_or_malformed_field_is_rejected() {
     type Change = fn(&mut envelope::VmDefinition);
     let refused = |change: Change| {
-        let vms = vec![definition("web", "runner", Spec::minimal(1, 16))];
+        let vms = vec![definition("web", "runner", Definition::minimal(1, 16))];
         let Command::Deploy(deploy) = deploy(TakeOver::Refuse, vms) else { panic!() };
-        let mut message = deploy_to(&deploy).unwrap();
+        let mut message = deploy_to(&deploy, SpecForm::Legacy).unwrap();
         change(&mut message.vms[0]);
         deploy_from(message).unwrap_err().field
     };

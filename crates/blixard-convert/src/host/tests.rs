@@ -2,7 +2,7 @@
 
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HealthStatus, HostPolicy, SharedStorage};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{ClosureRef, Sha256Hash};
 use prost::Message;
 
@@ -62,7 +62,8 @@ fn run(epoch: u64) -> Assignment {
         }),
         generation: GenerationNumber(7),
         closure,
-        spec: Spec::minimal(2, 512),
+        spec: Definition::minimal(2, 512),
+        orders: blixard_model::StartOrders::default(),
         sources: vec![NodeId(3)],
         volumes: [volume("data", 2, Creation::Reserved), volume("more", 1, Creation::Created)].into(),
         network: Attachment::None,
@@ -85,7 +86,10 @@ fn copy(of: Option<Assignment>) -> StandbyCopy {
 
 #[test]
 fn unreadable_data_orders_do_not_fail_the_grant() {
-    let encoded = v1::AssignmentSet { data: r#"{"moves": {}}"#.to_owned(), ..set_to(&set()).unwrap() };
+    let encoded = v1::AssignmentSet {
+        data: r#"{"moves": {}}"#.to_owned(),
+        ..set_to(&set(), SpecForm::Legacy).unwrap()
+    };
     let decoded = set_from(encoded).unwrap();
     assert!(decoded.data.is_unreadable);
     assert_eq!(decoded.assignments, set().assignments);
@@ -151,7 +155,9 @@ fn grant_round_trips_and_distinguishes_absent_from_zero_lease() {
             GrantContent::Whole(set()),
         ] {
             let grant = grant(lease_ms, content);
-            assert_eq!(decode_grant(wire(&encode_grant(&grant).unwrap())), Ok(grant));
+            for form in [SpecForm::Legacy, SpecForm::Definition] {
+                assert_eq!(decode_grant(wire(&encode_grant(&grant, form).unwrap())).as_ref(), Ok(&grant));
+            }
         }
     }
 }
@@ -228,7 +234,7 @@ fn grant_with_invalid_vm_name_is_rejected_entirely() {
         (|set| set.discarded[0].vm.clear(), "vm"),
     ];
     for (change, field) in cases {
-        let mut message = encode_grant(&grant(None, GrantContent::Whole(set()))).unwrap();
+        let mut message = encode_grant(&grant(None, GrantContent::Whole(set())), SpecForm::Legacy).unwrap();
         let Some(grant::Content::Whole(set)) = &mut message.content else { panic!() };
         change(set);
         assert_eq!(decode_grant(message).unwrap_err().field, field);
@@ -244,7 +250,8 @@ fn unreadable_assignment_affects_only_its_vm() {
         (|run| run.volumes[0].name = "../etc".to_owned(), "volume: "),
     ];
     for (change, problem) in cases {
-        let mut message = encode_grant(&grant(Some(6000), GrantContent::Whole(set()))).unwrap();
+        let mut message =
+            encode_grant(&grant(Some(6000), GrantContent::Whole(set())), SpecForm::Legacy).unwrap();
         let Some(grant::Content::Whole(sent)) = &mut message.content else { panic!() };
         let of_web = sent.assignments.iter_mut().find(|one| one.vm == vm("web").to_string()).unwrap();
         let Some(assignment::Intent::Run(run)) = &mut of_web.intent else { panic!() };
@@ -262,7 +269,7 @@ fn unreadable_assignment_affects_only_its_vm() {
 
 #[test]
 fn unreadable_standby_copy_is_retained_but_not_prefetched() {
-    let mut message = encode_grant(&grant(None, GrantContent::Whole(set()))).unwrap();
+    let mut message = encode_grant(&grant(None, GrantContent::Whole(set())), SpecForm::Legacy).unwrap();
     let Some(grant::Content::Whole(sent)) = &mut message.content else { panic!() };
     for lacks in sent.copies.iter_mut().filter_map(|copy| copy.lacks.as_mut()) {
         lacks.closure = None;
@@ -277,5 +284,22 @@ fn network_attachment_round_trips() {
     let cluster = Attachment::Cluster { address: "10.213.1.2".parse().unwrap(), range };
     for attachment in [cluster, Attachment::Lan { mac: [2, 1, 2, 3, 4, 5] }] {
         assert_eq!(attachment_from(attachment_to(attachment).unwrap()), Ok(attachment));
+    }
+}
+
+#[test]
+fn only_an_older_host_gets_orders_as_labels() {
+    let Intent::Run(mut run) = run(1).intent else { panic!() };
+    let switch =
+        blixard_model::SwitchOrder { boot_key: "key".to_owned(), may_switch: true, is_proven: false };
+    run.orders = blixard_model::StartOrders { switch: Some(switch), awaits_snapshot: true };
+    run.spec.runner.lacks_qmp = true;
+    let older = run_to(&run, SpecForm::Legacy).unwrap();
+    let labels = r#""labels":{"blixard/awaits-snapshot":"true","blixard/boot-key":"key","blixard/no-qmp":"true","blixard/switch-proven":"false"}"#;
+    assert!(older.spec.contains(labels) && older.definition.is_empty(), "{older:?}");
+    let newer = run_to(&run, SpecForm::Definition).unwrap();
+    assert!(newer.spec.is_empty() && !newer.definition.contains("blixard/"), "{newer:?}");
+    for message in [older, newer] {
+        assert_eq!(run_from(message).unwrap(), *run);
     }
 }

@@ -6,8 +6,8 @@ use blixard_core::deploy::progress::Stage;
 use blixard_core::model::VmReport;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::time::UnixMillis;
-use blixard_model::Spec;
-use blixard_model::spec::{Restart, Schedule, VmKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Restart, Schedule, VmKind};
 use blixard_types::GenerationNumber;
 
 use crate::fixture::{Cluster, failed, place, report, spec, vm};
@@ -16,7 +16,7 @@ use crate::fixture::{Cluster, failed, place, report, spec, vm};
 fn deployed(schedule: Option<Schedule>) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let restart = Restart { delay_ms: 1000, burst: 1, within_ms: 60_000 };
-    cluster.deploy("job", "a", Spec { kind: VmKind::Task, restart, schedule, ..spec(100) });
+    cluster.deploy("job", "a", Definition { kind: VmKind::Task, restart, schedule, ..spec(100) });
     cluster
 }
 

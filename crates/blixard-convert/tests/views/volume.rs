@@ -3,8 +3,8 @@
 use blixard_api::v1::{self, VmStatus, VolumeState};
 use blixard_convert::{vm_view, volume_view};
 use blixard_core::model::{Desired, HealthStatus, NodeFacts, VmReport};
-use blixard_model::Spec;
-use blixard_model::spec::VolumeKind;
+use blixard_model::Definition;
+use blixard_model::definition::VolumeKind;
 
 use crate::fixture::{
     Cluster, delete_volume, desired, discard, facts, lost, place, report, running, session, spec, vm, volume,
@@ -14,7 +14,11 @@ use crate::fixture::{
 fn placed() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.ok(session(1, 1, NodeFacts { disk_mib: Some(1000), ..facts(1000) }));
-    cluster.deploy("db", "a", Spec { volumes: vec![volume("data", 100, VolumeKind::Local)], ..spec(100) });
+    cluster.deploy(
+        "db",
+        "a",
+        Definition { disks: vec![volume("data", 100, VolumeKind::Local)], ..spec(100) },
+    );
     cluster.ok(place("db", 1, 1));
     cluster
 }

@@ -50,7 +50,7 @@ impl ClusterState {
         }
         self.check_repositories(&deploy.rollout)?;
         self.check_routes(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout)?;
-        let declared = self.declarations(deploy, departing)?;
+        let declared = self.declarations(deploy, departing);
         if !leaving.is_empty() {
             let mut then = self.clone();
             for entry in then.define_all(deploy, &declared, context) {
@@ -259,7 +259,7 @@ impl ClusterState {
         let generations = self.vms.values().flat_map(|vm| vm.generations.values());
         let specs = generations.map(|generation| generation.spec);
         let used: BTreeSet<Sha256Hash> = specs.chain(self.evaluations.specs()).collect();
-        self.specs.retain(|digest, _| used.contains(digest));
+        self.specs.retain(|digest| used.contains(digest));
         let generations = self.vms.values().flat_map(|vm| vm.generations.values());
         let used: BTreeSet<Sha256Hash> = generations.filter_map(|generation| generation.settings).collect();
         self.settings.retain(|digest, _| used.contains(digest));

@@ -1,6 +1,6 @@
 //! Adds entries to the evaluation cache, and withdraws them.
 
-use blixard_model::spec::{OnFailure, Rollout};
+use blixard_model::settings::{OnFailure, Rollout};
 
 use super::ApplyContext;
 use crate::model::command::{CacheEvaluation, Outcome};
@@ -41,7 +41,7 @@ impl ClusterState {
             }
         }
         for vm in &vms {
-            let spec = self.specs.get(&vm.spec).and_then(|spec| spec.to_canonical_json().ok());
+            let spec = self.specs.get(&vm.spec).map(|spec| spec.to_legacy().to_json());
             let Some(spec) = spec else { return Outcome::Unchanged };
             bytes += vm.bytes(spec.len());
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::DOMAINS_MAX;
+use blixard_model::settings::DOMAINS_MAX;
 use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
 
 use super::ApplyContext;

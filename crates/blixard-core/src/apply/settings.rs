@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Settings;
-use blixard_model::spec::{Protection, Rollout, Routes};
+use blixard_model::settings::{Protection, Rollout, Routes};
 use blixard_types::{Sha256Hash, VmId};
 
 use super::ApplyContext;

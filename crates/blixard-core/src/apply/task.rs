@@ -3,7 +3,7 @@
 //! A run is in progress while the task is placed, or waits to be placed. The leader computes due times, so this module
 //! uses no time zone data.
 
-use blixard_model::spec::{Schedule, arguments_problem};
+use blixard_model::definition::{Schedule, arguments_problem};
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;

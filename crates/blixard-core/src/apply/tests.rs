@@ -4,6 +4,7 @@ mod abandoned_volume;
 mod access;
 mod admission;
 mod builder;
+mod conversion;
 mod deploy;
 mod devices;
 mod discard;

@@ -41,6 +41,12 @@ impl ClusterState {
             self.evaluations.evict_all();
             self.drop_unused_specs();
         }
+        if is_new(Feature::TypedSpecs) {
+            let digests = self.specs.convert();
+            for generation in self.vms.values_mut().flat_map(|vm| vm.generations.values_mut()) {
+                generation.spec = digests.get(&generation.spec).copied().unwrap_or(generation.spec);
+            }
+        }
     }
 
     /// Activates the newest state machine version that all servers support, from the next entry on. The active version

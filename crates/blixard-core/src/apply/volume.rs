@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_model::codec::HasBacking as _;
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
@@ -29,11 +29,11 @@ impl ClusterState {
     }
 
     /// Grows a VM's volume records to its spec. The host resizes the images at the next start.
-    pub(super) fn grow_volumes(&mut self, vm: &VmId, spec: &Spec) {
+    pub(super) fn grow_volumes(&mut self, vm: &VmId, spec: &Definition) {
         let Some(records) = self.volumes.get_mut(vm) else { return };
         for (name, volume) in managed(spec) {
             if let Some(record) = records.get_mut(&name) {
-                record.size_mib = record.size_mib.max(volume.size_mib);
+                record.size_mib = record.size_mib.max(volume.counted_mib());
             }
         }
     }
@@ -123,7 +123,6 @@ impl ClusterState {
             .managed_volumes(id, spec)
             .filter(|(_, _, record)| record.is_none())
             .map(|(name, wanted, _)| {
-                let (size_mib, image) = (wanted.size_mib, wanted.image.clone());
                 let (made, disposition) = (Creation::Reserved, VolumeDisposition::Keep);
                 let rbd = self.new_rbd_name(id, &name, epoch);
                 (
@@ -131,8 +130,8 @@ impl ClusterState {
                     Volume {
                         node,
                         instance: epoch,
-                        size_mib,
-                        image,
+                        size_mib: wanted.counted_mib(),
+                        image: wanted.image(),
                         made,
                         disposition,
                         rbd,

@@ -259,14 +259,14 @@ mod operator_tests;
 mod tests {
     use super::*;
     use crate::fixture::{Cluster, facts, place, register, session, spec, volume};
-    use blixard_model::spec::{OnPartition, Spec, VolumeKind};
+    use blixard_model::definition::{Definition, OnPartition, VolumeKind};
 
     /// 2026-01-01, 00:01.
     const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
 
     fn cluster() -> Cluster {
         let mut cluster = Cluster::with_hosts(&[(1, 4096), (2, 4096)]);
-        let with = Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) };
+        let with = Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) };
         cluster.deploy("web", "a", spec(64));
         cluster.deploy("db", "a", with);
         cluster.ok(place("web", 1, 1));

@@ -20,7 +20,7 @@ pub(super) fn of(
         .filter(|(name, _)| has_data(name))
         .map(|(name, path)| (Path::new(*path), *name))
         .collect();
-    let storage = definition.storage();
+    let storage: Vec<_> = definition.storage().collect();
     let after: BTreeMap<&Path, _> =
         storage.iter().filter_map(|volume| Some((Path::new(volume.mount_point?), volume))).collect();
     let earlier_name = |name: &str| Some(state.record_for(owner, spec, &name.parse().ok()?)?.0);

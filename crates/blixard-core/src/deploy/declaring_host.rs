@@ -1,6 +1,5 @@
 //! Keeps a guest in one host's `microvm.vms` from replacing another host's guest of the same name, and taking its data.
 
-use blixard_model::codec::SpecLabels;
 use blixard_types::VmId;
 use blixard_types::text::one_line;
 
@@ -30,7 +29,7 @@ pub fn conflicts(
     let conflict = |new: &ValidatedVm| {
         let declared = new.definition.runner.declared_in.clone()?;
         let present = state.vms.get(&new.vm)?;
-        let deployed = state.target_spec(present)?.runner_facts().declared_in?;
+        let deployed = state.target_spec(present)?.runner.declared_in.clone()?;
         let is_same_guest = deployed == declared || present.target_generation()?.closure.root == new.out;
         let is_host_gone = configurations.is_some_and(|names| !names.contains(&deployed));
         (!is_same_guest && !is_host_gone).then(|| OtherHostsGuest { vm: new.vm.clone(), deployed, declared })
@@ -40,9 +39,10 @@ pub fn conflicts(
 
 #[cfg(test)]
 mod tests {
+    use blixard_model::definition::RunnerFacts;
     use std::collections::BTreeSet;
 
-    use blixard_model::Spec;
+    use blixard_model::Definition;
     use blixard_types::NodeId;
 
     use super::*;
@@ -51,8 +51,11 @@ mod tests {
     use crate::fixture::{Cluster, place, spec};
     use crate::model::command::DeployData;
 
-    fn guest_of(host: &str) -> Spec {
-        Spec { labels: [("blixard/declared-in".to_owned(), host.to_owned())].into(), ..spec(100) }
+    fn guest_of(host: &str) -> Definition {
+        Definition {
+            runner: RunnerFacts { declared_in: Some(host.to_owned()), ..RunnerFacts::default() },
+            ..spec(100)
+        }
     }
 
     fn is_refused(host: &str, runner: &str, configurations: Option<&[String]>) -> bool {

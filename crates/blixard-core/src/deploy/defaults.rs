@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use blixard_model::Spec;
-use blixard_model::codec::SpecLabels as _;
-use blixard_model::definition::{Backup, FORMER_STOP_TIMEOUT_MS, STOP_TIMEOUT_MS, Storage};
-use blixard_model::spec::{Egress, Network, NetworkMode, OnPartition};
+use blixard_model::Definition;
+use blixard_model::definition::{
+    Backup, Egress, FORMER_STOP_TIMEOUT_MS, Network, NetworkMode, OnPartition, STOP_TIMEOUT_MS,
+};
 use blixard_types::{RepositoryName, VmId};
 
 use crate::deploy::validate::ValidatedVm;
@@ -42,7 +42,7 @@ fn default_repository(
     let is_wanted = state.has(Feature::AutoBackup)
         && definition.auto_backup
         && definition.backup.is_none()
-        && definition.storage().iter().any(Storage::is_recorded)
+        && definition.storage().any(|volume| volume.is_recorded())
         && spec.allows_scheduled_backups();
     let declared = state.data.policy.repositories.get(vm.tenant()).filter(|_| is_wanted)?;
     let name = if declared.len() == 1 {
@@ -52,7 +52,7 @@ fn default_repository(
         let members = former.iter().chain([vm]).flat_map(|name| state.members_of(name));
         let mut present =
             members.filter_map(|(id, _)| state.data.protected.get(id)?.settings.backup.as_ref());
-        let is_default = |backup: &&blixard_model::spec::Backup| {
+        let is_default = |backup: &&blixard_model::settings::Backup| {
             let default = Backup::to(backup.to.clone());
             (&backup.schedule, backup.keep) == (&default.schedule, default.keep)
         };
@@ -80,7 +80,7 @@ fn limit_egress(state: &ClusterState, vm: &mut ValidatedVm, has_limit: bool) {
     if is_supported && (has_interface || has_own_tap || !allowed.is_all() || has_limit) {
         let network =
             spec.network.get_or_insert_with(|| Network { mode: NetworkMode::None, ..Network::default() });
-        network.egress = if has_interface { Egress::Internet } else { allowed.min(Egress::Internet) };
+        network.egress = Some(if has_interface { Egress::Internet } else { allowed.min(Egress::Internet) });
     }
 }
 
@@ -102,17 +102,16 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
             if target.is_some_and(|target| target.closure.root == vm.out) { present } else { None };
         // Another timeout would restart a guest that otherwise keeps running.
         let running = if vm.spec.switches() { present } else { deployed };
-        let keeps_timeout = running.is_some_and(|spec| spec.stop_timeout_ms == FORMER_STOP_TIMEOUT_MS);
+        let keeps_timeout = running.is_some_and(|spec| spec.stop_timeout() == FORMER_STOP_TIMEOUT_MS);
         // Until the feature is active, a builder of the last release may deploy the same flake.
         if vm.definition.stop_timeout_ms.is_none() && state.has(Feature::LongerStopTimeout) && !keeps_timeout
         {
-            vm.spec.stop_timeout_ms = STOP_TIMEOUT_MS;
+            vm.spec.stop_timeout_ms = Some(STOP_TIMEOUT_MS);
         }
         // Another limit would restart a guest that otherwise keeps running, too.
-        let boot_key = |spec: &Spec| spec.switch_order().map(|order| order.boot_key);
-        let kept = deployed.or_else(|| running.filter(|spec| boot_key(spec) == boot_key(&vm.spec)));
-        let drops_network = |spec: &Spec| spec.network.is_some() && vm.spec.network.is_none();
-        let was_written = |spec: &Spec| spec.network.is_some() && !has_former_egress(state, &vm.vm);
+        let kept = running;
+        let drops_network = |spec: &Definition| spec.network.is_some() && vm.spec.network.is_none();
+        let was_written = |spec: &Definition| spec.network.is_some() && !has_former_egress(state, &vm.vm);
         if !kept.is_some_and(|spec| spec.egress().is_all() && !drops_network(spec) && !was_written(spec)) {
             limit_egress(state, vm, kept.is_some());
         }
@@ -129,18 +128,17 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
 #[cfg(test)]
 mod tests {
     use blixard_model::Definition;
-    use blixard_model::codec::{encode_protection, encode_spec};
-    use blixard_model::spec::Protection;
+    use blixard_model::settings::Protection;
 
     use super::*;
     use crate::fixture::{Cluster, SYSTEM, policy, spec, store_path, vm};
     use crate::model::data::Protected;
 
-    fn deployed_as(state: &ClusterState, runner: &str, stop_timeout_ms: Option<u64>) -> Spec {
+    fn deployed_as(state: &ClusterState, runner: &str, stop_timeout_ms: Option<u64>) -> Definition {
         let mut spec =
-            Spec { stop_timeout_ms: stop_timeout_ms.unwrap_or(FORMER_STOP_TIMEOUT_MS), ..spec(100) };
+            Definition { stop_timeout_ms: stop_timeout_ms.or(Some(FORMER_STOP_TIMEOUT_MS)), ..spec(100) };
         spec.placement.on_partition = OnPartition::Auto;
-        let definition = Definition { stop_timeout_ms, ..blixard_model::codec::decode_spec(&spec) };
+        let definition = Definition { stop_timeout_ms, ..spec.clone() };
         let mut vms = [ValidatedVm {
             vm: vm("db"),
             drv: store_path("a.drv"),
@@ -170,7 +168,7 @@ mod tests {
             drv: store_path("a.drv"),
             out: store_path(runner),
             system: SYSTEM.to_owned(),
-            spec: encode_spec(&definition),
+            spec: definition.spec(),
             definition: definition.into(),
         }]
     }
@@ -216,7 +214,7 @@ mod tests {
     fn protection(cluster: &Cluster, keys: &str) -> Protection {
         let mut vms = evaluated("b", keys);
         protect(&cluster.state, &mut vms);
-        encode_protection(&vms[0].definition)
+        vms[0].definition.protection()
     }
 
     fn with_repositories(cluster: &mut Cluster, names: &[&str]) {
@@ -280,7 +278,7 @@ mod tests {
     fn new_runner_gets_the_current_defaults() {
         let mut cluster = cluster();
         let changed = deployed_as(&cluster.state, "b", None);
-        assert_eq!((changed.placement.on_partition, changed.stop_timeout_ms), (OnPartition::Auto, 120_000));
+        assert_eq!((changed.placement.on_partition, changed.stop_timeout()), (OnPartition::Auto, 120_000));
         cluster.deploy("db", "b", changed.clone());
         assert_eq!(deployed_as(&cluster.state, "b", None), changed);
     }
@@ -289,13 +287,13 @@ mod tests {
     fn held_cluster_keeps_the_former_stop_timeout() {
         let mut cluster = cluster();
         cluster.state.machine_version = crate::model::version::StateMachineVersion::V12;
-        assert_eq!(deployed_as(&cluster.state, "b", None).stop_timeout_ms, FORMER_STOP_TIMEOUT_MS);
+        assert_eq!(deployed_as(&cluster.state, "b", None).stop_timeout(), FORMER_STOP_TIMEOUT_MS);
     }
 
     #[test]
     fn written_stop_timeout_is_never_replaced() {
         for (runner, written) in [("a", STOP_TIMEOUT_MS), ("b", FORMER_STOP_TIMEOUT_MS)] {
-            assert_eq!(deployed_as(&cluster().state, runner, Some(written)).stop_timeout_ms, written);
+            assert_eq!(deployed_as(&cluster().state, runner, Some(written)).stop_timeout(), written);
         }
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::codec::SpecLabels;
 use blixard_types::{
     ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
 };
@@ -197,7 +196,7 @@ pub fn unlisted<'a>(
             && !listed.contains(id)
     };
     let absence = |id: &VmId, vm: &Vm| {
-        let host = state.target_spec(vm).and_then(|spec| spec.runner_facts().declared_in);
+        let host = state.target_spec(vm).and_then(|spec| spec.runner.declared_in.clone());
         let defines = |name: &String| {
             VmName::of_configuration(name).as_ref() == Ok(id.name()) || Some(name) == host.as_ref()
         };

@@ -201,8 +201,8 @@ impl Search<'_> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::Spec;
-    use blixard_model::spec::VolumeKind;
+    use blixard_model::Definition;
+    use blixard_model::definition::VolumeKind;
     use blixard_types::ClusterId;
 
     use super::*;
@@ -217,7 +217,7 @@ mod tests {
             r#"{"backupRepositories":{"default":{"main":{"url":"/srv/main","secret":"restic"}}}}"#,
         ));
         cluster.deploy("web", "a", spec(64));
-        let with_volume = Spec { volumes: vec![volume("data", 8, VolumeKind::Local)], ..spec(64) };
+        let with_volume = Definition { disks: vec![volume("data", 8, VolumeKind::Local)], ..spec(64) };
         let vms = [validated("docs", "b", with_volume)];
         let listed = [ListedBackup {
             id: "0123abcd".repeat(8),

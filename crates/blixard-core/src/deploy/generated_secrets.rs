@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::definition::Storage;
 use blixard_types::{Incarnation, NodeId, SecretId, SnapshotName, VmId, VolumeId};
 
 use super::live_copies::possible_hosts;
@@ -57,7 +56,7 @@ pub fn new_volumes_of(state: &ClusterState, vm: &ValidatedVm, data: &DeployData)
     let new = managed(&vm.spec).filter(|(name, _)| state.record_for(owner, &vm.spec, name).is_none());
     new.map(|(name, volume)| NewVolume {
         id: VolumeId { vm: vm.vm.clone(), name },
-        image: volume.image.clone(),
+        image: volume.image(),
         hosts: hosts.clone(),
     })
     .collect()
@@ -135,7 +134,7 @@ fn note(
 ) -> Option<Note> {
     let text = format!("secret {id} gets a random value");
     let with_volumes =
-        consumers.iter().find(|consumer| consumer.definition.storage().iter().any(Storage::is_recorded));
+        consumers.iter().find(|consumer| consumer.definition.storage().any(|volume| volume.is_recorded()));
     if let Some(consumer) = with_volumes
         && let Some(risk) = risk(state, generated, consumer)
     {

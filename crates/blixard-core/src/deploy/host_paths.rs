@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Backing;
-use blixard_model::Spec;
-use blixard_model::codec::HasBacking;
-use blixard_model::codec::storage::host_images;
+use blixard_model::{Backing, Definition};
 use blixard_types::{NodeId, VmId};
 
 use super::live_copies::{Obstacles, possible_hosts};
@@ -26,13 +23,13 @@ pub struct NewPaths {
     pub hosts: Vec<(NodeId, String)>,
 }
 
-fn paths_of(spec: &Spec) -> BTreeSet<String> {
-    let shares = spec.shares.iter().filter(|share| !share.is_store()).map(HasBacking::backing);
+fn paths_of(spec: &Definition) -> BTreeSet<String> {
+    let shares = spec.shares.iter().filter(|share| !share.is_store()).map(|share| share.backing());
     let directories = shares.filter(|backing| backing.is_in_place()).map(Backing::encode);
-    directories.chain(host_images(spec).map(str::to_owned)).collect()
+    directories.chain(spec.host_images().map(str::to_owned)).collect()
 }
 
-fn refuses_account(state: &ClusterState, node: NodeId, spec: &Spec) -> bool {
+fn refuses_account(state: &ClusterState, node: NodeId, spec: &Definition) -> bool {
     let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
     session
         .zip(spec.account.as_ref())

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use blixard_model::HostSettings;
-use blixard_model::spec::{is_pci_address, is_plain_directory};
+use blixard_model::definition::{is_pci_address, is_plain_directory};
 use serde_json::{Map, Value};
 
 use self::nesting::Nesting;

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Backing;
-use blixard_model::Spec;
-use blixard_model::codec::{HasBacking, SpecLabels as _};
-use blixard_model::spec::{Hypervisor, VmKind, VolumeKind};
+use blixard_model::codec::HasBacking;
+use blixard_model::definition::{Hypervisor, VmKind, VolumeKind};
+use blixard_model::{Backing, Definition};
 use blixard_types::{NodeId, VmId};
 
 use crate::deploy::unkept_files::restarts;
@@ -31,12 +30,12 @@ pub type Obstacles = BTreeMap<NodeId, BTreeMap<String, String>>;
 
 /// Whether copying the volumes of the running guest needs a control socket, and the runner seems to have none.
 #[must_use]
-pub fn lacks_socket(spec: &Spec) -> bool {
+pub fn lacks_socket(spec: &Definition) -> bool {
     let volumes: Vec<_> = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume).collect();
-    let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing().is_directory());
+    let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing.is_directory());
     // microvm.nix shuts a guest down through the socket.
     let has_socket =
-        if spec.hypervisor == Hypervisor::Qemu { !spec.runner_facts().lacks_qmp } else { spec.can_shutdown };
+        if spec.hypervisor == Hypervisor::Qemu { !spec.runner.lacks_qmp } else { spec.can_shutdown };
     needs_socket && !has_socket
 }
 
@@ -48,8 +47,8 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
         let images: Vec<String> = spec
             .volumes_of(VolumeKind::Local)
             .map(|(_, volume)| volume)
-            .filter(|volume| volume.backing().is_directory() || spec.hypervisor != Hypervisor::Qemu)
-            .map(|volume| volume.image.clone())
+            .filter(|volume| volume.backing.is_directory() || spec.hypervisor != Hypervisor::Qemu)
+            .map(|volume| volume.image())
             .collect();
         if !is_scheduled || spec.kind != VmKind::Service || images.is_empty() && !lacks_socket {
             return None;

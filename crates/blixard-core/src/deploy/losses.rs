@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::Backup;
+use blixard_model::settings::Backup;
 use blixard_types::VmId;
 
 use crate::model::command::{DeployRollout, Note};

@@ -4,10 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_model::Spec;
-use blixard_model::codec::{HasBacking, SpecLabels as _};
-use blixard_model::definition::UpdateStrategy;
-use blixard_model::spec::{InterfaceKind, OnPartition, ShareProtocol};
+use blixard_model::Definition;
+use blixard_model::definition::{InterfaceKind, OnPartition, ShareProtocol, UpdateStrategy};
 use blixard_types::text::one_line;
 use blixard_types::{VmId, VolumeId};
 
@@ -57,7 +55,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
     found
 }
 
-fn spec_of<'a>(state: &'a ClusterState, id: &VmId) -> Option<&'a Spec> {
+fn spec_of<'a>(state: &'a ClusterState, id: &VmId) -> Option<&'a Definition> {
     state.target_spec(state.vms.get(id)?)
 }
 
@@ -123,7 +121,7 @@ impl Notes {
         if deployed.is_some_and(|generation| generation.closure.root == *out) {
             return;
         }
-        let change = match (before.runner_facts().declared_in, &definition.runner.declared_in) {
+        let change = match (before.runner.declared_in.clone(), &definition.runner.declared_in) {
             (Some(host), None) => format!("a definition of its own replaces the guest of the host {host}"),
             (None, Some(host)) => format!("the guest of the host {host} replaces a definition of its own"),
             _ => return,
@@ -134,7 +132,7 @@ impl Notes {
     /// Only a new guest starts on the node that declares it.
     fn other_host(&mut self, state: &ClusterState, ValidatedVm { vm: id, definition, .. }: &ValidatedVm) {
         let Some(host) = &definition.runner.declared_in else { return };
-        let before = spec_of(state, id).and_then(|spec| spec.runner_facts().declared_in);
+        let before = spec_of(state, id).and_then(|spec| spec.runner.declared_in.clone());
         let Some(node) = state.vms.get(id).and_then(|vm| vm.run.host()) else { return };
         let is_other_node =
             state.nodes.iter().any(|(other, known)| *other != node && known.name.as_str() == host);
@@ -150,7 +148,6 @@ impl Notes {
     fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {
         let owner = state.data_owner(id);
         let before = spec_of(state, owner);
-        let storage = definition.storage();
         let mut used = BTreeSet::new();
         for (name, wanted) in managed(spec) {
             let Some((old, record)) = state.record_for(owner, spec, &name) else {
@@ -160,10 +157,13 @@ impl Notes {
                 {
                     self.warn(id, &format!("volume {name} was renamed to {other}, which keeps the data"));
                 }
-                if wanted.backing().is_in_place() {
+                if wanted.backing.is_in_place() {
                     self.say(
                         id,
-                        &format!("volume {name} uses {} in place, with any data that is there", wanted.image),
+                        &format!(
+                            "volume {name} uses {} in place, with any data that is there",
+                            wanted.image()
+                        ),
                     );
                     self.adopting.insert(id.clone());
                 } else {
@@ -178,8 +178,7 @@ impl Notes {
             if *old != name {
                 self.say(id, &format!("volume {old} is renamed to {name}"));
             }
-            let earlier =
-                before.and_then(|before| before.volumes.iter().find(|volume| volume.name == old.as_str()));
+            let earlier = before.and_then(|before| before.volume(old));
             if before.is_some() && earlier.is_none() {
                 self.warn(
                     id,
@@ -187,16 +186,13 @@ impl Notes {
                 );
             }
             if let Some(label) = earlier
-                .and_then(|volume| volume.label.as_ref())
-                .filter(|label| wanted.label.as_ref().is_some_and(|new| new != *label))
+                .and_then(|volume| volume.label)
+                .filter(|label| wanted.label.is_some_and(|new| new != *label))
             {
                 self.warn(id, &format!("the file system of volume {name} keeps its label, so the guest may not find it; set `label = {label:?}`"));
             }
             let mounted = state.mount_points(owner).remove(old);
-            let mount_point = storage
-                .iter()
-                .find(|volume| volume.name == wanted.name)
-                .and_then(|volume| volume.mount_point);
+            let mount_point = definition.volume(&name).and_then(|volume| volume.mount_point);
             if let Some((from, to)) =
                 mounted.zip(mount_point).filter(|(from, to)| Path::new(from) != Path::new(to))
             {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::VmKind;
+use blixard_model::definition::VmKind;
 use blixard_types::VmId;
 
 use crate::model::{ClusterState, HealthHistory, Restart, Vm};
@@ -58,8 +58,8 @@ pub(crate) fn skipped_rollback(state: &ClusterState, id: &VmId, vm: &Vm) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::{rollback_obstacles, skipped_rollback};
-    use blixard_model::Spec;
-    use blixard_model::spec::VolumeKind;
+    use blixard_model::Definition;
+    use blixard_model::definition::VolumeKind;
 
     use crate::fixture::{
         Cluster, definition, deploy, place, policy, report, running, spec, starting, vm, volume,
@@ -70,11 +70,11 @@ mod tests {
         with_spec(spec(200), health)
     }
 
-    fn with_volume() -> Spec {
-        Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) }
+    fn with_volume() -> Definition {
+        Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) }
     }
 
-    fn with_spec(spec: Spec, health: HealthStatus) -> Cluster {
+    fn with_spec(spec: Definition, health: HealthStatus) -> Cluster {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
         cluster.deploy("web", "a", spec);
         cluster.ok(place("web", 1, 1));
@@ -90,7 +90,7 @@ mod tests {
         found.join("\n")
     }
 
-    fn after(health: HealthStatus, spec: Spec) -> String {
+    fn after(health: HealthStatus, spec: Definition) -> String {
         let mut cluster = with_web(health);
         cluster.deploy("web", "b", spec);
         obstacles(&cluster)

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Settings;
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::{Sha256Hash, VmId};
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ pub fn plan_id(
                 current(&definition.vm),
                 definition.closure.closure_digest,
                 definition.system,
-                definition.spec
+                definition.spec.to_legacy()
             ]),
         )
     });

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::VmId;
 
 use crate::model::ClusterState;
@@ -38,7 +38,11 @@ impl Dangling {
 }
 
 /// `state` is the result of [`ClusterState::before_checks`].
-pub fn dangling(state: &ClusterState, specs: &BTreeMap<&VmId, &Spec>, rollout: &DeployRollout) -> Dangling {
+pub fn dangling(
+    state: &ClusterState,
+    specs: &BTreeMap<&VmId, &Definition>,
+    rollout: &DeployRollout,
+) -> Dangling {
     let mut found = Dangling::default();
     let deployed: BTreeMap<_, _> =
         workloads_of(specs.keys().copied(), &rollout.settings).into_values().zip(specs.values()).collect();
@@ -74,7 +78,7 @@ pub fn dangling(state: &ClusterState, specs: &BTreeMap<&VmId, &Spec>, rollout: &
         for auth in routes.values().filter_map(|route| route.auth.as_ref()) {
             let Some((present, _)) = state.ingress.sign_in(vm, auth) else { continue };
             let next = after.sign_in(vm, auth).map(|(workload, _)| workload);
-            let admits = |spec: &Spec| {
+            let admits = |spec: &Definition| {
                 spec.tenant == *vm.tenant()
                     || spec.network.as_ref().is_some_and(|network| network.allow_from.contains(vm.tenant()))
             };

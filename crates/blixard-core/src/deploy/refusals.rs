@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{SecretId, VmId};
 
 use super::validate::ValidatedVm;
@@ -69,7 +69,7 @@ pub fn unavailable(
 
 /// The spec of each VM, as the checks take them.
 #[must_use]
-pub fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Spec> {
+pub fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Definition> {
     vms.iter().map(|vm| (&vm.vm, &vm.spec)).collect()
 }
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::codec;
-use blixard_model::spec::{DataSettings, Protection, Rollout, Routes};
+use blixard_model::settings::{DataSettings, Protection, Rollout, Routes};
 use blixard_types::VmId;
 
 use crate::deploy::validate::ValidatedVm;
@@ -14,7 +13,7 @@ use crate::model::command::{DeployData, DeployRollout};
 pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
     // A VM that has settings here is updated step by step, which its backups and domains must not cause.
     let all = vms.iter().map(|vm| {
-        let rollout = codec::encode_rollout(&vm.definition);
+        let rollout = vm.definition.rollout();
         (vm.vm.clone(), Rollout { protection: Protection::default(), routes: Routes::new(), ..rollout })
     });
     all.filter(|(_, rollout)| !rollout.is_default()).collect()
@@ -23,21 +22,21 @@ pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
 /// The settings for backups and the rollback of data that differ from the default, by the same names.
 #[must_use]
 pub fn protection(vms: &[ValidatedVm]) -> BTreeMap<VmId, Protection> {
-    let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_protection(&vm.definition)));
+    let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.protection()));
     all.filter(|(_, protection)| !protection.is_default()).collect()
 }
 
 /// The settings of the ports that have any, by the same names.
 #[must_use]
 pub fn routes(vms: &[ValidatedVm]) -> BTreeMap<VmId, Routes> {
-    let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_routes(&vm.definition)));
+    let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.routes()));
     all.filter(|(_, routes)| !routes.is_empty()).collect()
 }
 
 /// The remaining settings that differ from the default, by the same names.
 #[must_use]
 pub fn data_settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, DataSettings> {
-    let all = vms.iter().map(|vm| (vm.vm.clone(), codec::encode_data_settings(&vm.definition)));
+    let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.data_settings()));
     all.filter(|(_, settings)| !settings.is_default()).collect()
 }
 
@@ -99,7 +98,7 @@ mod tests {
             out: store_path(name),
             system: SYSTEM.to_owned(),
             spec: spec(100),
-            definition: blixard_model::Definition { replicas, ..codec::decode_spec(&spec(100)) }.into(),
+            definition: blixard_model::Definition { replicas, ..spec(100) }.into(),
         };
         [("db", None), ("web", Some(2))].map(one).to_vec()
     }

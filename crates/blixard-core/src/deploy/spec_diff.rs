@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
 use blixard_model::definition::Difference;
-use blixard_model::{Settings, codec};
+use blixard_model::{Definition, Settings};
 use blixard_types::VmId;
 use serde_json::{Value, json};
 
@@ -25,13 +24,16 @@ pub struct SpecChange {
 
 /// Returns the keys of two specs that differ, in alphabetical order.
 #[must_use]
-pub fn compare(before: &Spec, after: &Spec) -> Vec<SpecChange> {
+pub fn compare(before: &Definition, after: &Definition) -> Vec<SpecChange> {
     compare_definitions((before, &Settings::default()), (after, &Settings::default()))
 }
 
 /// Like [`compare`], for whole definitions.
 #[must_use]
-pub fn compare_definitions(before: (&Spec, &Settings), after: (&Spec, &Settings)) -> Vec<SpecChange> {
+pub fn compare_definitions(
+    before: (&Definition, &Settings),
+    after: (&Definition, &Settings),
+) -> Vec<SpecChange> {
     if before == after {
         return Vec::new();
     }
@@ -43,7 +45,12 @@ pub fn compare_definitions(before: (&Spec, &Settings), after: (&Spec, &Settings)
 }
 
 /// Everything that deploying this definition changes about a VM. For a new VM, these are its settings.
-pub(super) fn planned(state: &ClusterState, id: &VmId, spec: &Spec, settings: &Settings) -> Vec<SpecChange> {
+pub(super) fn planned(
+    state: &ClusterState,
+    id: &VmId,
+    spec: &Definition,
+    settings: &Settings,
+) -> Vec<SpecChange> {
     let present = state.vms.get(id).and_then(|vm| state.target_spec(vm).zip(vm.target_generation()));
     let Some((old_spec, generation)) = present else {
         // Every flake has these, so its author has not chosen them.
@@ -92,21 +99,21 @@ pub(super) fn kept(state: &ClusterState, workload: &VmId, settings: &Settings) -
     changes
 }
 
-fn differences(before: &Spec, after: &Spec) -> Vec<Difference> {
+fn differences(before: &Definition, after: &Definition) -> Vec<Difference> {
     if before == after {
         return Vec::new();
     }
-    codec::decode_spec(before).differences(&codec::decode_spec(after))
+    before.differences(after)
 }
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::spec::VolumeKind;
+    use blixard_model::definition::VolumeKind;
 
     use super::*;
     use crate::fixture::{spec, volume};
 
-    fn lines(before: &Spec, after: &Spec) -> Vec<String> {
+    fn lines(before: &Definition, after: &Definition) -> Vec<String> {
         let line = |SpecChange { key, before, after, .. }| format!("{key}: {before} -> {after}");
         compare(before, after).into_iter().map(line).collect()
     }
@@ -119,7 +126,7 @@ mod tests {
     #[test]
     fn nested_and_optional_keys_are_named() {
         let labels = [("app".to_owned(), "web".to_owned())].into();
-        let after = Spec { labels, secrets: vec!["key".to_owned()], ..spec(200) };
+        let after = Definition { labels, secrets: vec!["key".to_owned()], ..spec(200) };
         let expected = [
             r#"labels.app: null -> "web""#,
             "resources.memoryMib: 100 -> 200",
@@ -130,7 +137,7 @@ mod tests {
 
     #[test]
     fn lists_of_objects_are_compared_by_position() {
-        let with = |size| Spec { volumes: vec![volume("data", size, VolumeKind::Local)], ..spec(100) };
+        let with = |size| Definition { disks: vec![volume("data", size, VolumeKind::Local)], ..spec(100) };
         assert_eq!(lines(&with(10), &with(20)), ["volumes[0].sizeMib: 10 -> 20"]);
         let removed = compare(&with(10), &spec(100));
         assert_eq!(

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_model::codec::{self, labels};
-use blixard_model::definition::{Definition, Share, UpdateStrategy};
-use blixard_model::spec::{Claim, Hypervisor, Interface, InterfaceKind, ShareProtocol};
-use blixard_model::{Spec, SpecError};
+use blixard_model::definition::{
+    Claim, Hypervisor, Interface, InterfaceKind, Share, ShareProtocol, UpdateStrategy,
+};
+use blixard_model::legacy::labels;
+use blixard_model::{Definition, SpecError};
 use blixard_types::{NameError, StorePath, VmId, VmName};
 use serde_json::Value;
 
@@ -39,7 +40,7 @@ pub struct ValidatedVm {
     /// The replicas of a group share it.
     pub definition: Arc<Definition>,
     /// The spec to store: that of the definition, which later stages adapt to the cluster.
-    pub spec: Spec,
+    pub spec: Definition,
 }
 
 /// Why a VM cannot be deployed.
@@ -261,7 +262,7 @@ struct Seen {
     vms: BTreeMap<VmId, String>,
     /// The number of replicas of each group in `vms`.
     groups: BTreeMap<VmId, u32>,
-    claims: BTreeMap<Claim, Vec<(String, Spec)>>,
+    claims: BTreeMap<Claim, Vec<(String, Definition)>>,
 }
 
 impl Seen {
@@ -344,7 +345,7 @@ pub fn salvage(mut vm: EvaluatedVm) -> Option<ValidatedVm> {
         };
     };
     let id = VmId::new(definition.tenant.clone(), name_of(vm.output, &vm.attribute).ok()?).ok()?;
-    let spec = codec::encode_spec(&definition);
+    let spec = definition.spec();
     Some(ValidatedVm {
         vm: id,
         drv: vm.drv,
@@ -371,7 +372,7 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
             if output == FlakeOutput::Microvms {
                 labels::ignore_declaring_host(&mut definition);
             }
-            let spec = codec::encode_spec(&definition);
+            let spec = definition.spec();
             let vm = VmId::new(definition.tenant.clone(), name).map_err(|error| vec![error.into()])?;
             if let Some(replicas) = definition.replicas {
                 let last = vm.replica(replicas.saturating_sub(1));

@@ -13,9 +13,8 @@ pub mod trace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_model::Spec;
-use blixard_model::codec::SpecLabels;
-use blixard_model::spec::{Account, MovePolicy, NetworkMode};
+use blixard_model::definition::{Account, MovePolicy, NetworkMode};
+use blixard_model::{Definition, StartOrders};
 use blixard_types::network::AddressRange;
 use blixard_types::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeName,
@@ -100,7 +99,8 @@ pub struct RunIntent {
     pub generation: GenerationNumber,
     /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
-    pub spec: Spec,
+    pub spec: Definition,
+    pub orders: StartOrders,
     /// The nodes to fetch the closure from, ordered by how likely they are to have it.
     pub sources: Vec<NodeId>,
     /// The VM's local volumes. Each is on this host already, or must be created there.
@@ -126,7 +126,7 @@ pub enum Attachment {
 impl Attachment {
     /// The attachment of a VM that runs `spec`.
     #[must_use]
-    pub fn of(state: &ClusterState, id: &VmId, spec: &Spec) -> Self {
+    pub fn of(state: &ClusterState, id: &VmId, spec: &Definition) -> Self {
         let attachment = match spec.network_mode() {
             Some(NetworkMode::Cluster) => {
                 let allocated = state.network.addresses.get(id).zip(state.network.range);
@@ -273,16 +273,13 @@ impl Index {
                 (identity.host_name_of(owner), identity.machine_id_of(state.key_name(owner)));
             (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
         }
-        for (name, _) in state.target_spec(vm)?.lans().filter(|(_, mac)| mac.is_none()) {
-            if let Some(mac) = lan_mac(state, owner, &format!(" {name}")) {
-                spec.set_lan_mac(name, mac_text(mac));
-            }
+        let lans = spec.network.iter_mut().flat_map(|network| &mut network.lans);
+        for (name, lan) in lans.filter(|(_, lan)| lan.mac.is_none()) {
+            lan.mac = lan_mac(state, owner, &format!(" {name}")).map(mac_text);
         }
         name_contested_hosts(state, owner, &mut spec);
-        spec.set_switch_order(state.switch_order(id, vm));
-        spec.set_awaits_snapshot(state.fetches_before_trial(id));
         if let Some((name, record)) = state.growing_volume(id) {
-            for volume in spec.volumes.iter_mut().filter(|volume| volume.name == name.as_str()) {
+            for volume in spec.disks.iter_mut().filter(|volume| volume.name == name.as_str()) {
                 volume.size_mib = record.size_mib;
             }
         }
@@ -291,6 +288,10 @@ impl Index {
             generation: vm.target,
             closure,
             spec,
+            orders: StartOrders {
+                switch: state.switch_order(id, vm),
+                awaits_snapshot: state.fetches_before_trial(id),
+            },
             sources,
             volumes,
             network,
@@ -325,7 +326,7 @@ impl Index {
 }
 
 /// Gives HTTP checks their `Host` header if the host's network map lacks it, because another VM still serves the domain.
-fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Spec) {
+fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Definition) {
     let (ingress, workload) = (&state.ingress, state.workload_of(id));
     let is_contested = ingress.waiting.contains_key(workload)
         || !ingress.contested.is_empty()
@@ -336,11 +337,11 @@ fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Spec) {
     let Some(routes) = ingress.routes.get(workload) else { return };
     let original = spec.clone();
     for check in &mut spec.health.checks {
-        check.default_host(|port| ClusterState::host_name_of(routes, &original, port));
+        check.target.default_host(|port| ClusterState::host_name_of(routes, &original, port));
     }
 }
 
-fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName, VolumeInstance> {
+fn volumes(state: &ClusterState, id: &VmId, spec: &Definition) -> BTreeMap<VolumeName, VolumeInstance> {
     // If the creation of a disk image was interrupted, the image may be missing, and the host must then create it.
     let made =
         |record: &Volume| if record.made == Creation::Begun { Creation::Reserved } else { record.made };

@@ -5,8 +5,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::{LABEL_VM, Strategy};
+use blixard_model::Definition;
+use blixard_model::definition::{LABEL_VM, Strategy};
 use blixard_types::{NodeId, VmId};
 
 use crate::model::pending::{HostRefusal, RefusalReason, WaitingOn};
@@ -40,7 +40,7 @@ pub(crate) fn destinations(
 struct Guest<'a> {
     id: &'a VmId,
     vm: &'a Vm,
-    spec: &'a Spec,
+    spec: &'a Definition,
     requirement: HostRequirement,
     pinning: Pinning,
 }
@@ -206,7 +206,7 @@ impl<'a> Trial<'a> {
     }
 
     fn score(&self, guest: &Guest<'a>, id: NodeId, node: &Node) -> i64 {
-        let Guest { vm, spec: Spec { placement, .. }, .. } = *guest;
+        let Guest { vm, spec: Definition { placement, .. }, .. } = *guest;
         let count = |selector: Selector<'a>| {
             self.selected.get(&selector).and_then(|hosts| hosts.get(&id)).copied().unwrap_or(0)
         };

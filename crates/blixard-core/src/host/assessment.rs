@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use blixard_model::spec::{Health, failed_units};
+use blixard_model::definition::{Health, failed_units};
 
 use super::reconcile::{Round, VmMemory};
 use crate::fencing::assignment::{Expectations, RunIntent};

@@ -8,8 +8,8 @@
 
 use std::net::Ipv4Addr;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Interface, MacvtapMode};
+use blixard_model::Definition;
+use blixard_model::definition::{Interface, MacvtapMode};
 use blixard_types::VmId;
 use blixard_types::network::{AddressRange, GUEST_MTU, GUEST_TAP};
 
@@ -31,7 +31,7 @@ pub struct NoLan(String);
 
 /// The network settings on a VM's identity disk.
 #[must_use]
-pub fn identity_values(vm: &VmId, spec: &Spec, attachment: Attachment) -> Vec<(String, String)> {
+pub fn identity_values(vm: &VmId, spec: &Definition, attachment: Attachment) -> Vec<(String, String)> {
     let mut values = match attachment {
         Attachment::None => Vec::new(),
         Attachment::Lan { mac } => vec![("blixard.mac", mac_text(mac))],
@@ -60,7 +60,7 @@ pub fn namespace_name(vm: &VmId) -> String {
 /// The commands that create and remove a VM's namespace. `lan` is the host's interface for guests on the LAN.
 pub fn namespace(
     vm: &VmId,
-    spec: &Spec,
+    spec: &Definition,
     attachment: Attachment,
     lan: Option<&str>,
     layout: &HostLayout,
@@ -97,7 +97,7 @@ pub fn namespace(
     Ok(Some(GuestNamespace { path: format!("/run/netns/{name}"), setup, removal }))
 }
 
-fn add_tap(namespace: &str, tap: &str, spec: &Spec) -> Vec<Vec<String>> {
+fn add_tap(namespace: &str, tap: &str, spec: &Definition) -> Vec<Vec<String>> {
     let multi_queue = spec.network.as_ref().is_some_and(|network| network.multi_queue);
     vec![
         [words(&format!("ip -n {namespace}")), add_tap_arguments(tap, spec.account.as_ref(), multi_queue)]
@@ -106,7 +106,7 @@ fn add_tap(namespace: &str, tap: &str, spec: &Spec) -> Vec<Vec<String>> {
     ]
 }
 
-fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange, spec: &Spec) -> Vec<Vec<String>> {
+fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange, spec: &Definition) -> Vec<Vec<String>> {
     let link = link_name(address);
     // An isolated guest can answer the connections of its host, but open none.
     let only = if spec.isolated {
@@ -138,7 +138,7 @@ fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange, spec: &Spec) 
 
 /// The commands that connect a VM's namespace to its host. A reserved epoch starts without them.
 #[must_use]
-pub fn connection(attachment: Attachment, spec: &Spec) -> Vec<Vec<String>> {
+pub fn connection(attachment: Attachment, spec: &Definition) -> Vec<Vec<String>> {
     let Attachment::Cluster { address, .. } = attachment else { return Vec::new() };
     let link = link_name(address);
     let ipv6 = ipv6::link_commands(address).into_iter().filter(|_| spec.has_ipv6());
@@ -150,7 +150,11 @@ pub fn connection(attachment: Attachment, spec: &Spec) -> Vec<Vec<String>> {
 }
 
 /// The guest's taps that lead to a LAN or a bridge. Each has a link `outerN` of its own.
-fn further_links(namespace: &str, spec: &Spec, layout: &HostLayout) -> Result<Vec<Vec<Vec<String>>>, NoLan> {
+fn further_links(
+    namespace: &str,
+    spec: &Definition,
+    layout: &HostLayout,
+) -> Result<Vec<Vec<Vec<String>>>, NoLan> {
     let mut links = Vec::new();
     for (name, mac) in spec.lans() {
         let (tap, outer) = (format!("lan-{name}"), format!("outer{}", links.len()));

@@ -1,9 +1,6 @@
 //! Maps a VM's spec to the disk images that the VM opens on this host.
 
-use blixard_model::codec::SpecLabels as _;
-use blixard_model::codec::storage::host_images;
-use blixard_model::spec::ShareProtocol;
-use blixard_model::spec::{Volume, VolumeKind};
+use blixard_model::definition::{ShareProtocol, Storage, VolumeKind};
 use blixard_types::{Epoch, VmId, VolumeName};
 
 use crate::fencing::assignment::RunIntent;
@@ -23,9 +20,9 @@ pub enum NoImage {
 
 /// The disk images that a VM opens on this host.
 pub fn images(epoch: Epoch, run: &RunIntent, layout: &HostLayout) -> Result<Vec<VolumeImage>, NoImage> {
-    let files = run.spec.volumes.iter().filter(|volume| volume.kind != VolumeKind::Rbd);
+    let files = run.spec.storage().filter(|volume| volume.kind != VolumeKind::Rbd);
     let named = files.filter_map(|volume| Some((volume.volume_name()?, volume)));
-    named.map(|(name, volume)| image(name, volume, epoch, run, layout)).collect()
+    named.map(|(name, volume)| image(name, &volume, epoch, run, layout)).collect()
 }
 
 /// The VM's volumes in Ceph, if it has any.
@@ -37,7 +34,7 @@ pub fn rbd_order(
 ) -> Result<Option<RbdOrder>, NoImage> {
     let volumes = run.spec.volumes_of(VolumeKind::Rbd).map(|(name, volume)| {
         let rbd = run.volumes.get(&name).and_then(|instance| instance.rbd.clone());
-        Ok((rbd.ok_or_else(|| NoImage::NotGranted(name.clone()))?, image(name, volume, epoch, run, layout)?))
+        Ok((rbd.ok_or_else(|| NoImage::NotGranted(name.clone()))?, image(name, &volume, epoch, run, layout)?))
     });
     let volumes: Vec<_> = volumes.collect::<Result<_, _>>()?;
     let directory = layout.rbd_dir(vm);
@@ -46,7 +43,7 @@ pub fn rbd_order(
 
 fn image(
     name: VolumeName,
-    volume: &Volume,
+    volume: &Storage<'_>,
     epoch: Epoch,
     run: &RunIntent,
     layout: &HostLayout,
@@ -62,21 +59,25 @@ fn image(
             None => return Err(NoImage::NotShared(name)),
         },
     };
-    let Volume { image, size_mib, fs_type, label, .. } = volume.clone();
-    let is_9p = run
-        .spec
-        .shares
-        .iter()
-        .any(|share| share.protocol == ShareProtocol::NineP && run.spec.volume_of(share) == Some(volume));
-    let may_have_overlay = run.spec.runner_facts().opens_overlays;
-    Ok(VolumeImage { name, image, size_mib, origin, fs_type, label, is_9p, may_have_overlay })
+    let mut shares = run.spec.shares.iter();
+    Ok(VolumeImage {
+        name,
+        image: volume.image(),
+        size_mib: volume.counted_mib(),
+        origin,
+        fs_type: volume.fs_type,
+        label: volume.label.map(str::to_owned),
+        is_9p: shares
+            .any(|share| share.protocol == ShareProtocol::NineP && share.backing() == volume.backing),
+        may_have_overlay: run.spec.runner.opens_overlays,
+    })
 }
 
 /// The paths of a VM's shared volumes and absolute images, which its process may write to in addition to its own directories.
 #[must_use]
 pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     let shared = run.spec.volumes_of(VolumeKind::Shared);
-    let images = host_images(&run.spec).map(str::to_owned);
+    let images = run.spec.host_images().map(str::to_owned);
     shared.filter_map(|(name, _)| layout.shared.get(&name).cloned()).chain(images).collect()
 }
 
@@ -89,7 +90,7 @@ mod tests {
 
     fn run() -> RunIntent {
         let mut spec = spec(100);
-        spec.volumes = vec![
+        spec.disks = vec![
             volume("data", 10, VolumeKind::Local),
             volume("scratch", 20, VolumeKind::Ephemeral),
             volume("media", 1, VolumeKind::Shared),
@@ -103,6 +104,7 @@ mod tests {
             generation,
             closure: closure("a"),
             spec,
+            orders: blixard_model::StartOrders::default(),
             sources: vec![],
             volumes,
             network: crate::fencing::assignment::Attachment::None,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::lease_watchdog::EPOCHS_DIR;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{VmId, VolumeName};
@@ -118,7 +118,7 @@ impl HostLayout {
     }
 
     /// The credentials of a VM. They come from its tenant's directory, and a spec cannot name those of another tenant.
-    pub(crate) fn credentials(&self, vm: &VmId, spec: &Spec) -> Vec<Credential> {
+    pub(crate) fn credentials(&self, vm: &VmId, spec: &Definition) -> Vec<Credential> {
         let file = |source: &String| format!("{}/{}/{source}", self.credentials_dir, vm.tenant());
         let credential =
             |(name, source): (&String, &String)| Credential { name: name.clone(), file: file(source) };

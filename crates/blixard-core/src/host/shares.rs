@@ -3,8 +3,7 @@
 //! Code from a flake never runs as root: the host's own virtiofsd is started, with arguments built here. The hypervisor
 //! serves 9p shares itself, with the permissions of its account.
 
-use blixard_model::codec::HasBacking;
-use blixard_model::spec::{Share, ShareProtocol};
+use blixard_model::definition::{Share, ShareProtocol};
 use blixard_types::VmId;
 use blixard_types::unit::FilesUnitName;
 use blixard_types::{Epoch, VolumeName};
@@ -104,6 +103,7 @@ mod tests {
             generation: GenerationNumber(1),
             closure,
             spec,
+            orders: blixard_model::StartOrders::default(),
             sources: vec![],
             volumes,
             network: crate::fencing::assignment::Attachment::None,

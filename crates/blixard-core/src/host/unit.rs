@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
-use blixard_model::codec::HasBacking;
-use blixard_model::codec::SpecLabels;
-use blixard_model::spec::{
+use blixard_model::Definition;
+use blixard_model::definition::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
-    VmKind, Volume, encode_arguments,
+    Storage, VmKind, encode_arguments,
 };
 use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
 use blixard_types::unit::{
@@ -219,10 +217,9 @@ fn environment(
     }
     if let Some(agent) = &run.spec.agent {
         variables.push((ENV_AGENT, agent.to_string()));
-        let pair =
-            |volume: &Volume| format!("{}={}", volume.name, volume.label.as_deref().unwrap_or_default());
+        let pair = |volume: Storage<'_>| format!("{}={}", volume.name, volume.label.unwrap_or_default());
         let pairs: Vec<String> =
-            run.spec.volumes.iter().filter(|volume| !volume.backing().is_directory()).map(pair).collect();
+            run.spec.storage().filter(|volume| !volume.backing.is_directory()).map(pair).collect();
         variables.extend((!pairs.is_empty()).then(|| (ENV_VOLUMES, pairs.join(" "))));
     }
     if let Some(identity) = &run.spec.identity {
@@ -231,9 +228,9 @@ fn environment(
     if run.volumes.values().any(|volume| volume.rbd.is_some()) {
         variables.push((ENV_RBD, layout.rbd_dir(vm)));
     }
-    if let Some(order) = run.spec.switch_order() {
+    if let Some(order) = run.orders.switch.as_ref() {
         variables.extend([
-            (ENV_BOOT_KEY, order.boot_key),
+            (ENV_BOOT_KEY, order.boot_key.clone()),
             (ENV_SWITCH_RECORD, layout.switch_record(vm)),
             (ENV_SWITCH_DRIVE, layout.switch_drive(vm)),
         ]);
@@ -243,7 +240,7 @@ fn environment(
     }
     if run.spec.can_shutdown {
         variables.push((ENV_SHUTDOWN, format!("{}/{SHUTDOWN_PROGRAM}", run.closure.root)));
-        variables.push((ENV_STOP_TIMEOUT, run.spec.stop_timeout_ms.to_string()));
+        variables.push((ENV_STOP_TIMEOUT, run.spec.stop_timeout().to_string()));
     }
     variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
@@ -293,7 +290,7 @@ fn account(text: String) -> Result<Account, String> {
 
 /// The taps and macvtaps that a VM with this spec opens. Taps use the host's default bridge unless they name another.
 #[must_use]
-pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
+pub fn taps(spec: &Definition, bridge: Option<&str>) -> Vec<Tap> {
     let tap = |interface: &Interface| Tap {
         id: interface.id.clone(),
         account: spec.account.clone(),
@@ -314,7 +311,7 @@ pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
 /// must not restart before systemd has stopped its unit.
 const LEASED_DELAY_MS: u64 = 1000;
 
-fn restart(spec: &Spec, leased: bool) -> RestartPolicy {
+fn restart(spec: &Definition, leased: bool) -> RestartPolicy {
     match spec.kind {
         VmKind::Service => RestartPolicy::Always {
             delay_ms: spec.restart.delay_ms.max(if leased { LEASED_DELAY_MS } else { 0 }),
@@ -330,7 +327,7 @@ fn shared_devices(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     shared_paths(run, layout).into_iter().filter(|path| path.starts_with("/dev/")).collect()
 }
 
-fn devices(spec: &Spec) -> Vec<String> {
+fn devices(spec: &Definition) -> Vec<String> {
     let on_host = |kind| matches!(kind, InterfaceKind::Tap | InterfaceKind::Macvtap);
     let networked = has_tap(spec) || spec.interfaces.iter().any(|interface| on_host(interface.kind));
     let wanted = [

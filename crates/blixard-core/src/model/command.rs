@@ -16,7 +16,7 @@ mod secret;
 mod task;
 mod volume;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{
     CertificateSerial, ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, NodeId,
     NodeName, OperationId, RequestId, Revision, Sha256Hash, StorePath, VmId,
@@ -290,7 +290,7 @@ pub struct VmDefinition {
     pub system: String,
     /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
-    pub spec: Spec,
+    pub spec: Definition,
 }
 
 /// The result of a flake evaluation whose VMs were all built and deployed. It refers to that deployment's specs by
@@ -306,7 +306,7 @@ pub struct CacheEvaluation {
     /// The flake's `blixard.name`. Needs state machine version 6.
     pub name: Option<FlakeName>,
     /// The flake's `blixard.deployment.onFailure`. Needs state machine version 9.
-    pub on_failure: blixard_model::spec::OnFailure,
+    pub on_failure: blixard_model::settings::OnFailure,
 }
 
 /// The result of an accepted command.

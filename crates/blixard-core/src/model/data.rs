@@ -11,7 +11,7 @@ mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use blixard_model::spec::DataSettings;
+use blixard_model::settings::DataSettings;
 use blixard_types::{Epoch, GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
 

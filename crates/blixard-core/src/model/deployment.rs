@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::{OnFailure, Protection};
+use blixard_model::settings::{OnFailure, Protection};
 use blixard_types::{Epoch, GenerationNumber, Revision, VmId};
 use serde::{Deserialize, Serialize};
 

@@ -1,13 +1,13 @@
 //! The devices that a host offers to VMs, and which VM has each.
 //!
 //! A PCI address is built into a runner, and means a different device on each host. So two VMs can use the same address
-//! on different hosts. Unlike a [`blixard_model::spec::Claim`], it is not unique across the cluster. The same
+//! on different hosts. Unlike a [`blixard_model::definition::Claim`], it is not unique across the cluster. The same
 //! rules keep VMs apart that share a claim, such as the name of a tap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::{Claim, Interface, InterfaceKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Claim, Interface, InterfaceKind};
 use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -46,11 +46,11 @@ pub fn offers<'a>(
 }
 
 /// The claims that two VMs on one host must not share.
-pub(crate) fn host_claims(spec: &Spec) -> BTreeSet<Claim> {
+pub(crate) fn host_claims(spec: &Definition) -> BTreeSet<Claim> {
     spec.claims().into_iter().filter(|claim| concerns_one_host(spec, claim)).collect()
 }
 
-pub(crate) fn concerns_one_host(spec: &Spec, claim: &Claim) -> bool {
+pub(crate) fn concerns_one_host(spec: &Definition, claim: &Claim) -> bool {
     let is_routed =
         |interface: &Interface| interface.kind == InterfaceKind::Tap && interface.bridge.is_none();
     match claim {
@@ -74,7 +74,11 @@ impl ClusterState {
     }
 
     /// The specs whose devices a VM holds: the running one until it stops, and `defined` or else the target.
-    fn held_specs<'a>(&'a self, vm: &'a Vm, defined: Option<&'a Spec>) -> impl Iterator<Item = &'a Spec> {
+    fn held_specs<'a>(
+        &'a self,
+        vm: &'a Vm,
+        defined: Option<&'a Definition>,
+    ) -> impl Iterator<Item = &'a Definition> {
         let target = if vm.restart == Restart::Leaves { None } else { self.target_spec(vm) };
         self.spec_that_runs(vm).into_iter().chain(defined.or(target))
     }
@@ -83,10 +87,10 @@ impl ClusterState {
     /// (`defined`) are applied.
     pub(crate) fn check_devices(
         &self,
-        defined: &BTreeMap<&VmId, &Spec>,
+        defined: &BTreeMap<&VmId, &Definition>,
         node: NodeId,
         id: &VmId,
-        spec: &Spec,
+        spec: &Definition,
     ) -> Result<(), NoDevice> {
         let claims = if self.has(Feature::HostClaims) { host_claims(spec) } else { BTreeSet::new() };
         if spec.devices.is_empty() && claims.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use blixard_model::GuardedPorts;
-use blixard_model::spec::{DataSettings, OnFailure, Rollout};
+use blixard_model::settings::{DataSettings, OnFailure, Rollout};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
 

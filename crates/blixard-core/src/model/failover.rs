@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
-use blixard_model::spec::OnPartition;
+use blixard_model::Definition;
+use blixard_model::definition::OnPartition;
 use blixard_types::{DaemonId, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -89,7 +89,7 @@ impl InPartition {
     /// The `onPartition` setting that is sent to a VM's host: always `stop` or `keep`, so that a host never infers it
     /// from the spec.
     #[must_use]
-    pub fn for_host(self, spec: &Spec) -> OnPartition {
+    pub fn for_host(self, spec: &Definition) -> OnPartition {
         match self {
             Self::MayRun | Self::Replaced => OnPartition::Keep,
             Self::Either if spec.keeps_in_partition() => OnPartition::Keep,

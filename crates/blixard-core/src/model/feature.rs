@@ -80,7 +80,7 @@ impl AutomationCommand {
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::spec::{Network, OnPartition};
+    use blixard_model::definition::{Network, OnPartition};
     use blixard_types::NodeId;
 
     use super::*;

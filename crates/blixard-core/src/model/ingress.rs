@@ -7,7 +7,7 @@ mod policy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use blixard_model::spec::{Auth, HttpRoute, HttpRoutes, Route, Routes};
+use blixard_model::settings::{Auth, HttpRoute, HttpRoutes, Route, Routes};
 use blixard_model::{GuardedPorts, Settings};
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};

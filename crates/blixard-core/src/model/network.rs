@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::net::{IpAddr, Ipv6Addr};
 
-use blixard_model::Spec;
-use blixard_model::spec::Protocol;
+use blixard_model::Definition;
+use blixard_model::definition::Protocol;
 use blixard_types::network::AddressRange;
 use blixard_types::{NodeId, Revision, VmId};
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ impl ClusterState {
     pub fn address_in_use(&self, id: &VmId) -> Option<Ipv4Addr> {
         let (&address, vm) = (self.network.addresses.get(id)?, self.vms.get(id)?);
         let mut specs = self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm));
-        specs.any(Spec::uses_cluster_network).then_some(address)
+        specs.any(Definition::uses_cluster_network).then_some(address)
     }
 }
 

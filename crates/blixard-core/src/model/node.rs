@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use blixard_model::HostSettings;
-use blixard_model::spec::{Hypervisor, LABEL_NODE};
+use blixard_model::definition::{Hypervisor, LABEL_NODE};
 use blixard_types::{CertificateSerial, DaemonId, NodeAddress, NodeName, Revision, TenantName, VolumeName};
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::{OnFailure, Rollout};
+use blixard_model::settings::{OnFailure, Rollout};
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 

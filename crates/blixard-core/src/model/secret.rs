@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{Incarnation, OperationId, Revision, SecretId, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -163,7 +163,7 @@ impl Secrets {
 impl ClusterState {
     /// The specs that a VM may be started with before its next deployment: those of its target and running
     /// generations, and that of a possible rollback.
-    pub fn startable_specs<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Spec> {
+    pub fn startable_specs<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Definition> {
         let is_proven =
             vm.target_generation().is_some_and(|target| target.health_history == HealthHistory::EverHealthy);
         let rollback = vm.last_healthy().filter(|_| !is_proven);
@@ -202,6 +202,6 @@ impl ClusterState {
     }
 }
 
-fn lists(spec: &Spec, id: &SecretId) -> bool {
+fn lists(spec: &Definition, id: &SecretId) -> bool {
     spec.secrets.iter().any(|name| name == id.name())
 }

@@ -2,10 +2,9 @@
 
 use std::sync::LazyLock;
 
-use blixard_model::Settings;
-use blixard_model::Spec;
-use blixard_model::definition::CheckOptions;
-use blixard_model::spec::{Protocol, Rollout};
+use blixard_model::definition::{CheckOptions, Protocol};
+use blixard_model::settings::Rollout;
+use blixard_model::{Definition, Settings};
 use blixard_types::{GenerationNumber, VmId};
 
 use super::{ClusterState, Feature, Generation, HealthHistory, Vm};
@@ -82,8 +81,8 @@ impl ClusterState {
 
     /// The port on which a guest with this spec gets the requests for a port name of its workload. While a deployment
     /// renames a port, the generations that it replaces serve it under its number.
-    pub(crate) fn served_port(&self, workload: &VmId, spec: &Spec, name: &str) -> Option<u16> {
-        let number = |spec: &Spec| {
+    pub(crate) fn served_port(&self, workload: &VmId, spec: &Definition, name: &str) -> Option<u16> {
+        let number = |spec: &Definition| {
             spec.ports.get(name).filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port)
         };
         number(spec).or_else(|| {

@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_model::Spec;
-use blixard_model::codec::HasBacking;
+use blixard_model::Definition;
+use blixard_model::codec::HasBacking as _;
 use blixard_model::codec::host::is_image_directory_of;
-use blixard_model::codec::storage::host_images;
-use blixard_model::spec::{OnPartition, Share, ShareProtocol};
+use blixard_model::definition::{OnPartition, Share, ShareProtocol};
 use blixard_types::{NodeId, STORE_DIR, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -65,8 +64,8 @@ pub enum NoShare {
 impl ShareRequirement {
     /// What a host must allow in order to share the directories that a VM's spec lists.
     #[must_use]
-    pub fn of(spec: &Spec) -> BTreeSet<Self> {
-        let images = host_images(spec);
+    pub fn of(spec: &Definition) -> BTreeSet<Self> {
+        let images = spec.host_images();
         let images = images
             .map(|path| Self { protocol: None, directory: Some((path.to_owned(), DirectoryUse::Write)) });
         spec.shares.iter().map(Self::of_share).chain(images).collect()
@@ -82,13 +81,17 @@ impl ShareRequirement {
 
 impl ClusterState {
     /// The host directories in which a VM keeps data, unless they are recorded as its volumes.
-    pub fn data_shares<'a>(&'a self, id: &VmId, spec: &'a Spec) -> impl Iterator<Item = &'a str> + use<'a> {
+    pub fn data_shares<'a>(
+        &'a self,
+        id: &VmId,
+        spec: &'a Definition,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
         let settings = self.data.settings.get(self.owner_of(id));
         let records = self.volumes.get(id);
         let is_recorded = move |share: &Share| {
             spec.volume_of(share)
                 .zip(records)
-                .is_some_and(|(volume, all)| all.values().any(|record| record.image == volume.image))
+                .is_some_and(|(volume, all)| all.values().any(|record| record.backing() == volume.backing))
         };
         let sources = spec
             .writable_shares()
@@ -98,13 +101,13 @@ impl ClusterState {
     }
 
     /// The [data shares](Self::data_shares) whose files only this host has. An older host does not report that.
-    pub fn local_shares<'a>(&'a self, id: &VmId, spec: &'a Spec, host: NodeId) -> Vec<&'a str> {
+    pub fn local_shares<'a>(&'a self, id: &VmId, spec: &'a Definition, host: NodeId) -> Vec<&'a str> {
         let Some(portable) = self.data.portable.get(&host) else { return Vec::new() };
         self.data_shares(id, spec).filter(|source| !portable.contains(*source)).collect()
     }
 
     /// The host that a VM must stay on because of its shares.
-    pub fn share_pin(&self, id: &VmId, spec: &Spec) -> Option<NodeId> {
+    pub fn share_pin(&self, id: &VmId, spec: &Definition) -> Option<NodeId> {
         let host =
             *self.data.share_hosts.get(id).filter(|_| spec.placement.on_partition != OnPartition::Replace)?;
         (!self.local_shares(id, spec, host).is_empty()).then_some(host)
@@ -117,7 +120,7 @@ impl ClusterState {
 
     /// A share of a directory inside the Nix store that no host lists. Listing it is rarely the fix, because its path
     /// changes with its content.
-    pub fn unlisted_store_shares<'a>(&self, spec: &'a Spec) -> impl Iterator<Item = &'a Share> {
+    pub fn unlisted_store_shares<'a>(&self, spec: &'a Definition) -> impl Iterator<Item = &'a Share> {
         let is_listed = |share: &Share| {
             let mut sessions = self.nodes.values().filter_map(|node| node.session.as_ref());
             sessions.any(|session| session.facts.policy.sharing.directories.contains_key(&share.source))
@@ -214,7 +217,7 @@ mod tests {
         const KEYS: &str = "/nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source/keys";
         let mut state = Cluster::with_hosts(&[(1, 1000)]).state;
         let shares = ["/nix/store", "/nix/stores", KEYS].map(|source| share(source, ShareProtocol::NineP));
-        let spec = Spec { shares: shares.into(), ..spec(100) };
+        let spec = Definition { shares: shares.into(), ..spec(100) };
         assert_eq!(state.unlisted_store_shares(&spec).next().unwrap().source, KEYS);
         let session = state.nodes.values_mut().find_map(|node| node.session.as_mut()).unwrap();
         session.facts.policy.sharing.directories.insert(KEYS.to_owned(), DirectoryUse::Read);

@@ -6,7 +6,7 @@
 use std::fmt;
 
 pub use blixard_model::codec::surge::{first_name, second_name};
-use blixard_model::spec::UpdateStrategy;
+use blixard_model::settings::UpdateStrategy;
 use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 

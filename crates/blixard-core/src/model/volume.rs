@@ -17,10 +17,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Backing;
-use blixard_model::Spec;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::VolumeKind;
+use blixard_model::definition::{Storage, VolumeKind};
+use blixard_model::{Backing, Definition};
 use blixard_types::{Epoch, NodeId, StorePath, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -193,8 +192,8 @@ impl ClusterState {
     pub(crate) fn managed_volumes<'a>(
         &'a self,
         vm: &'a VmId,
-        spec: &'a Spec,
-    ) -> impl Iterator<Item = (VolumeName, &'a blixard_model::spec::Volume, Option<&'a Volume>)> {
+        spec: &'a Definition,
+    ) -> impl Iterator<Item = (VolumeName, Storage<'a>, Option<&'a Volume>)> {
         managed(spec).map(move |(name, wanted)| {
             let record = self.record_for(vm, spec, &name).map(|(_, record)| record);
             (name, wanted, record)
@@ -204,8 +203,8 @@ impl ClusterState {
     pub(crate) fn local_volumes<'a>(
         &'a self,
         vm: &'a VmId,
-        spec: &'a Spec,
-    ) -> impl Iterator<Item = (VolumeName, &'a blixard_model::spec::Volume, Option<&'a Volume>)> {
+        spec: &'a Definition,
+    ) -> impl Iterator<Item = (VolumeName, Storage<'a>, Option<&'a Volume>)> {
         self.managed_volumes(vm, spec).filter(|(_, wanted, _)| wanted.kind == VolumeKind::Local)
     }
 
@@ -232,12 +231,12 @@ impl ClusterState {
     }
 
     /// The host that has the local volumes of a spec, if any exist.
-    pub(crate) fn volumes_on(&self, id: &VmId, spec: &Spec) -> Option<NodeId> {
+    pub(crate) fn volumes_on(&self, id: &VmId, spec: &Definition) -> Option<NodeId> {
         self.local_volumes(id, spec).find_map(|(_, _, record)| Some(record?.node))
     }
 
     /// The only host that a VM with this spec may be placed on, or `None` if it is not pinned.
-    pub fn pin(&self, id: &VmId, vm: &Vm, spec: &Spec) -> Option<Pin> {
+    pub fn pin(&self, id: &VmId, vm: &Vm, spec: &Definition) -> Option<Pin> {
         let recorded =
             self.local_volumes(id, spec).filter_map(|(name, _, record)| Some((name, record?.node)));
         let recorded: Vec<(VolumeName, NodeId)> = recorded.collect();
@@ -254,7 +253,7 @@ impl ClusterState {
 
     /// The shared volumes that the VM's lost host may still write to. A VM that was killed at lease expiry can leave
     /// writes in flight to storage that does not fence.
-    pub(crate) fn lost_writer(&self, vm: &Vm, spec: &Spec) -> Option<(NodeId, BTreeSet<VolumeName>)> {
+    pub(crate) fn lost_writer(&self, vm: &Vm, spec: &Definition) -> Option<(NodeId, BTreeSet<VolumeName>)> {
         let Run::Unplaced { why: Unplaced::Lost { node } } = vm.run else { return None };
         let open = |name: &VolumeName| !self.is_fenced_from(node, name);
         let volumes: BTreeSet<_> =
@@ -274,7 +273,7 @@ impl ClusterState {
     }
 
     /// Finds a volume that the VM's spec needs but that is still being deleted.
-    pub fn volume_being_deleted(&self, id: &VmId, spec: &Spec) -> Option<VolumeName> {
+    pub fn volume_being_deleted(&self, id: &VmId, spec: &Definition) -> Option<VolumeName> {
         self.managed_volumes(id, spec)
             .find(|(_, _, record)| {
                 record.is_some_and(|record| record.disposition == VolumeDisposition::Delete)
@@ -283,17 +282,17 @@ impl ClusterState {
     }
 
     /// The additional resources that a VM with this spec needs on a host, excluding volumes that are already counted.
-    pub fn needs(&self, id: &VmId, spec: &Spec) -> Usage {
+    pub fn needs(&self, id: &VmId, spec: &Definition) -> Usage {
         let new = self
             .local_volumes(id, spec)
-            .filter(|(_, volume, record)| record.is_none() && !volume.backing().is_in_place());
-        let new_mib = new.map(|(_, wanted, _)| wanted.size_mib).sum();
+            .filter(|(_, volume, record)| record.is_none() && !volume.backing.is_in_place());
+        let new_mib = new.map(|(_, wanted, _)| wanted.counted_mib()).sum();
         Usage::of(spec).and(Usage { disk_mib: new_mib, ..Usage::default() })
     }
 
     /// Whether a host has all local volumes of a spec. If not, the VM must move to them, or be placed again so that
     /// they are created.
-    pub fn has_volumes(&self, id: &VmId, spec: &Spec, host: NodeId) -> bool {
+    pub fn has_volumes(&self, id: &VmId, spec: &Definition, host: NodeId) -> bool {
         let there = |record: &Volume| {
             record.stored_on().is_none_or(|node| node == host)
                 && record.disposition == VolumeDisposition::Keep
@@ -304,7 +303,7 @@ impl ClusterState {
     /// Whether a placed VM uses this volume in its running or its target generation.
     pub fn uses(&self, id: &VmId, name: &VolumeName) -> bool {
         let Some(vm) = self.vms.get(id) else { return false };
-        let names = |spec: &Spec| spec.volumes.iter().any(|volume| volume.name == name.as_str());
+        let names = |spec: &Definition| spec.volume(name).is_some();
         let running =
             vm.run.generation().and_then(|number| self.specs.get(&vm.generations.get(&number)?.spec));
         vm.run.host().is_some() && running.into_iter().chain(self.target_spec(vm)).any(names)
@@ -312,7 +311,7 @@ impl ClusterState {
 }
 
 /// The volumes of a spec that get a record.
-pub(crate) fn managed(spec: &Spec) -> impl Iterator<Item = (VolumeName, &blixard_model::spec::Volume)> {
+pub(crate) fn managed(spec: &Definition) -> impl Iterator<Item = (VolumeName, Storage<'_>)> {
     spec.volumes_of(VolumeKind::Local).chain(spec.volumes_of(VolumeKind::Rbd))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::Speaks;
+use blixard_model::settings::Speaks;
 use blixard_types::VmId;
 use serde::{Deserialize, Serialize};
 

@@ -12,7 +12,7 @@ mod traversal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use blixard_types::{Domain, Sha256Hash, Subnet, VmId};
 use data_encoding::HEXLOWER;
 

@@ -3,8 +3,8 @@
 //! It knows the hypervisor by its cgroup, and checks only the connections that it opens, so forwarded ports keep working. The table
 //! also has the rules for the guest's own taps.
 
-use blixard_model::Spec;
-use blixard_model::spec::Egress;
+use blixard_model::Definition;
+use blixard_model::definition::Egress;
 use blixard_types::{Sha256Hash, Subnet, VmId};
 use data_encoding::HEXLOWER;
 
@@ -26,7 +26,7 @@ pub fn table_name(vm: &VmId) -> String {
 }
 
 /// `None` if the VM needs no limit beside that of the cluster network. `cgroup` is that of its run unit.
-pub(crate) fn table(vm: &VmId, spec: &Spec, cgroup: &str) -> Option<KeptTable> {
+pub(crate) fn table(vm: &VmId, spec: &Definition, cgroup: &str) -> Option<KeptTable> {
     let is_limited = !spec.egress().is_all();
     let limits_hypervisor = !has_tap(spec) && (is_limited || spec.has_user_interface());
     let limits_taps = is_limited && spec.own_taps().next().is_some();
@@ -45,7 +45,7 @@ pub(crate) fn table(vm: &VmId, spec: &Spec, cgroup: &str) -> Option<KeptTable> {
     Some(KeptTable::new(&table_name(vm), &parts).with_link_chains(&link_parts))
 }
 
-fn hypervisor_chains(spec: &Spec, cgroup: &str) -> Vec<String> {
+fn hypervisor_chains(spec: &Definition, cgroup: &str) -> Vec<String> {
     let level = cgroup.split('/').count();
     let on_links =
         |verdict: &str| format!("oifname \"{LINK_PREFIX}*\" {verdict}; oifname \"{TUNNEL_LINK}\" {verdict};");
@@ -67,7 +67,7 @@ fn hypervisor_chains(spec: &Spec, cgroup: &str) -> Vec<String> {
 }
 
 /// A connection to a published port has destination NAT.
-fn outbound(spec: &Spec) -> String {
+fn outbound(spec: &Definition) -> String {
     let egress = spec.egress();
     if egress.is_all() {
         return format!("ct status dnat accept; meta priority set {AWAY_FROM_VMS};");
@@ -105,7 +105,7 @@ mod tests {
     fn rules(keys: &Value) -> Option<String> {
         let mut spec = json!({ "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "identity": {} });
         spec.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
-        table(&"web".parse().unwrap(), &Spec::from_json(&spec).unwrap(), "a.slice/b.service")
+        table(&"web".parse().unwrap(), &blixard_model::legacy::read(&spec).unwrap(), "a.slice/b.service")
             .map(|table| table.body)
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use blixard_model::spec::Egress;
+use blixard_model::definition::Egress;
 use blixard_types::NodeId;
 
 use super::guard::{self, MARK_NEW};

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Egress, Port, Protocol};
+use blixard_model::Definition;
+use blixard_model::definition::{Egress, Port, Protocol};
 use blixard_types::network::AddressRange;
 use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
@@ -102,9 +102,9 @@ pub struct OutboundLimit {
 
 impl OutboundLimit {
     #[must_use]
-    pub fn of(spec: &Spec) -> Option<Self> {
-        let network = spec.network.as_ref().filter(|network| !network.egress.is_all() || spec.has_ipv6())?;
-        Some(Self { egress: network.egress, allow_to: network.allow_to.clone(), ipv6: spec.has_ipv6() })
+    pub fn of(spec: &Definition) -> Option<Self> {
+        let network = spec.network.as_ref().filter(|network| !network.limit().is_all() || spec.has_ipv6())?;
+        Some(Self { egress: network.limit(), allow_to: network.allow_to.clone(), ipv6: spec.has_ipv6() })
     }
 }
 
@@ -242,7 +242,7 @@ impl MapVm {
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. })
                 && (group.is_none() || state.serves(id, vm));
         let healthy = (is_ready || state.serves_during_switch(id, vm, vm.target))
-            && running.is_some_and(Spec::uses_cluster_network)
+            && running.is_some_and(Definition::uses_cluster_network)
             && vm.should_keep_placement()
             && host.is_some_and(|host| host.presence == Presence::Present);
         // A deleted VM that has stopped holds no claims, so another VM may already publish its ports.

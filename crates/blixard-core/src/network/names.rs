@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use blixard_model::spec::Egress;
+use blixard_model::definition::Egress;
 use blixard_types::VmId;
 use blixard_types::network::AddressRange;
 

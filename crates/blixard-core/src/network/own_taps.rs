@@ -3,8 +3,8 @@
 //! On its bridge, such a guest is a machine with an address of its own. The limit applies where the host would lend the guest its
 //! address, through source NAT. Only the last hook knows that, and only the first knows the tap, so a set connects the two.
 
-use blixard_model::Spec;
-use blixard_model::spec::Egress;
+use blixard_model::Definition;
+use blixard_model::definition::Egress;
 
 use super::hypervisor::AWAY_FROM_NODES;
 use super::refusals;
@@ -18,7 +18,7 @@ const DROPPED: &str =
     "set dropped { type ipv4_addr . ipv4_addr; flags dynamic,timeout; timeout 3s; size 1024; }";
 
 /// One chain for each tap.
-fn on_taps(spec: &Spec, rules: &str) -> Vec<String> {
+fn on_taps(spec: &Definition, rules: &str) -> Vec<String> {
     let chain = |(index, tap)| {
         format!("chain tap{index} {{ type filter hook ingress device \"{tap}\" priority 0; {rules} }}")
     };
@@ -26,7 +26,7 @@ fn on_taps(spec: &Spec, rules: &str) -> Vec<String> {
 }
 
 /// The sets and chains of the family `inet`.
-pub(super) fn parts(spec: &Spec) -> Vec<String> {
+pub(super) fn parts(spec: &Definition) -> Vec<String> {
     let allowed = spec.network.iter().flat_map(|network| &network.allow_to);
     // A connection to a published port has destination NAT.
     let mut exempt = "ct status dnat accept;".to_owned();
@@ -70,7 +70,7 @@ pub(super) fn parts(spec: &Spec) -> Vec<String> {
 }
 
 /// The chains of the family `netdev`. A chain of `inet` does not see a packet with two VLAN tags, which the host may still route.
-pub(super) fn link_parts(spec: &Spec) -> Vec<String> {
+pub(super) fn link_parts(spec: &Definition) -> Vec<String> {
     // These are the types of the two tags. `meta protocol` skips both.
     on_taps(spec, "@ll,96,16 { 0x8100, 0x88a8 } @ll,128,16 { 0x8100, 0x88a8 } drop;")
 }

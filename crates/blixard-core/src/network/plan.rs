@@ -45,7 +45,7 @@ impl NetworkMap {
 pub(super) fn example() -> NetworkMap {
     use std::net::Ipv4Addr;
 
-    use blixard_model::spec::Protocol;
+    use blixard_model::definition::Protocol;
 
     use super::map::{MapVm, Published};
     use crate::model::NodeReport;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
 
-use blixard_model::spec::{Egress, Protocol};
+use blixard_model::definition::{Egress, Protocol};
 use blixard_types::NodeId;
 use blixard_types::network::{AddressRange, DNS_PORT};
 

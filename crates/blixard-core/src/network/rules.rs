@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
 
-use blixard_model::spec::{Egress, Protocol};
+use blixard_model::definition::{Egress, Protocol};
 use blixard_types::network::{AddressRange, DNS_PORT};
 use blixard_types::{NodeId, Subnet, TenantName};
 

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_model::Spec;
-use blixard_model::spec::{HttpRoute, Speaks};
+use blixard_model::Definition;
+use blixard_model::settings::{HttpRoute, Speaks};
 use blixard_types::{Domain, NodeId, Revision, Sha256Hash, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
@@ -272,7 +272,11 @@ pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
 }
 
 /// The guest's port for each name that has domains.
-pub(super) fn served_ports(state: &ClusterState, workload: &VmId, spec: &Spec) -> BTreeMap<String, u16> {
+pub(super) fn served_ports(
+    state: &ClusterState,
+    workload: &VmId,
+    spec: &Definition,
+) -> BTreeMap<String, u16> {
     let routes = state.ingress.routes.get(workload).into_iter().flatten();
     let named = routes.filter(|(_, route)| !route.domains.is_empty()).map(|(name, _)| name);
     named.filter_map(|name| Some((name.clone(), state.served_port(workload, spec, name)?))).collect()

@@ -1,6 +1,6 @@
 //! Dedicated user accounts for the VMs on a host.
 
-use blixard_model::spec::Account;
+use blixard_model::definition::Account;
 use blixard_types::VmId;
 
 use super::BoxFuture;

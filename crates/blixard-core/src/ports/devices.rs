@@ -1,6 +1,6 @@
 //! PCI passthrough of host devices to VMs.
 
-use blixard_model::spec::{Account, NoAccount};
+use blixard_model::definition::{Account, NoAccount};
 use blixard_types::VmId;
 
 use super::BoxFuture;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::spec::{Account, Macvtap, OwnNumber};
+use blixard_model::definition::{Account, Macvtap, OwnNumber};
 use blixard_types::VmId;
 
 use super::BoxFuture;

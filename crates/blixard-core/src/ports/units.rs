@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::{Account, NoAccount};
+use blixard_model::definition::{Account, NoAccount};
 use blixard_types::unit::{FilesUnitName, RunUnitName, StopUnitName};
 use blixard_types::{Epoch, GenerationNumber, VmId};
 

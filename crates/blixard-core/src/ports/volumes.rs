@@ -2,7 +2,7 @@
 
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::{Account, FileSystem, NoAccount};
+use blixard_model::definition::{Account, FileSystem, NoAccount};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use super::BoxFuture;

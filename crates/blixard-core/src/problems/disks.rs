@@ -70,7 +70,7 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
             _ => found.undecided(Kind::Disk, name),
         }
     }
-    let has_volumes = |vm| view.state.target_spec(vm).is_some_and(|spec| !spec.volumes.is_empty());
+    let has_volumes = |vm| view.state.target_spec(vm).is_some_and(blixard_model::Definition::has_volumes);
     for (id, vm) in view.state.vms.iter().filter(|(_, vm)| has_volumes(vm)) {
         volumes(view, measured, (id, vm), found);
     }

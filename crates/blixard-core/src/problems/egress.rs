@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::{Egress, Network};
+use blixard_model::definition::{Egress, Network};
 
 use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Subject};
 
@@ -16,7 +16,7 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
             let is_allowed =
                 |network: &Network| network.allow_to.iter().any(|allowed| allowed.contains(*address));
             if let Some(network) =
-                network.filter(|network| network.egress == Egress::Internet && !is_allowed(network))
+                network.filter(|network| network.limit() == Egress::Internet && !is_allowed(network))
             {
                 refused.entry(id).or_insert_with(|| network.allow_to.clone()).insert(*address);
             }

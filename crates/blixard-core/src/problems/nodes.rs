@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::Claim;
+use blixard_model::definition::Claim;
 use blixard_types::NodeId;
 use blixard_types::text::one_line;
 

@@ -1,7 +1,7 @@
 //! Each kind of problem appears, reaches notifications, has an entry in the manual, and clears.
 
-use blixard_model::Spec;
-use blixard_model::spec::{VmKind, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{VmKind, VolumeKind};
 use blixard_types::NodeId;
 
 use super::*;
@@ -54,7 +54,7 @@ fn healthy() -> Command {
     report(1, "web", 1, running(1, HealthStatus::Healthy))
 }
 
-fn serving(spec: Spec) -> Cluster {
+fn serving(spec: Definition) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "a", spec);
     cluster.ok(place("web", 1, 1));
@@ -64,7 +64,7 @@ fn serving(spec: Spec) -> Cluster {
 }
 
 fn cluster() -> Cluster {
-    serving(Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(100) })
+    serving(Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(100) })
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn fourth_exit_is_a_crash_loop_until_it_ages_or_is_replaced() {
 
 #[test]
 fn failed_task_is_one_problem() {
-    let mut cluster = serving(Spec { kind: VmKind::Task, ..spec(100) });
+    let mut cluster = serving(Definition { kind: VmKind::Task, ..spec(100) });
     for epoch in 1..10 {
         cluster.ok(report(1, "web", epoch, failed(1, "exited")));
         if !cluster.problems(Kind::Task).is_empty() {
@@ -339,7 +339,7 @@ fn equal_mac_addresses_are_a_problem_once_they_are_on_bridges() {
             "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "labels": { "blixard/declared-in": name },
             "interfaces": [{ "kind": "tap", "id": name, "mac": "02:00:00:00:00:01" }],
         });
-        cluster.deploy(name, "r1", Spec::from_json(&json).unwrap());
+        cluster.deploy(name, "r1", blixard_model::legacy::read(&json).unwrap());
         cluster.ok(place(name, node, 1));
     }
     assert_eq!(cluster.problems(Kind::Network), [""; 0]);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{NodeName, TenantName, VmId};
 
 use crate::model::access::{HostResource, Policy, QuotaResource, TenantRole};
@@ -57,12 +57,12 @@ impl ClusterState {
 
     /// Checks `allow` and the quotas for these VMs, as if they replaced the VMs with the same names.
     /// Names the first resource that the VMs add against the policy.
-    pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), AccessRejection> {
+    pub fn check_tenant_limits(&self, defined: &BTreeMap<&VmId, &Definition>) -> Result<(), AccessRejection> {
         super::refuse_first(self.exceeded_limits(defined))
     }
 
     /// Everything that [`Self::check_tenant_limits`] would refuse.
-    pub(crate) fn exceeded_limits(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<AccessRejection> {
+    pub(crate) fn exceeded_limits(&self, defined: &BTreeMap<&VmId, &Definition>) -> Vec<AccessRejection> {
         let Some(policy) = &self.access.policy else { return Vec::new() };
         let (mut quotas, mut found) = (BTreeMap::new(), Vec::new());
         for (&id, spec) in defined {

@@ -6,24 +6,23 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
-use blixard_model::codec::SpecLabels as _;
-use blixard_model::spec::{Claim, Constraint};
+use blixard_model::Definition;
+use blixard_model::definition::{Claim, Constraint};
 use blixard_types::VmId;
 
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Feature, Vm, concerns_one_host};
 
 /// Whether two VMs may both have a claim, provided that no host has a default bridge.
-pub(crate) fn may_share(claim: &Claim, first: &Spec, second: &Spec) -> bool {
+pub(crate) fn may_share(claim: &Claim, first: &Definition, second: &Definition) -> bool {
     concerns_one_host(first, claim)
         && concerns_one_host(second, claim)
         && are_for_different_hosts(first, second)
 }
 
 /// Whether different hosts declare the VMs in their `microvm.vms`, or no host can meet the constraints of both.
-fn are_for_different_hosts(first: &Spec, second: &Spec) -> bool {
-    let hosts = first.runner_facts().declared_in.zip(second.runner_facts().declared_in);
+fn are_for_different_hosts(first: &Definition, second: &Definition) -> bool {
+    let hosts = first.runner.declared_in.clone().zip(second.runner.declared_in.clone());
     let has_contradiction =
         |constraint| second.placement.constraints.iter().any(|other| contradict(constraint, other));
     hosts.is_some_and(|(host, other)| host != other)
@@ -40,12 +39,12 @@ fn contradict(first: &Constraint, second: &Constraint) -> bool {
 
 impl ClusterState {
     /// The exclusive resources (claims) of these specs, such as MAC addresses, that another VM holds.
-    pub(crate) fn claim_conflicts(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Rejection> {
+    pub(crate) fn claim_conflicts(&self, defined: &BTreeMap<&VmId, &Definition>) -> Vec<Rejection> {
         let mut found = Vec::new();
         if defined.values().all(|spec| spec.claims().is_empty()) {
             return found;
         }
-        let mut owners: BTreeMap<Claim, Vec<(&VmId, &Spec)>> = BTreeMap::new();
+        let mut owners: BTreeMap<Claim, Vec<(&VmId, &Definition)>> = BTreeMap::new();
         for (id, vm) in &self.vms {
             let target = if defined.contains_key(id) { None } else { self.wanted_spec(vm) };
             for spec in target.into_iter().chain(self.running_spec(vm)) {
@@ -60,7 +59,7 @@ impl ClusterState {
                 let is_port = matches!(claim, Claim::Port(..));
                 let is_per_host = self.has(Feature::HostClaims) && !is_port;
                 let is_on_bridge = has_bridge && matches!(claim, Claim::Mac(_));
-                let is_rival = |&&(owner, other): &&(&VmId, &Spec)| {
+                let is_rival = |&&(owner, other): &&(&VmId, &Definition)| {
                     // The replicas of a group share its published ports.
                     let is_shared = if is_port {
                         self.future_workload(self.owner_of(owner)) == self.future_workload(id)
@@ -114,7 +113,7 @@ impl ClusterState {
     /// Whether the claims of other VMs allow a VM to roll back from the spec `now` to the spec `then`. Many VMs
     /// can roll back at once, so the full check is avoided where possible: no other VM targets the claims of `now`,
     /// although one may still run an older generation with them.
-    pub(crate) fn can_reclaim(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
+    pub(crate) fn can_reclaim(&self, id: &VmId, now: &Definition, then: &Definition) -> bool {
         let claims = then.claims();
         let goes_on = |vm: &Vm| {
             vm.deletion != Deletion::Keep || vm.run.generation().is_some_and(|runs| runs != vm.target)
@@ -138,13 +137,13 @@ impl ClusterState {
             && (self.is_outgoing(from) || has_it(from) && has_it(to))
     }
 
-    fn wanted_spec(&self, vm: &Vm) -> Option<&Spec> {
+    fn wanted_spec(&self, vm: &Vm) -> Option<&Definition> {
         self.target_spec(vm).filter(|_| vm.deletion == Deletion::Keep)
     }
 
     /// The spec of the generation that the VM runs. Until its host has reported, this is the generation that it should
     /// run.
-    fn running_spec(&self, vm: &Vm) -> Option<&Spec> {
+    fn running_spec(&self, vm: &Vm) -> Option<&Definition> {
         vm.run.host()?;
         match vm.run.generation() {
             Some(generation) => self.specs.get(&vm.generations.get(&generation)?.spec),

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::Hypervisor;
+use blixard_model::definition::Hypervisor;
 use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
 
 use crate::model::access::QuotaResource;
@@ -148,7 +148,7 @@ impl ClusterState {
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         let is_left = |image: &str| {
             Backing::decode(image).is_in_place()
-                && spec.is_some_and(|spec| spec.places().all(|volume| volume != image))
+                && spec.is_some_and(|spec| spec.places().all(|place| place != Backing::decode(image)))
         };
         let created =
             self.volumes_of(id).filter(|(_, volume)| !is_left(&volume.image)).filter(|(name, volume)| {

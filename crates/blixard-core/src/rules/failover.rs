@@ -1,7 +1,7 @@
 //! What a VM does in a partition, and how long a recovery waits for old leases.
 
-use blixard_model::Spec;
-use blixard_model::spec::{OnPartition, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{OnPartition, VolumeKind};
 use blixard_types::{NodeId, VmId};
 
 use crate::model::timings::{Profile, RESTART_LEASE_MS};
@@ -22,17 +22,14 @@ impl ClusterState {
 
     /// How a VM with this spec behaves in a network partition if it is placed on `host`. On a host whose Blixard
     /// version predates `auto` and `replace`, both behave like `stop`.
-    pub(crate) fn partition_rule(&self, id: &VmId, spec: &Spec, host: Option<NodeId>) -> InPartition {
+    pub(crate) fn partition_rule(&self, id: &VmId, spec: &Definition, host: Option<NodeId>) -> InPartition {
         let session = host.and_then(|host| self.nodes.get(&host)?.session.as_ref());
         let is_supported =
             session.is_some_and(|open| open.facts.machine_version.has(Feature::AutoOnPartition));
-        let is_pinned_by_shares = self
-            .data
-            .settings
-            .get(id)
-            .is_some_and(|settings| settings.has_auto_partition)
-            && host.is_some_and(|host| !self.local_shares(id, spec, host).is_empty())
-            && spec.volumes.iter().all(|volume| !matches!(volume.kind, VolumeKind::Shared | VolumeKind::Rbd));
+        let is_pinned_by_shares =
+            self.data.settings.get(id).is_some_and(|settings| settings.has_auto_partition)
+                && host.is_some_and(|host| !self.local_shares(id, spec, host).is_empty())
+                && spec.storage().all(|volume| !matches!(volume.kind, VolumeKind::Shared | VolumeKind::Rbd));
         match spec.placement.on_partition {
             OnPartition::Stop if is_pinned_by_shares => InPartition::MayRun,
             OnPartition::Keep => InPartition::MayRun,

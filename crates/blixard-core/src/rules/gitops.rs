@@ -11,7 +11,7 @@ use crate::model::{ClusterState, Deployment, FlakeIdentity};
 
 /// The same for two commits that change no VM. The state stores it.
 pub(crate) fn declaration_digest(vms: &[VmDefinition], rollout: &DeployRollout) -> Option<Sha256Hash> {
-    let vms: Vec<_> = vms.iter().map(|vm| (&vm.vm, &vm.closure.root, &vm.spec)).collect();
+    let vms: Vec<_> = vms.iter().map(|vm| (&vm.vm, &vm.closure.root, vm.spec.to_legacy())).collect();
     let all = (vms, &rollout.settings, &rollout.protection, &rollout.routes, &rollout.data.settings);
     let mut json = serde_json::to_vec(&all).ok()?;
     if !rollout.guarded_paths.is_empty() {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::Rollout;
+use blixard_model::Definition;
+use blixard_model::settings::Rollout;
 use blixard_types::VmId;
 
 use crate::model::rejection::{Rejection, RolloutRejection};
@@ -40,11 +40,19 @@ impl ClusterState {
     }
 
     /// Checks the names in `update.after`, and that they form no cycle, also together with the deployed VMs.
-    pub fn check_order(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Result<(), Rejection> {
+    pub fn check_order(
+        &self,
+        vms: &BTreeMap<&VmId, &Definition>,
+        settings: &Settings,
+    ) -> Result<(), Rejection> {
         super::refuse_first(self.order_refusals(vms, settings))
     }
 
-    pub(crate) fn order_refusals(&self, vms: &BTreeMap<&VmId, &Spec>, settings: &Settings) -> Vec<Rejection> {
+    pub(crate) fn order_refusals(
+        &self,
+        vms: &BTreeMap<&VmId, &Definition>,
+        settings: &Settings,
+    ) -> Vec<Rejection> {
         let mut found = Vec::new();
         if settings.values().all(|rollout| rollout.after.is_empty()) {
             return found;

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_model::codec::host::lan_constraint;
-use blixard_model::spec::{Constraint, Hypervisor, KvmUse, VolumeKind};
+use blixard_model::definition::{Constraint, Hypervisor, KvmUse, VolumeKind};
 use blixard_types::{NodeId, TenantName, VolumeName};
 
 use crate::model::pending::RefusalReason;
@@ -56,7 +56,7 @@ pub(crate) struct HostRequirement {
 }
 
 impl HostRequirement {
-    pub(crate) fn of(system: &str, spec: &Spec) -> Self {
+    pub(crate) fn of(system: &str, spec: &Definition) -> Self {
         let lans = spec.lans().map(|(name, _)| lan_constraint(name));
         Self {
             system: system.to_owned(),
@@ -73,7 +73,7 @@ impl HostRequirement {
     }
 
     /// Also covers the generation's settings.
-    pub(crate) fn of_generation(state: &ClusterState, generation: &Generation, spec: &Spec) -> Self {
+    pub(crate) fn of_generation(state: &ClusterState, generation: &Generation, spec: &Definition) -> Self {
         let mut requirement = Self::of(&generation.system, spec);
         if !state.settings_of(generation).check_options.is_empty() {
             requirement.host_version = requirement.host_version.max(Feature::CheckOptions.since());

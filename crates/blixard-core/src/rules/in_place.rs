@@ -2,35 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Health, Placement, Update, VmKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Health, Placement, Update, VmKind};
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::{ClusterState, Feature, HealthStatus, Phase, Run, Step, Vm};
 
 /// A service's spec without the keys that only the cluster uses. modules/guest/default.nix keeps the same keys out of
 /// the runner.
-pub(crate) fn guest_view(spec: &Spec) -> Spec {
+pub(crate) fn guest_view(spec: &Definition) -> Definition {
     let mut spec = spec.clone();
     if spec.kind == VmKind::Service {
         spec.clear_labels();
         spec.live_migration = false;
         // It decides whether the unit depends on the lease.
         spec.placement = Placement { on_partition: spec.placement.on_partition, ..Placement::default() };
-        (spec.health, spec.update) = (Health::default(), Update::default());
+        spec.health = Health::default();
+        spec.update = Update { strategy: spec.update.strategy, ..Update::default() };
         spec.ports.values_mut().for_each(|port| port.publish = None);
         spec.network.iter_mut().for_each(|network| network.allow_from.clear());
     }
     spec
 }
 
-pub(crate) fn guest_sees_same(first: &Spec, second: &Spec) -> bool {
+pub(crate) fn guest_sees_same(first: &Definition, second: &Definition) -> bool {
     first == second || guest_view(first) == guest_view(second)
 }
 
 impl ClusterState {
     /// The specs of two generations, if a guest that runs one also runs the other.
-    fn alike(&self, vm: &Vm, first: GenerationNumber, second: GenerationNumber) -> Option<[&Spec; 2]> {
+    fn alike(&self, vm: &Vm, first: GenerationNumber, second: GenerationNumber) -> Option<[&Definition; 2]> {
         let (first, second) = (vm.generations.get(&first)?, vm.generations.get(&second)?);
         let specs = [self.specs.get(&first.spec)?, self.specs.get(&second.spec)?];
         let is_alike = self.has(Feature::InPlaceUpdates)

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::{DOMAINS_MAX, Protocol, Routes};
+use blixard_model::Definition;
+use blixard_model::definition::Protocol;
+use blixard_model::settings::{DOMAINS_MAX, Routes};
 use blixard_types::{Domain, SecretId, VmId};
 
 use crate::model::access::HostResource;
@@ -129,7 +130,7 @@ impl ClusterState {
     #[must_use]
     pub fn sign_in_refusals(
         &self,
-        specs: &BTreeMap<&VmId, &Spec>,
+        specs: &BTreeMap<&VmId, &Definition>,
         rollout: &DeployRollout,
     ) -> Vec<Rejection> {
         let mut found = Vec::new();
@@ -170,12 +171,12 @@ impl ClusterState {
     }
 
     /// The ports that VMs would take from the ingress. A VM that has the port already keeps it, and so does its group.
-    pub(crate) fn proxy_port_conflicts(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Refused> {
+    pub(crate) fn proxy_port_conflicts(&self, defined: &BTreeMap<&VmId, &Definition>) -> Vec<Refused> {
         let mut found = Vec::new();
         if self.network.reports.values().all(|report| report.proxy.is_none()) {
             return found;
         }
-        let publishes = |spec: &Spec, port: u16| {
+        let publishes = |spec: &Definition, port: u16| {
             spec.ports
                 .values()
                 .any(|declared| declared.protocol == Protocol::Tcp && declared.publish == Some(port))
@@ -224,7 +225,7 @@ impl ClusterState {
     }
 
     /// The `Host` header for the HTTP checks of a guest's port.
-    pub fn host_name_of(routes: &Routes, spec: &Spec, port: u16) -> Option<String> {
+    pub fn host_name_of(routes: &Routes, spec: &Definition, port: u16) -> Option<String> {
         let on_port = routes
             .iter()
             .filter(|(name, _)| spec.ports.get(*name).is_some_and(|declared| declared.port == port));

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
-use blixard_model::spec::Protocol;
+use blixard_model::Definition;
+use blixard_model::definition::Protocol;
 use blixard_types::network::{AddressRange, DNS_PORT, TUNNEL_PORT};
 use blixard_types::{NodeAddress, NodeId, VmId};
 
@@ -76,6 +76,6 @@ impl ClusterState {
 
     pub(crate) fn lacks_address(&self, id: &VmId, vm: &Vm) -> bool {
         !self.network.addresses.contains_key(id)
-            && self.target_spec(vm).is_some_and(Spec::uses_cluster_network)
+            && self.target_spec(vm).is_some_and(Definition::uses_cluster_network)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::Rollout;
+use blixard_model::settings::Rollout;
 use blixard_types::VmId;
 
 use crate::model::{ClusterState, Deployment, Step, Vm};

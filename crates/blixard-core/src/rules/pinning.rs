@@ -1,6 +1,6 @@
 //! The limits that a VM's volumes and its previous host put on its next placement.
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
@@ -26,8 +26,7 @@ impl Pinning {
         let takes_back =
             |&id: &NodeId| state.nodes.get(&id).is_some_and(|node| host::takes_back(id, node, vm));
         let previous_host = vm.last_host.filter(takes_back);
-        let Some(spec) =
-            state.target_spec(vm).filter(|spec| !spec.volumes.is_empty() || !spec.shares.is_empty())
+        let Some(spec) = state.target_spec(vm).filter(|spec| spec.has_volumes() || !spec.shares.is_empty())
         else {
             return Self { previous_host, last_host: vm.last_host, ..Self::default() };
         };
@@ -65,6 +64,6 @@ pub(crate) fn stored_name(state: &ClusterState, node: NodeId) -> String {
     known.map_or_else(|| format!("the removed node {node}"), |node| node.name.to_string())
 }
 
-fn new(state: &ClusterState, id: &VmId, spec: &Spec) -> Usage {
+fn new(state: &ClusterState, id: &VmId, spec: &Definition) -> Usage {
     state.needs(id, spec).without(Usage::of(spec))
 }

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use blixard_model::Backing;
-use blixard_model::spec::{Spec, VolumeKind, paths_overlap};
+use blixard_model::codec::HasBacking as _;
+use blixard_model::definition::{Definition, Share, VolumeKind, paths_overlap};
 use blixard_types::VmId;
 
 use super::host::{self, HostRequirement};
@@ -14,18 +15,15 @@ use crate::model::rejection::{Rejection, VolumeRejection};
 use crate::model::{ClusterState, Deletion, Eligibility, Vm};
 
 /// Each absolute path to which a VM writes, and whether it is a local volume.
-fn written(spec: &Spec) -> impl Iterator<Item = (&str, bool)> {
-    let shares = spec
-        .writable_shares()
-        .filter(|share| spec.volume_of(share).is_none())
-        .map(|share| share.source.as_str());
-    let shared = spec.volumes_of(VolumeKind::Shared).map(|(_, volume)| volume.image.as_str());
-    let others = shares.chain(shared).filter(|path| Backing::decode(path).is_in_place());
-    spec.places().map(|path| (path, true)).chain(others.map(|path| (path, false)))
+fn written(spec: &Definition) -> impl Iterator<Item = (Backing<'_>, bool)> {
+    let shares = spec.writable_shares().filter(|share| spec.volume_of(share).is_none()).map(Share::backing);
+    let shared = spec.volumes_of(VolumeKind::Shared).map(|(_, volume)| volume.backing);
+    let others = shares.chain(shared).filter(|place| place.is_in_place());
+    spec.places().map(|place| (place, true)).chain(others.map(|place| (place, false)))
 }
 
 impl ClusterState {
-    pub(crate) fn overlaps(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<VolumeRejection> {
+    pub(crate) fn overlaps(&self, defined: &BTreeMap<&VmId, &Definition>) -> Vec<VolumeRejection> {
         let mut found = Vec::new();
         if defined.values().all(|spec| written(spec).next().is_none()) {
             return found;
@@ -36,12 +34,12 @@ impl ClusterState {
         let records = self
             .volumes
             .iter()
-            .flat_map(|(id, all)| all.values().map(move |volume| (id, (volume.image.as_str(), true))));
+            .flat_map(|(id, all)| all.values().map(move |volume| (id, (volume.backing(), true))));
         let mut all: Vec<_> =
             specs.flat_map(|(id, spec)| written(spec).map(move |place| (id, place))).collect();
-        all.extend(records.filter(|(_, (path, _))| Backing::decode(path).is_in_place()));
+        all.extend(records.filter(|(_, (place, _))| place.is_in_place()));
         for (&vm, spec) in defined {
-            for (path, is_volume) in written(spec) {
+            for (place, is_volume) in written(spec) {
                 let conflict = all.iter().find(|&&(other, (theirs, is_theirs_volume))| {
                     let is_own = || {
                         other == vm
@@ -49,13 +47,13 @@ impl ClusterState {
                             || self.rename_of(vm).is_some_and(|(old, _)| old == other)
                     };
                     (is_volume || is_theirs_volume)
-                        && paths_overlap(path, theirs)
-                        && !(Backing::decode(path).path() == Backing::decode(theirs).path() && is_own())
+                        && paths_overlap(place.path(), theirs.path())
+                        && !(place.path() == theirs.path() && is_own())
                 });
                 if let Some(&(other, _)) = conflict {
                     found.push(VolumeRejection::Overlaps {
                         vm: vm.clone(),
-                        path: path.to_owned(),
+                        path: if is_volume { place.encode() } else { place.path().to_owned() },
                         other: other.clone(),
                     });
                 }
@@ -79,8 +77,8 @@ impl ClusterState {
     }
 
     /// Fails if a VM's first start could take the empty directory of one host for the data on another.
-    pub fn check_one_host(&self, id: &VmId, system: &str, spec: &Spec) -> Result<(), Rejection> {
-        let Some(path) = spec.places().next() else { return Ok(()) };
+    pub fn check_one_host(&self, id: &VmId, system: &str, spec: &Definition) -> Result<(), Rejection> {
+        let Some(place) = spec.places().next() else { return Ok(()) };
         let owner = self.data_owner(id);
         if self.volumes_on(owner, spec).or_else(|| self.share_pin(owner, spec)).is_some() {
             return Ok(());
@@ -94,7 +92,7 @@ impl ClusterState {
             [] | [_] => Ok(()),
             hosts => Err(VolumeRejection::WhichHost {
                 vm: id.clone(),
-                path: path.to_owned(),
+                path: place.encode(),
                 hosts: hosts.join(" or "),
             }
             .into()),

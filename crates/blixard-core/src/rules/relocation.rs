@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
-use blixard_model::spec::VolumeKind;
+use blixard_model::Definition;
+use blixard_model::definition::VolumeKind;
 use blixard_types::{NodeId, VmId};
 
 use crate::model::command::VmDefinition;
@@ -18,7 +18,7 @@ use crate::rules::host::HostRequirement;
 
 impl ClusterState {
     /// The VMs whose new definition cannot run on their current host.
-    pub(crate) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
+    pub(crate) fn leaving(&self, vms: &[VmDefinition], defined: &BTreeMap<&VmId, &Definition>) -> Vec<VmId> {
         let leaves = |definition: &&VmDefinition| {
             !self.stays(defined, &definition.vm, &definition.system, &definition.spec)
         };
@@ -28,10 +28,10 @@ impl ClusterState {
     /// Whether a VM can run this spec on its current host. True if it has no host.
     pub(crate) fn stays(
         &self,
-        defined: &BTreeMap<&VmId, &Spec>,
+        defined: &BTreeMap<&VmId, &Definition>,
         id: &VmId,
         system: &str,
-        spec: &Spec,
+        spec: &Definition,
     ) -> bool {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return true };
@@ -52,7 +52,7 @@ impl ClusterState {
 
     /// Checks that the growth of each VM with local volumes, and of its volumes, fits on its host, because such a VM
     /// cannot move.
-    pub(crate) fn growth_refusals(&self, defined: &BTreeMap<&VmId, &Spec>) -> Vec<Rejection> {
+    pub(crate) fn growth_refusals(&self, defined: &BTreeMap<&VmId, &Definition>) -> Vec<Rejection> {
         let mut found = Vec::new();
         for (&id, &spec) in defined {
             let placed = self.vms.get(id).and_then(|vm| vm.run.host());
@@ -71,9 +71,9 @@ impl ClusterState {
     /// Checks that a VM that grows still fits on its host.
     pub(crate) fn check_growth_there(
         &self,
-        defined: &BTreeMap<&VmId, &Spec>,
+        defined: &BTreeMap<&VmId, &Definition>,
         id: &VmId,
-        spec: &Spec,
+        spec: &Definition,
     ) -> Result<(), Rejection> {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return Ok(()) };
@@ -88,14 +88,14 @@ impl ClusterState {
         self.check_capacity_then(defined, id, node, Usage { disk_mib, ..then })
     }
 
-    fn new_volumes(&self, id: &VmId, spec: &Spec) -> Usage {
+    fn new_volumes(&self, id: &VmId, spec: &Definition) -> Usage {
         self.needs(id, spec).without(Usage::of(spec))
     }
 
     /// Checks that `wanted` fits on a host alongside the other VMs, as they will be after the deployment.
     fn check_capacity_then(
         &self,
-        defined: &BTreeMap<&VmId, &Spec>,
+        defined: &BTreeMap<&VmId, &Definition>,
         id: &VmId,
         node: NodeId,
         wanted: Usage,
@@ -116,18 +116,18 @@ impl ClusterState {
         fits.map_err(|shortage| self.no_room(id, node, shortage))
     }
 
-    fn volumes_grow(&self, id: &VmId, spec: &Spec) -> bool {
+    fn volumes_grow(&self, id: &VmId, spec: &Definition) -> bool {
         self.local_volumes(id, spec)
-            .any(|(_, wanted, record)| record.is_some_and(|record| wanted.size_mib > record.size_mib))
+            .any(|(_, wanted, record)| record.is_some_and(|record| wanted.counted_mib() > record.size_mib))
     }
 
     /// The size of a VM's volumes on a host after the deployment, in MiB.
-    fn images_then(&self, defined: &BTreeMap<&VmId, &Spec>, id: &VmId, node: NodeId) -> u64 {
+    fn images_then(&self, defined: &BTreeMap<&VmId, &Definition>, id: &VmId, node: NodeId) -> u64 {
         let wanted: BTreeMap<_, _> = defined
             .get(id)
             .into_iter()
             .flat_map(|spec| spec.volumes_of(VolumeKind::Local))
-            .map(|(name, volume)| (name, volume.size_mib))
+            .map(|(name, volume)| (name, volume.counted_mib()))
             .collect();
         let there = self.volumes_of(id).filter(|(_, record)| record.node == node && record.disk_mib() > 0);
         there.map(|(name, record)| wanted.get(name).copied().unwrap_or_default().max(record.disk_mib())).sum()

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Claim, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Claim, VolumeKind};
 use blixard_types::{NodeId, VmId};
 
 use crate::model::data::Operation;
@@ -90,7 +90,7 @@ impl ClusterState {
     }
 
     /// Whether the VM `old` has something that a VM with this spec cannot have at the same time.
-    pub(crate) fn excludes(&self, old: &VmId, spec: &Spec) -> bool {
+    pub(crate) fn excludes(&self, old: &VmId, spec: &Definition) -> bool {
         let Some(vm) = self.vms.get(old) else { return false };
         self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm)).any(|old_spec| {
             // Within a tenant, a published port leads to whichever is healthy.

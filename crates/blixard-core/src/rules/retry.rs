@@ -1,6 +1,6 @@
 //! When a failed VM is retried, and when the run of a task has its result.
 
-use blixard_model::spec::VmKind;
+use blixard_model::definition::VmKind;
 
 use crate::model::exit::without_console;
 use crate::model::pending::WaitingOn;

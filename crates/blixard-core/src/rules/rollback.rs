@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::VmKind;
+use blixard_model::definition::VmKind;
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::{ClusterState, Feature, Generation, HealthHistory, InPartition, Run, Unplaced, Vm};

@@ -1,6 +1,6 @@
 //! Checks that a VM's secrets exist, and that a new key would stay secret.
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{SecretId, VmId};
 
 use crate::model::data::BackupPolicy;
@@ -69,7 +69,7 @@ impl ClusterState {
 
     /// Checks that the secrets in a VM's spec exist.
     /// Names the first missing secret.
-    pub fn check_secrets(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {
+    pub fn check_secrets(&self, vm: &VmId, spec: &Definition) -> Result<(), Rejection> {
         let mut ids = spec.secrets.iter().filter_map(|name| SecretId::new(vm.tenant().clone(), name).ok());
         if let Some(secret) = ids.clone().find(|id| self.data.policy.is_own_secret(id)) {
             return Err(DataRejection::ClusterSecret { secret, vm: vm.clone() }.into());

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Settings;
-use blixard_model::Spec;
-use blixard_model::spec::{Backup, Keep, Protection, VolumeKind};
+use blixard_model::definition::VolumeKind;
+use blixard_model::settings::{Backup, Keep, Protection};
+use blixard_model::{Definition, Settings};
 use blixard_types::VmId;
 
 use crate::model::access::HostResource;
@@ -29,10 +29,15 @@ pub(crate) fn wider(first: Keep, second: Keep) -> Keep {
 
 impl ClusterState {
     /// `wanted`, except that it neither ends the backups of `current` nor narrows their retention.
-    pub(crate) fn safe_protection(&self, current: &VmId, wanted: Protection, spec: &Spec) -> Protection {
+    pub(crate) fn safe_protection(
+        &self,
+        current: &VmId,
+        wanted: Protection,
+        spec: &Definition,
+    ) -> Protection {
         let exists = |backup: &Backup| self.data.policy.repository(current.tenant(), &backup.to).is_some();
-        let has_data = |spec: &Spec| {
-            spec.volumes.iter().any(|volume| matches!(volume.kind, VolumeKind::Local | VolumeKind::Rbd))
+        let has_data = |spec: &Definition| {
+            spec.storage().any(|volume| matches!(volume.kind, VolumeKind::Local | VolumeKind::Rbd))
         };
         let present =
             self.data.protected.get(current).and_then(|protected| protected.settings.backup.clone());

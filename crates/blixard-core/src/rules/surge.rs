@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::command::VmDefinition;
@@ -13,7 +13,7 @@ use crate::rules::in_place::guest_sees_same;
 
 impl ClusterState {
     /// Whether the VM serves, and may have a second instance with this spec beside it.
-    pub(crate) fn may_surge(&self, id: &VmId, vm: &Vm, spec: &Spec) -> bool {
+    pub(crate) fn may_surge(&self, id: &VmId, vm: &Vm, spec: &Definition) -> bool {
         let specs = [self.target_spec(vm), Some(spec)];
         let has_no_data =
             |spec| vm.run.host().is_none_or(|host| self.local_shares(id, spec, host).is_empty());
@@ -61,7 +61,7 @@ impl ClusterState {
         found.map_or(Ok(()), |(generation, spec)| self.check_second_instance(id, &generation.system, spec))
     }
 
-    fn check_second_instance(&self, id: &VmId, system: &str, spec: &Spec) -> Result<(), Rejection> {
+    fn check_second_instance(&self, id: &VmId, system: &str, spec: &Definition) -> Result<(), Rejection> {
         let (Some(vm), Some(second)) = (self.vms.get(id), self.spare_name(id)) else { return Ok(()) };
         self.check_tenant_limits(&BTreeMap::from([(&second, spec)]))
             .map_err(|cause| RolloutRejection::SurgeQuota { vm: id.clone(), cause: Box::new(cause) })?;

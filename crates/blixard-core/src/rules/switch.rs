@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
-use blixard_model::codec::{SpecLabels, SwitchOrder};
+use blixard_model::{Definition, SwitchOrder};
 use blixard_types::{GenerationNumber, Sha256Hash, VmId};
 
 use super::in_place::guest_view;
 use crate::model::{ClusterState, Feature, HealthHistory, HealthStatus, Phase, Run, Vm};
 
 /// The keys of a spec that only a restart can change.
-pub(crate) fn boot_view(spec: &Spec) -> Spec {
+pub(crate) fn boot_view(spec: &Definition) -> Definition {
     let mut view = guest_view(spec);
     if spec.switches() {
         view.ports.clear();
@@ -19,14 +18,14 @@ pub(crate) fn boot_view(spec: &Spec) -> Spec {
 }
 
 impl ClusterState {
-    fn switching_spec(&self, vm: &Vm, number: GenerationNumber) -> Option<&Spec> {
+    fn switching_spec(&self, vm: &Vm, number: GenerationNumber) -> Option<&Definition> {
         self.specs
             .get(&vm.generations.get(&number)?.spec)
             .filter(|spec| spec.switches() && self.has(Feature::Switch))
     }
 
     fn boot_key(&self, vm: &Vm, number: GenerationNumber) -> Option<Sha256Hash> {
-        let digest = boot_view(self.switching_spec(vm, number)?).digest().ok()?;
+        let digest = boot_view(self.switching_spec(vm, number)?).to_legacy().digest();
         Some(Sha256Hash::of(format!("{digest} {}", vm.generations.get(&number)?.secrets_at.0).as_bytes()))
     }
 
@@ -67,8 +66,8 @@ impl ClusterState {
         let Some(old) = self.switching_spec(vm, vm.run.generation()?).map(boot_view) else {
             return Some("the guest has booted without the strategy `switch`".to_owned());
         };
-        let old_parts = old.runner_facts().boot_parts;
-        let mut new_parts = new.runner_facts().boot_parts;
+        let old_parts = &old.runner.boot_parts;
+        let mut new_parts = new.runner.boot_parts.clone();
         new_parts.retain(|name, hash| old_parts.get(name) != Some(hash));
         let parts: Vec<_> = new_parts.keys().map(|name| name.replace('-', " ")).collect();
         let changed = match parts.split_last() {
@@ -76,7 +75,7 @@ impl ClusterState {
             _ => format!("the {} changes", parts.concat()),
         };
         let reasons = [
-            (old.forced_restarts() != new.forced_restarts(), "`--restart` was given"),
+            (old.forced_restarts != new.forced_restarts, "`--restart` was given"),
             (!parts.is_empty(), &changed),
             (old != new, "a setting of the VM changes"),
             (!self.may_switch(vm, goal), "a secret changes"),
@@ -103,6 +102,9 @@ impl ClusterState {
     #[must_use]
     pub fn forced_restarts(&self, workload: &VmId, forces_another: bool) -> u64 {
         let specs = self.members_of(workload).into_iter().filter_map(|(_, vm)| self.target_spec(vm));
-        specs.map(Spec::forced_restarts).max().map_or(0, |count| count.saturating_add(forces_another.into()))
+        specs
+            .map(|spec| spec.forced_restarts)
+            .max()
+            .map_or(0, |count| count.saturating_add(forces_another.into()))
     }
 }

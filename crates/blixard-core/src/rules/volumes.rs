@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_model::Backing;
-use blixard_model::Spec;
-use blixard_model::codec::SpecLabels as _;
-use blixard_model::spec::VolumeKind;
+use blixard_model::Definition;
+use blixard_model::codec::HasBacking as _;
+use blixard_model::definition::{Storage, VolumeKind};
 use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::model::command::VmDefinition;
@@ -50,27 +49,27 @@ impl ClusterState {
             // A rename may change the image.
             let owner = self.data_owner(vm);
             let Some(records) = self.volumes.get(owner) else { continue };
-            for volume in &spec.volumes {
+            for volume in spec.storage() {
                 let Some(name) = volume.volume_name() else { continue };
                 let id = named(vm, &name);
                 let found = self.record_for(owner, spec, &name);
                 let record_name = found.map_or(&name, |(record_name, _)| record_name);
                 let same_image = |(other, record): &(&VolumeName, &Volume)| {
-                    *other != record_name && record.image == volume.image
+                    *other != record_name && record.backing() == volume.backing
                 };
                 if let Some((other, _)) = records.iter().find(same_image) {
-                    let (image, owner) = (volume.image.clone(), named(vm, other));
+                    let (image, owner) = (volume.image(), named(vm, other));
                     refused.push(Refused::ImageTaken { image, owner }.into());
                 }
                 let Some((_, record)) = found else { continue };
-                let (old, new) = (&record.image, &volume.image);
-                let is_fixed = Backing::decode(old).is_in_place()
-                    || Backing::decode(new).is_in_place()
-                    || Backing::decode(old).is_directory() != Backing::decode(new).is_directory();
+                let old = record.backing();
+                let new = volume.backing;
+                let is_fixed =
+                    old.is_in_place() || new.is_in_place() || old.is_directory() != new.is_directory();
                 match (&record.rbd, volume.kind) {
                     (None, VolumeKind::Local) | (Some(_), VolumeKind::Rbd) => {
                         if old != new && (is_fixed || (owner, record_name) == (vm, &name)) {
-                            refused.push(Refused::OtherImage { id, image: old.clone() }.into());
+                            refused.push(Refused::OtherImage { id, image: record.image.clone() }.into());
                         }
                     }
                     (None, _) => refused.push(Refused::IsLocal { id }.into()),
@@ -83,17 +82,17 @@ impl ClusterState {
     }
 
     /// The volumes that stay larger than the spec, because volumes are never truncated.
-    pub fn oversized_volumes(&self, vm: &VmId, spec: &Spec) -> Vec<OversizedVolume> {
-        let kept = |(name, wanted, record): (VolumeName, &blixard_model::spec::Volume, Option<&Volume>)| {
-            let (size_mib, wanted_mib) = (record?.size_mib, wanted.size_mib);
+    pub fn oversized_volumes(&self, vm: &VmId, spec: &Definition) -> Vec<OversizedVolume> {
+        let kept = |(name, wanted, record): (VolumeName, Storage<'_>, Option<&Volume>)| {
+            let (size_mib, wanted_mib) = (record?.size_mib, wanted.counted_mib());
             (wanted_mib < size_mib).then(|| OversizedVolume { id: named(vm, &name), size_mib, wanted_mib })
         };
-        let growing = spec.runner_facts().growing_volume;
+        let growing = spec.runner.growing_volume.clone();
         let fixed = self.managed_volumes(vm, spec).filter(|(name, ..)| growing.as_ref() != Some(name));
         fixed.filter_map(kept).collect()
     }
 
-    fn check_together(&self, vm: &VmId, spec: &Spec) -> Result<(), Rejection> {
+    fn check_together(&self, vm: &VmId, spec: &Definition) -> Result<(), Rejection> {
         let recorded =
             self.local_volumes(vm, spec).filter_map(|(name, _, record)| Some((name, record?.node)));
         let mut first: Option<(VolumeName, NodeId)> = None;
@@ -169,8 +168,7 @@ impl ClusterState {
         self.check_has_own_data(&id.vm)?;
         let placed = self.uses(&id.vm, &id.name);
         let wanted = self.vms.get(&id.vm).filter(|vm| vm.wanted()).and_then(|vm| self.target_spec(vm));
-        let wanted =
-            wanted.is_some_and(|spec| spec.volumes.iter().any(|volume| volume.name == id.name.as_str()));
+        let wanted = wanted.is_some_and(|spec| spec.volume(&id.name).is_some());
         if placed || wanted {
             return Err(Refused::InUse { id: id.clone(), placed }.into());
         }

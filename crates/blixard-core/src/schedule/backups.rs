@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::Schedule;
+use blixard_model::definition::Schedule;
 use blixard_types::{NodeId, VmId};
 
 use super::cron::DueTimes;

@@ -1,7 +1,7 @@
 //! Computes the due times of schedules, with the time zone data that is built into this program.
 
 use crate::time::UnixMillis;
-use blixard_model::spec::Schedule;
+use blixard_model::definition::Schedule;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use croner::{Cron, CronError};
 use jiff::tz::{TimeZone, TimeZoneDatabase};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::Strategy;
+use blixard_model::definition::Strategy;
 use blixard_types::NodeId;
 
 use crate::model::{Capacity, Usage};

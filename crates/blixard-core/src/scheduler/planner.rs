@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use blixard_model::spec::Claim;
+use blixard_model::definition::Claim;
 use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
 
 use super::affinity::AffinityIndex;

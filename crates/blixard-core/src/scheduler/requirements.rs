@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
+use blixard_model::Definition;
+use blixard_model::definition::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
 use blixard_types::VmId;
 
 use crate::model::{ClusterState, Generation, Usage, host_claims};
@@ -49,7 +49,7 @@ pub(super) struct VmRequirements {
 }
 
 impl VmRequirements {
-    pub(super) fn of(state: &ClusterState, generation: &Generation, spec: &Spec) -> Self {
+    pub(super) fn of(state: &ClusterState, generation: &Generation, spec: &Definition) -> Self {
         let placement = &spec.placement;
         Self {
             requirement: Requirement {

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::codec::SpecLabels;
 use blixard_types::{NodeId, VmName};
 
 use super::affinity::AffinityIndex;
@@ -106,7 +105,7 @@ pub(super) fn points(
 
 /// The node that is named like the configuration whose `microvm.vms` has the guest. It has the guest's bridge and routes.
 fn declaring_node(state: &ClusterState, vm: &Vm) -> Option<NodeId> {
-    let host = VmName::of_configuration(&state.target_spec(vm)?.runner_facts().declared_in?).ok()?;
+    let host = VmName::of_configuration(&state.target_spec(vm)?.runner.declared_in.clone()?).ok()?;
     state.nodes.iter().find(|(_, node)| node.name.as_str() == host.as_str()).map(|(id, _)| *id)
 }
 

@@ -7,7 +7,7 @@ mod standby;
 
 use std::fmt::Write as _;
 
-use blixard_model::spec::KvmUse;
+use blixard_model::definition::KvmUse;
 use blixard_types::GenerationNumber;
 use proptest::prelude::*;
 
@@ -39,7 +39,7 @@ fn new_guest_starts_on_the_node_that_declares_it() {
     for (host, expected) in [("N1", 1), ("elsewhere", 2)] {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 9000)]);
         let mut guest = spec(100);
-        guest.labels.insert("blixard/declared-in".to_owned(), host.to_owned());
+        guest.runner.declared_in = Some(host.to_owned());
         cluster.deploy("dns", "a", guest);
         assert_eq!(plan(&cluster.state, UnixMillis(0)).placements[0].node.0, expected);
     }

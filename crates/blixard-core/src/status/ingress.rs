@@ -1,6 +1,6 @@
 //! What keeps a domain, or the whole ingress, from working.
 
-use blixard_model::spec::Auth;
+use blixard_model::settings::Auth;
 use blixard_types::{Domain, VmId};
 
 use crate::deploy::notes::bypass_warning;

@@ -142,8 +142,7 @@ mod tests {
 
     use blixard_core::ports::BoxFuture;
     use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
-    use blixard_model::definition;
-    use blixard_model::spec::{Check, Health};
+    use blixard_model::definition::{Check, CheckTarget, Health};
     use tokio::time::{Instant, timeout};
 
     use super::*;
@@ -155,7 +154,7 @@ mod tests {
     }
 
     impl HealthProbe for Service {
-        fn check(&self, _: definition::Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
+        fn check(&self, _: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
             let failure = CheckFailure { check: "tcp".to_owned(), reason: "refused".to_owned() };
             Box::pin(std::future::ready(if self.down.load(Ordering::Relaxed) {
                 Err(failure)
@@ -173,7 +172,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let host = Host { probe: Arc::<Service>::clone(service), ..idle_host(dir.path()) };
         let mut agent = Agent::new(host, Arc::default());
-        let checks = vec![Check::Tcp { address: "192.0.2.1:80".to_owned() }];
+        let checks = vec![CheckTarget::Tcp { address: "192.0.2.1:80".to_owned() }.into()];
         let mut run = crate::fixture::order(1, 1).run;
         run.spec.health = Health { checks, ..Health::default() };
         agent.start_checks(&web(), &run);

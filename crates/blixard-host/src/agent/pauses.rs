@@ -187,7 +187,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn guest_resumes_with_a_new_storage_daemon() {
         let (hypervisor, mut run) = (FakeHypervisor::default(), crate::fixture::order(1, 1).run);
-        run.spec.volumes[0].kind = blixard_model::spec::VolumeKind::Rbd;
+        run.spec.disks[0].kind = blixard_model::definition::VolumeKind::Rbd;
         run.volumes.values_mut().next().unwrap().rbd = Some("image".to_owned());
         let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
         hypervisor.set_disk_broken(&guest.vm, true);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use blixard_guest::handshake::{self, Client};
 use blixard_guest::stream;
 use blixard_guest::wire::{Control, Frame, Request, VSOCK_PORT};
-use blixard_model::spec::{Agent, AgentTransport};
+use blixard_model::definition::{Agent, AgentTransport};
 use blixard_types::VmId;
 use rustix::fs::{FileType, Mode, OFlags};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

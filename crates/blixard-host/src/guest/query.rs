@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_convert::vm_id;
-use blixard_model::spec::failed_units::is_unit_name;
+use blixard_model::definition::failed_units::is_unit_name;
 use blixard_types::VmId;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio_stream::wrappers::BroadcastStream;

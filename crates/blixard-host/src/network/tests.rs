@@ -10,7 +10,7 @@ use blixard_core::model::{NodeReport, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use blixard_types::network::{AddressRange, TUNNEL_PORT};
 use futures_util::stream::BoxStream;
 use tokio::net::TcpListener;
@@ -154,7 +154,7 @@ impl Follower {
         self.network
             .await_rules(
                 &id,
-                &Spec::minimal(1, 64),
+                &Definition::minimal(1, 64),
                 Attachment::Cluster { address, range: AddressRange::DEFAULT },
             )
             .await
@@ -290,11 +290,11 @@ async fn vm_waits_for_a_busy_host_that_has_its_map() {
 
 #[tokio::test(start_paused = true)]
 async fn vm_does_not_start_before_its_outbound_limit_applies() {
-    use blixard_model::spec::{Egress, Network};
+    use blixard_model::definition::{Egress, Network};
 
-    let spec = Spec {
-        network: Some(Network { egress: Egress::None, ..Network::default() }),
-        ..Spec::minimal(1, 64)
+    let spec = Definition {
+        network: Some(Network { egress: Some(Egress::None), ..Network::default() }),
+        ..Definition::minimal(1, 64)
     };
     let (id, MapVm { address, .. }) = vm(1);
     for limit in [None, OutboundLimit::of(&spec)] {

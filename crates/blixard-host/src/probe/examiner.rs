@@ -9,7 +9,7 @@ use blixard_core::host::reconcile::{Round, VmMemory};
 use blixard_core::model::Diagnosis;
 use blixard_core::time::BootMillis;
 use blixard_guest::wire::{HealthQuery, HealthReport};
-use blixard_model::spec::Check;
+use blixard_model::definition::CheckTarget;
 use blixard_types::VmId;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -67,7 +67,9 @@ impl Examiner {
 
 /// Returns the error, if there is one.
 async fn connect(host: &Host, address: SocketAddr) -> Option<String> {
-    match timeout(EXTRA_TIMEOUT, host.probe.check(Check::Tcp { address: address.to_string() }.into())).await {
+    match timeout(EXTRA_TIMEOUT, host.probe.check(CheckTarget::Tcp { address: address.to_string() }.into()))
+        .await
+    {
         Ok(result) => result.err().map(|failure| failure.reason),
         Err(_) => Some(format!("no response within {} s", EXTRA_TIMEOUT.as_secs())),
     }

@@ -7,8 +7,7 @@ use blixard_core::fencing::assignment::Attachment;
 use blixard_core::host::reconcile::Round;
 use blixard_core::ports::health::CheckPass;
 use blixard_guest::wire::{HealthQuery, HealthReport};
-use blixard_model::definition::{Check, Health};
-use blixard_model::spec::{Check as Target, failed_units};
+use blixard_model::definition::{Check, CheckTarget, Health, failed_units};
 use blixard_types::VmId;
 
 use crate::Host;
@@ -41,8 +40,8 @@ impl CheckSet {
         let (mut commands, mut network) = (Vec::new(), Vec::new());
         for check in &health.checks {
             match &check.target {
-                Target::Command { argv } => commands.push(argv.clone()),
-                Target::Tcp { .. } | Target::Http { .. } => network.push(check.clone()),
+                CheckTarget::Command { argv } => commands.push(argv.clone()),
+                CheckTarget::Tcp { .. } | CheckTarget::Http { .. } => network.push(check.clone()),
             }
         }
         Self {
@@ -110,7 +109,7 @@ impl CheckSet {
             }
             match (host.probe.check(check.clone()).await, check.target) {
                 (Err(failure), _) => return self.explain(host, vm, failure.to_string()).await,
-                (Ok(CheckPass::RedirectedToHttps), Target::Http { path, .. }) => {
+                (Ok(CheckPass::RedirectedToHttps), CheckTarget::Http { path, .. }) => {
                     redirected = redirected.or(Some(path));
                 }
                 (Ok(_), _) => {}
@@ -181,7 +180,7 @@ mod tests {
 
     fn command() -> Health {
         let argv = vec!["pg_isready".to_owned(), "-q".to_owned()];
-        Health { checks: vec![Target::Command { argv }.into()], ..Health::default() }
+        Health { checks: vec![CheckTarget::Command { argv }.into()], ..Health::default() }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A spec may name only accounts that this host allows. Otherwise anyone who can deploy could become root here.
 
 use blixard_core::fencing::assignment::RunIntent;
-use blixard_model::spec::Account;
+use blixard_model::definition::Account;
 use blixard_types::{VmId, chain};
 
 use super::HostFailure;

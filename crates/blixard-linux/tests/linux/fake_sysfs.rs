@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use blixard_core::ports::devices::{DeviceError, Devices as _};
 use blixard_fakes::devices::contract::{self, DISK, FIXTURE};
 use blixard_linux::pci::{Tree, VfioDevices};
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use blixard_types::VmId;
 
 /// Imitates the kernel's reaction to a sysfs write.

@@ -85,7 +85,7 @@ async fn removal_command_spares_foreign_interface() {
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn tap_has_settings_that_runner_expects() {
     use blixard_core::ports::taps::{Networks as _, Tap};
-    use blixard_model::spec::Account;
+    use blixard_model::definition::Account;
     let dir = tempfile::tempdir().unwrap();
     let namespace = Namespace::new(dir.path());
     namespace.ip("link add br-test type bridge");
@@ -104,7 +104,7 @@ async fn tap_has_settings_that_runner_expects() {
     {
         assert!(shown.contains(words), "no {words}: {shown}");
     }
-    let number = blixard_model::spec::OwnNumber::after(6);
+    let number = blixard_model::definition::OwnNumber::after(6);
     let tap = Tap {
         id: "vm-own".to_owned(),
         account: Some(number.account()),

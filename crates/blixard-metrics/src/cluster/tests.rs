@@ -8,7 +8,7 @@ use blixard_core::model::data::{BackupFailure, BackupStatus, Protected};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{DeploymentEnd, Desired, HealthStatus, Phase, Run};
 use blixard_core::time::UnixMillis;
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
 
 use super::*;
@@ -22,7 +22,7 @@ fn deploy() -> Deploy {
         drv: "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner.drv".parse().unwrap(),
         system: "x86_64-linux".to_owned(),
         closure: closure(),
-        spec: Spec { tenant: web().tenant().clone(), ..Spec::minimal(2, 64) },
+        spec: Definition { tenant: web().tenant().clone(), ..Definition::minimal(2, 64) },
     };
     Deploy {
         deployment: DeploymentId([7; 16]),
@@ -125,8 +125,9 @@ fn only_chosen_labels_are_exported_and_escaped() {
     let mut state = state();
     let hash = state.vms[&web()].target_generation().unwrap().spec;
     let labels = [("example.org/team", "a\nb"), ("owner", "alice")];
-    state.specs.get_mut(&hash).unwrap().labels =
-        labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let mut spec = state.specs[&hash].clone();
+    spec.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    state.specs.insert(hash, &spec);
     let mut samples = Samples::default();
     add_vm_labels(&mut samples, &state, &["example.org/team".to_owned(), "absent".to_owned()]);
     assert_eq!(

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::spec::{Account, Constraint, ConstraintOperator, LABEL_LAN, LABEL_LANS};
+use crate::definition::{Account, Constraint, ConstraintOperator, LABEL_LAN};
 
 use crate::HostSettings;
 
+/// Followed by a LAN's name. A host's label has its interface.
+pub const LABEL_LANS: &str = "blixard/lan.";
 const MEMORY: &str = "blixard/memory-mib";
 const BRIDGE: &str = "blixard/bridge";
 /// Has `USER:GROUP,…`, unless that is [`DEFAULT_ACCOUNTS`].

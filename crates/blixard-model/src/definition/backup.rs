@@ -1,11 +1,11 @@
 //! The key `backup`.
 
-use crate::spec::{Keep, Schedule, input};
 use blixard_types::RepositoryName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::{Definition, Hypervisor, Schedule, VmKind, is_default};
+use crate::settings::{Keep, nightly};
 
 /// The backups of a VM's local volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -14,7 +14,7 @@ pub struct Backup {
     /// The name of one of the tenant's repositories in `blixard.cluster.backupRepositories`.
     pub to: RepositoryName,
     /// When a backup is made. With `null`, only `blixard backup create` makes one.
-    #[serde(default = "input::nightly")]
+    #[serde(default = "nightly")]
     pub schedule: Option<Schedule>,
     /// Which backups are kept. Without any number, all of them are.
     #[serde(default)]
@@ -39,11 +39,20 @@ impl Backup {
     pub fn to(repository: RepositoryName) -> Self {
         Self {
             to: repository,
-            schedule: input::nightly(),
+            schedule: nightly(),
             keep: Keep::default(),
             start_empty: false,
             omit_shares: Vec::new(),
             verify: None,
         }
+    }
+}
+
+impl Definition {
+    /// Whether the VM's volumes can be copied without a user who stops it.
+    #[must_use]
+    pub fn allows_scheduled_backups(&self) -> bool {
+        let can_pause = matches!(self.hypervisor, Hypervisor::CloudHypervisor | Hypervisor::Firecracker);
+        self.kind != VmKind::Service || self.copies_while_running() || can_pause
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Definition;
+use super::{Definition, RunnerFacts};
 
 /// One changed key. An absent value is null.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +20,7 @@ impl Definition {
     pub fn differences(&self, after: &Self) -> Vec<Difference> {
         let mut changes = Vec::new();
         collect("", &json!(self), &json!(after), &mut changes);
-        collect("runner", &json!(self.runner), &json!(after.runner), &mut changes);
+        collect("runner", &shown_facts(&self.runner), &shown_facts(&after.runner), &mut changes);
         changes
     }
 }
@@ -43,4 +43,9 @@ fn collect(key: &str, before: &Value, after: &Value, changes: &mut Vec<Differenc
         }
         _ => changes.push(Difference { key: key.to_owned(), before: before.clone(), after: after.clone() }),
     }
+}
+
+/// The other facts follow from keys that a plan shows, or only explain a restart.
+fn shown_facts(facts: &RunnerFacts) -> Value {
+    json!({ "portableCpu": facts.portable_cpu, "lacksQmp": facts.lacks_qmp, "declaredIn": facts.declared_in })
 }

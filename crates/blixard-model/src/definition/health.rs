@@ -1,15 +1,18 @@
-//! The key `health`. The stored spec has its released keys, and [`crate::Settings`] the [`CheckOptions`].
+//! The key `health`.
+
+mod target;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::spec::{self as released, HeaderValue, input};
 use blixard_types::Domain;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::input::PortNumber;
+use super::{HeaderValue, is_default, units};
+pub use target::CheckTarget;
 
 const HEADER_BYTES_MAX: usize = 4096;
 
@@ -19,12 +22,12 @@ const HEADER_BYTES_MAX: usize = 4096;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Health {
     /// How long the VM must stay up to count as healthy if it sends no READY notification, in milliseconds.
-    #[serde(deserialize_with = "input::milliseconds")]
-    #[schemars(range(max = 3_600_000), transform = input::or_duration)]
+    #[serde(deserialize_with = "units::milliseconds")]
+    #[schemars(range(max = 3_600_000), transform = units::or_duration)]
     pub active_for_ms: u64,
     /// How long after its start the VM must be healthy, in milliseconds.
-    #[serde(deserialize_with = "input::milliseconds")]
-    #[schemars(range(min = 1000, max = 86_400_000), transform = input::or_duration)]
+    #[serde(deserialize_with = "units::milliseconds")]
+    #[schemars(range(min = 1000, max = 86_400_000), transform = units::or_duration)]
     pub deadline_ms: u64,
     /// TCP, HTTP or command checks. The VM is healthy while all of them pass.
     pub checks: Vec<Check>,
@@ -34,42 +37,36 @@ pub struct Health {
     pub units: Vec<String>,
     /// Restart a VM that was healthy once it has been unhealthy for this long, in milliseconds. By default an unhealthy
     /// VM keeps running.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "input::optional_milliseconds")]
-    #[schemars(with = "Option<input::RestartAfter>")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "units::optional_milliseconds")]
+    #[schemars(with = "Option<units::RestartAfter>")]
     pub restart_after_ms: Option<u64>,
 }
 
 impl Default for Health {
     fn default() -> Self {
-        Self::new(&released::Health::default(), &CheckOptions::new())
+        Self {
+            active_for_ms: 3000,
+            deadline_ms: 120_000,
+            checks: Vec::new(),
+            units: Vec::new(),
+            restart_after_ms: None,
+        }
     }
 }
 
 impl Health {
-    /// Joins the two stored parts.
-    pub fn new(stored: &released::Health, options: &CheckOptions) -> Self {
-        let checks = stored.checks.iter().enumerate().map(|(index, target)| Check {
-            target: target.clone(),
-            options: options.get(&index).cloned().unwrap_or_default(),
-        });
-        Self {
-            active_for_ms: stored.active_for_ms,
-            deadline_ms: stored.deadline_ms,
-            checks: checks.collect(),
-            units: stored.units.clone(),
-            restart_after_ms: stored.restart_after_ms,
-        }
+    pub fn targets(&self) -> impl Iterator<Item = &CheckTarget> {
+        self.checks.iter().map(|check| &check.target)
     }
 
-    /// The part that the spec stores.
-    pub(crate) fn released(&self) -> released::Health {
-        released::Health {
-            active_for_ms: self.active_for_ms,
-            deadline_ms: self.deadline_ms,
-            checks: self.checks.iter().map(|check| check.target.clone()).collect(),
-            units: self.units.clone(),
-            restart_after_ms: self.restart_after_ms,
+    /// Replaces the options of all checks.
+    #[must_use]
+    pub fn with_options(&self, options: &CheckOptions) -> Self {
+        let mut health = self.clone();
+        for (index, check) in health.checks.iter_mut().enumerate() {
+            check.options = options.get(&index).cloned().unwrap_or_default();
         }
+        health
     }
 
     pub fn check_options(&self) -> CheckOptions {
@@ -81,7 +78,7 @@ impl Health {
 /// The options that differ from the defaults, by the position of their check.
 pub type CheckOptions = BTreeMap<usize, HttpOptions>;
 
-/// The keys of an HTTP check that the released type lacks.
+/// The further keys of an HTTP check.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpOptions {
@@ -157,21 +154,17 @@ impl fmt::Display for RequestHeader {
 #[serde(try_from = "WrittenCheck")]
 pub struct Check {
     #[serde(flatten)]
-    pub target: released::Check,
+    pub target: CheckTarget,
     /// The defaults, unless this is an HTTP check.
     #[serde(flatten)]
     pub options: HttpOptions,
 }
 
-impl From<released::Check> for Check {
-    fn from(target: released::Check) -> Self {
+impl From<CheckTarget> for Check {
+    fn from(target: CheckTarget) -> Self {
         Self { target, options: HttpOptions::default() }
     }
 }
-
-/// Its error names the valid range instead of a Rust type.
-#[derive(Deserialize)]
-struct PortNumber(#[serde(deserialize_with = "input::port_number")] u16);
 
 // The JSON form of `Check`, which accepts `port` in place of `address`. Its doc comments go into the schema.
 /// A health check. `tcp` and `http` run on the VM's host, and `command` in the guest.
@@ -218,7 +211,7 @@ impl TryFrom<WrittenCheck> for Check {
     fn try_from(written: WrittenCheck) -> Result<Self, Self::Error> {
         Ok(match written {
             WrittenCheck::Tcp { address, port } => {
-                released::Check::Tcp { address: address_or_port(address, port)? }.into()
+                CheckTarget::Tcp { address: address_or_port(address, port)? }.into()
             }
             WrittenCheck::Http { address, port, path, host, headers, status } => {
                 let address = address_or_port(address, port)?;
@@ -227,9 +220,9 @@ impl TryFrom<WrittenCheck> for Check {
                     status: status.map(parse_status).transpose()?,
                 };
                 options.validate()?;
-                Self { target: released::Check::Http { address, path, host: host.map(to_ascii) }, options }
+                Self { target: CheckTarget::Http { address, path, host: host.map(to_ascii) }, options }
             }
-            WrittenCheck::Command { argv } => released::Check::Command { argv }.into(),
+            WrittenCheck::Command { argv } => CheckTarget::Command { argv }.into(),
         })
     }
 }
@@ -290,7 +283,7 @@ mod tests {
         let health = parse(&json!({"headers": {"X-Forwarded-Proto": "https"}, "status": 401})).unwrap();
         let options = health.check_options();
         assert_eq!(options.keys().collect::<Vec<_>>(), [&1]);
-        assert_eq!(Health::new(&health.released(), &options), health);
+        assert_eq!(health.with_options(&CheckOptions::new()).with_options(&options), health);
         assert_eq!(serde_json::from_value::<Health>(json!(health)).unwrap(), health);
     }
 

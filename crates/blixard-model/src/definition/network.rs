@@ -1,23 +1,24 @@
 //! The keys `network` and `ports`.
 
+pub(super) mod rules;
+mod values;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::SpecError;
-use crate::spec::{
-    Egress, HeaderName, HeaderValue, InterfaceKind, NetworkMode, PathPrefix, Protocol, RequestTarget, Speaks,
-    SpecProblem, input,
-};
 use blixard_types::{Domain, Subnet, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, is_default};
-
-/// The most paths to which a guard can be limited.
-const GUARDED_PATHS_MAX: usize = 32;
+use super::{
+    Definition, HeaderName, HeaderValue, Interface, InterfaceKind, PathPrefix, RequestTarget, input,
+    is_default,
+};
+use crate::settings::Speaks;
+pub use rules::{LAN_NAME_RULE, is_lan_name};
+pub use values::{Egress, NetworkMode, Protocol};
 
 /// The network that Blixard gives a VM.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Network {
     /// The network that the VM is connected to.
@@ -48,7 +49,7 @@ pub struct Network {
 
 impl Network {
     /// Without `egress` and `allowTo`, a deployment narrows this, unless the VM's runner is unchanged.
-    pub(crate) fn stored_egress(&self) -> Egress {
+    pub fn limit(&self) -> Egress {
         self.egress.unwrap_or(if self.allow_to.is_empty() { Egress::All } else { Egress::Internet })
     }
 }
@@ -148,83 +149,89 @@ fn default_sign_in_port() -> String {
     "http".to_owned()
 }
 
-/// Refuses an outbound limit that would limit none of the guest's connections.
-pub(super) fn check_egress(definition: &Definition) -> Result<(), SpecError> {
-    let Some(network) = &definition.network else { return Ok(()) };
-    let has = |kind| definition.interfaces.iter().any(|interface| interface.kind == kind);
-    let applies = network.mode == NetworkMode::Cluster
-        || network.mode == NetworkMode::None && has(InterfaceKind::User)
-        || has(InterfaceKind::Tap);
-    if applies || network.stored_egress().is_all() {
-        return Ok(());
+impl Port {
+    /// A port that the ingress does not serve.
+    pub fn new(port: u16, publish: Option<u16>, protocol: Protocol) -> Self {
+        Self {
+            port,
+            publish,
+            protocol,
+            domains: Vec::new(),
+            allow_clients: BTreeSet::new(),
+            allow_clients_on: BTreeSet::new(),
+            prefer_local: false,
+            paths: BTreeSet::new(),
+            redirect_from: Vec::new(),
+            response_headers: BTreeMap::new(),
+            speaks: Speaks::default(),
+            auth: None,
+        }
     }
-    let rule = "this needs `network.mode = \"cluster\"`, or an interface of the kind `user` or `tap`";
-    let problem = SpecProblem::Rule { value: network.stored_egress().to_string(), rule };
-    Err(SpecError { key: "network.egress".to_owned(), problem })
 }
 
-/// Refuses a sign-in that another interface of the VM would bypass, unless the port allows that.
-///
-/// `allowOtherInterfaces` is not stored, because the interfaces imply it. So it is cleared where there are none.
-pub(super) fn check_other_interfaces(definition: &mut Definition) -> Result<(), SpecError> {
-    let has_lans = definition.network.as_ref().is_some_and(|network| !network.lans.is_empty());
-    let has_others = has_lans || !definition.interfaces.is_empty();
-    for (name, port) in &mut definition.ports {
-        let Some(auth) = &mut port.auth else { continue };
-        if has_others && !auth.allow_other_interfaces {
-            let rule = "the VM's own `interfaces` or `network.lans` would bypass the sign-in; remove them, or set \
-                 `auth.allowOtherInterfaces = true` and keep the port closed on them";
-            let problem = SpecProblem::Rule { value: auth.vm.clone(), rule };
-            return Err(SpecError { key: format!("ports.{name}.auth.vm"), problem });
-        }
-        auth.allow_other_interfaces = has_others;
+impl Definition {
+    /// The VM's network mode, or `None` if the spec has no `network` key.
+    #[must_use]
+    pub fn network_mode(&self) -> Option<NetworkMode> {
+        self.network.as_ref().map(|network| network.mode)
     }
-    Ok(())
-}
 
-/// Refuses an entry of `allowClientsOn` or `auth.only` that would guard nothing.
-pub(super) fn check_guarded_paths(ports: &BTreeMap<String, Port>) -> Result<(), SpecError> {
-    let is_below =
-        |path: &PathPrefix, prefix: &PathPrefix| crate::path_set::is_below(path.trimmed(), prefix.trimmed());
-    for (name, port) in ports {
-        let refuse = |key: &str, path: &PathPrefix, rule| {
-            Err(SpecError {
-                key: format!("ports.{name}.{key}"),
-                problem: SpecProblem::Rule { value: path.to_string(), rule },
-            })
-        };
-        let is_served = |path| {
-            port.paths.is_empty()
-                || port.paths.iter().any(|served| is_below(path, served) || is_below(served, path))
-        };
-        let of_auth = port.auth.iter().map(|auth| ("auth.only", &auth.only));
-        for (key, paths) in of_auth.chain([("allowClientsOn", &port.allow_clients_on)]) {
-            if let Some(path) = paths.iter().nth(GUARDED_PATHS_MAX) {
-                return refuse(key, path, "the limit is 32 paths; use a shorter prefix");
-            }
-            if let Some(path) = paths.iter().find(|path| !is_served(*path)) {
-                return refuse(key, path, "the port's `paths` do not include it; write the whole path");
-            }
-        }
-        if let Some(auth) = &port.auth
-            && let Some(path) =
-                auth.only.iter().find(|path| auth.except.iter().any(|open| is_below(path, open)))
-        {
-            return refuse("auth.only", path, "`auth.except` opens this path; remove it from one of the two");
-        }
-        let Some(path) = port.allow_clients_on.first() else { continue };
-        if port.allow_clients.is_empty() {
-            return refuse("allowClientsOn", path, "this needs `allowClients`");
-        }
-        if ports.values().filter(|other| other.port == port.port && other.protocol == port.protocol).count()
-            > 1
-        {
-            return refuse(
-                "allowClientsOn",
-                path,
-                "another name for the same port would bypass the guard; remove that name",
-            );
-        }
+    /// Whether the VM gets an address while the cluster network is enabled.
+    #[must_use]
+    pub fn uses_cluster_network(&self) -> bool {
+        self.network_mode() == Some(NetworkMode::Cluster)
     }
-    Ok(())
+
+    /// The VM's own taps and macvtaps.
+    pub fn host_interfaces(&self) -> impl Iterator<Item = &Interface> {
+        self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User)
+    }
+
+    /// The names of the VM's own taps, whose packets can pass through the host.
+    pub fn own_taps(&self) -> impl Iterator<Item = &str> {
+        let taps = self.interfaces.iter().filter(|interface| interface.kind == InterfaceKind::Tap);
+        taps.map(|interface| interface.id.as_str())
+    }
+
+    /// Whether Blixard puts the VM on one of its host's LANs.
+    #[must_use]
+    pub fn is_on_lan(&self) -> bool {
+        self.network_mode() == Some(NetworkMode::Lan) || self.lans().next().is_some()
+    }
+
+    /// Whether the hypervisor opens connections on behalf of the guest.
+    #[must_use]
+    pub fn has_user_interface(&self) -> bool {
+        self.interfaces.iter().any(|interface| interface.kind == InterfaceKind::User)
+    }
+
+    /// The VM's outbound limit. It does not apply where the guest is on a LAN with an address of its own.
+    #[must_use]
+    pub fn egress(&self) -> Egress {
+        self.network.as_ref().map_or(Egress::All, Network::limit)
+    }
+
+    /// Whether the spec has a key that was added together with the cluster network, and that older nodes reject.
+    #[must_use]
+    pub fn has_network_keys(&self) -> bool {
+        self.network.is_some() || !self.ports.is_empty()
+    }
+
+    /// Whether the VM has a published port or a health check that cannot work without an address from the cluster.
+    #[must_use]
+    pub fn needs_address(&self) -> bool {
+        self.ports.values().any(|port| port.publish.is_some())
+            || self.health.targets().any(|check| check.own_port().is_some())
+    }
+
+    /// The name of each of the VM's LANs, and its MAC address there if that is set.
+    pub fn lans(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        let lans = self.network.iter().flat_map(|network| &network.lans);
+        lans.map(|(name, lan)| (name.as_str(), lan.mac.as_deref()))
+    }
+
+    /// Whether the VM has outbound IPv6.
+    pub fn has_ipv6(&self) -> bool {
+        self.network.as_ref().is_some_and(|network| network.ipv6)
+    }
 }

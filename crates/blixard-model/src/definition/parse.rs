@@ -2,12 +2,11 @@
 
 use std::fmt;
 
-use crate::SpecError;
-use crate::spec::{OnPartition, input};
 use serde_json::Value;
 
-use super::Definition;
-use crate::codec;
+use super::network::rules::{check_egress, check_guarded_paths, check_other_interfaces};
+use super::{Definition, OnPartition, SpecError, input};
+use crate::legacy;
 
 /// A written key that has no effect. Refusing it would break a flake that an earlier release has deployed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,13 +25,8 @@ impl Definition {
     /// Fails with the first problem and its key. The schema version is checked first, so that a definition with a later
     /// schema is not reported as having unknown keys.
     pub fn parse(json: &Value) -> Result<Self, SpecError> {
-        input::check_schema(json)?;
-        let mut definition: Self = input::read(json)?;
-        // The default of the released type is that of the first release.
-        if json.pointer("/placement/onPartition").is_none() {
-            definition.placement.on_partition = OnPartition::Auto;
-        }
-        codec::labels::take_reserved(&mut definition);
+        let mut definition = Self::read(json)?;
+        legacy::labels::take_reserved(&mut definition);
         for (index, share) in definition.shares.iter().enumerate() {
             if share.renamed_from.is_some() && !share.holds_state() {
                 let key = format!("shares[{index}].renamedFrom");
@@ -47,9 +41,20 @@ impl Definition {
             definition.ignored.push(IgnoredKey { key, remedy: "add the name to `secrets`" });
         }
         super::rules::check(&definition)?;
-        super::network::check_egress(&definition)?;
-        super::network::check_other_interfaces(&mut definition)?;
-        super::network::check_guarded_paths(&definition.ports)?;
+        check_egress(&definition)?;
+        check_other_interfaces(&mut definition)?;
+        check_guarded_paths(&definition.ports)?;
+        Ok(definition)
+    }
+
+    /// Reads the keys without checking their rules.
+    pub(crate) fn read(json: &Value) -> Result<Self, SpecError> {
+        input::check_schema(json)?;
+        let mut definition: Self = input::read(json)?;
+        // The default of `Placement` is that of the first release.
+        if json.pointer("/placement/onPartition").is_none() {
+            definition.placement.on_partition = OnPartition::Auto;
+        }
         Ok(definition)
     }
 }

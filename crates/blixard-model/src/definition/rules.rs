@@ -1,29 +1,27 @@
-//! Validates a definition. The stored types check their own values, because hosts and the log need that too.
+//! The rules for a new deployment, which add to those for [every stored definition](Definition::validate).
 
 use std::collections::BTreeSet;
 
-use crate::spec::SpecProblem;
-use crate::spec::input::{check_http_routes, duplicate, rule_broken};
-use crate::{Spec, SpecError};
 use blixard_types::{NameError, VmId, VolumeName};
 
-use super::{Backing, Definition};
-use crate::codec::{encode_data_settings, encode_rollout, encode_spec};
+use super::input::{duplicate, rule_broken};
+use super::{Definition, SpecError, SpecProblem};
+use crate::settings::check_http_routes;
 
 pub(super) fn check(definition: &Definition) -> Result<(), SpecError> {
     check_keys(definition).map_err(|error| as_share_error(definition, &error).unwrap_or(error))
 }
 
 fn check_keys(definition: &Definition) -> Result<(), SpecError> {
-    let spec = encode_spec(definition);
+    let spec = definition.spec();
     spec.validate()?;
     spec.check_switch()?;
     spec.check_directories()?;
     check_after(definition)?;
-    let rollout = encode_rollout(definition);
+    let rollout = definition.rollout();
     rollout.validate(&spec)?;
-    check_shares(definition, &spec)?;
-    let settings = encode_data_settings(definition);
+    check_shares(definition)?;
+    let settings = definition.data_settings();
     if let Some(schedule) = &settings.verify {
         schedule.check("backup.verify")?;
     }
@@ -73,15 +71,15 @@ fn check_after(definition: &Definition) -> Result<(), SpecError> {
     Ok(())
 }
 
-fn check_shares(definition: &Definition, spec: &Spec) -> Result<(), SpecError> {
-    for (index, (share, stored)) in definition.shares.iter().zip(&spec.shares).enumerate() {
+fn check_shares(definition: &Definition) -> Result<(), SpecError> {
+    for (index, share) in definition.shares.iter().enumerate() {
         if let Some(name) = &share.renamed_from
             && share.holds_state()
             && let Err(error) = name.parse::<VolumeName>()
         {
             return Err(invalid_name(&format!("shares[{index}].renamedFrom"), &error));
         }
-        if share.disposable && spec.volume_of(stored).is_some() {
+        if share.disposable && definition.volume_of(share).is_some() {
             let rule = "a share with `state` or a relative `source` is kept";
             return rule_broken(format!("shares[{index}].disposable"), &true, rule);
         }
@@ -90,7 +88,7 @@ fn check_shares(definition: &Definition, spec: &Spec) -> Result<(), SpecError> {
 }
 
 fn check_renamed_volumes(definition: &Definition) -> Result<(), SpecError> {
-    let volumes = definition.storage();
+    let volumes: Vec<_> = definition.storage().collect();
     let mut seen = BTreeSet::new();
     for (index, volume) in volumes.iter().enumerate() {
         let Some(old) = &volume.renamed_from else { continue };
@@ -111,11 +109,10 @@ fn check_renamed_volumes(definition: &Definition) -> Result<(), SpecError> {
 /// Rewords an error about the volume of a share, because the flake has no such entry in `volumes`.
 fn as_share_error(definition: &Definition, error: &SpecError) -> Option<SpecError> {
     let (position, field) = error.key.strip_prefix("volumes[")?.split_once("].")?;
-    let position = position.parse().ok().filter(|position| *position >= definition.volumes.len())?;
-    let backing = definition.storage().into_iter().nth(position)?.backing;
+    let position = position.parse().ok().filter(|position| *position >= definition.disks.len())?;
+    let backing = definition.storage().nth(position)?.backing;
     let mut shares = definition.shares.iter().enumerate();
-    let (index, share) =
-        shares.find(|(_, share)| share.holds_state() && Backing::directory(&share.source) == backing)?;
+    let (index, share) = shares.find(|(_, share)| share.holds_state() && share.backing() == backing)?;
     let broken = |value: &str, rule| SpecProblem::Rule { value: value.to_owned(), rule };
     let (field, problem) = match (field, &error.problem) {
         ("name", SpecProblem::Duplicate { .. }) => ("tag", broken(&share.tag, NAME_TAKEN)),

@@ -3,29 +3,33 @@
 use std::collections::BTreeMap;
 
 use blixard_types::VolumeName;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-/// The serde form appears in plans, below the key `runner`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
+use super::is_default;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RunnerFacts {
     /// The guest's CPU model, if that does not depend on its host.
+    #[serde(skip_serializing_if = "is_default")]
     pub portable_cpu: Option<String>,
     /// Whether the runner starts QEMU without a QMP socket.
+    #[serde(skip_serializing_if = "is_default")]
     pub lacks_qmp: bool,
     /// The entry of `nixosConfigurations` that has the guest in its `microvm.vms`.
+    #[serde(skip_serializing_if = "is_default")]
     pub declared_in: Option<String>,
     /// Whether the runner opens a volume's overlay instead of its image, if that exists.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub opens_overlays: bool,
     /// The name of the volume that grows as it fills.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub growing_volume: Option<VolumeName>,
     /// The directories of the guest whose files may be lost.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub disposable: Vec<String>,
     /// A hash of each part that only a boot can change, such as `kernel`. A plan names the changed parts as the reason
     /// for a restart.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub boot_parts: BTreeMap<String, String>,
 }

@@ -1,13 +1,19 @@
 //! The keys `volumes` and `shares`, and the kinds of storage that they declare.
 
+mod rules;
+
+use std::borrow::Cow;
 use std::path::Path;
 
-use crate::spec::{FileSystem, ShareProtocol, VolumeKind, input};
 use blixard_types::{STORE_DIR, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, is_default};
+use super::{Definition, Hypervisor, is_default, units};
+pub use rules::{is_plain_directory, paths_overlap};
+
+/// The size that every directory counts as. Placement and quotas use it, so replaying a log depends on it.
+pub const DIRECTORY_SIZE_MIB: u64 = 1;
 
 /// A disk of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,8 +26,8 @@ pub struct Volume {
     /// host's `image_directories`, and is then used in place.
     pub image: String,
     /// The volume's size in MiB.
-    #[serde(deserialize_with = "input::mebibytes")]
-    #[schemars(range(min = 1, max = 1_073_741_824), transform = input::or_size)]
+    #[serde(deserialize_with = "units::mebibytes")]
+    #[schemars(range(min = 1, max = 1_073_741_824), transform = units::or_size)]
     pub size_mib: u64,
     /// Where the volume's data is stored, and whether it survives when the VM is placed on a host again.
     #[serde(default)]
@@ -82,6 +88,69 @@ pub struct Share {
     pub disposable: bool,
 }
 
+/// A file system that a host can create on a new volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "each is the name of a file system")]
+pub enum FileSystem {
+    Ext2,
+    Ext3,
+    Ext4,
+    Xfs,
+    Btrfs,
+    Vfat,
+}
+
+impl FileSystem {
+    /// The file system's name as written in a spec and in `mkfs.<name>`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ext2 => "ext2",
+            Self::Ext3 => "ext3",
+            Self::Ext4 => "ext4",
+            Self::Xfs => "xfs",
+            Self::Btrfs => "btrfs",
+            Self::Vfat => "vfat",
+        }
+    }
+
+    /// Maximum length of a file system label in bytes (mkfs.fat(8), mkfs.xfs(8), mke2fs(8); btrfs allows more).
+    #[must_use]
+    pub const fn label_max(self) -> usize {
+        match self {
+            Self::Vfat => 11,
+            Self::Xfs => 12,
+            Self::Ext2 | Self::Ext3 | Self::Ext4 | Self::Btrfs => 16,
+        }
+    }
+}
+
+/// Where the volume's data is stored, and whether it survives when the VM is placed on a host again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeKind {
+    /// The volume is persistent, and stored on one host. The VM can then only run on that host.
+    #[default]
+    Local,
+    /// The volume is created empty each time the VM is placed on a host.
+    Ephemeral,
+    /// The volume is on shared storage that several hosts can access.
+    Shared,
+    /// The volume is persistent, and stored in Ceph. The VM can run on every host that has access to it.
+    Rbd,
+}
+
+/// The protocol with which the directory is shared with the guest: virtiofs or 9p.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "each is the name of a protocol")]
+pub enum ShareProtocol {
+    Virtiofs,
+    #[serde(rename = "9p")]
+    NineP,
+}
+
 /// What holds the data of a volume, with its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backing<'a> {
@@ -131,7 +200,7 @@ impl<'a> Backing<'a> {
 /// A disk, or a share that holds state. The cluster treats both as volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Storage<'a> {
-    pub name: String,
+    pub name: Cow<'a, str>,
     pub kind: VolumeKind,
     pub backing: Backing<'a>,
     /// A share declares no size.
@@ -143,6 +212,26 @@ pub struct Storage<'a> {
 }
 
 impl Storage<'_> {
+    /// Whether both declare the same volume, apart from its size.
+    pub fn is_resized(&self, other: &Storage<'_>) -> bool {
+        *self == Storage { size_mib: self.size_mib, ..other.clone() }
+    }
+
+    /// `None` only in a definition that is not valid.
+    pub fn volume_name(&self) -> Option<VolumeName> {
+        self.name.parse().ok()
+    }
+
+    /// The `image` of the volume's record.
+    pub fn image(&self) -> String {
+        self.backing.encode()
+    }
+
+    /// The size that placement counts.
+    pub fn counted_mib(&self) -> u64 {
+        self.size_mib.unwrap_or(DIRECTORY_SIZE_MIB)
+    }
+
     /// Whether the cluster records the volume, so that it has snapshots and backups.
     pub const fn is_recorded(&self) -> bool {
         matches!(self.kind, VolumeKind::Local | VolumeKind::Rbd)
@@ -150,9 +239,23 @@ impl Storage<'_> {
 }
 
 impl Volume {
-    fn storage(&self) -> Storage<'_> {
+    /// An unformatted local volume.
+    pub fn new(name: &str, image: &str, size_mib: u64) -> Self {
+        Self {
+            name: name.to_owned(),
+            image: image.to_owned(),
+            size_mib,
+            kind: VolumeKind::Local,
+            fs_type: None,
+            label: None,
+            renamed_from: None,
+            mount_point: None,
+        }
+    }
+
+    pub fn storage(&self) -> Storage<'_> {
         Storage {
-            name: self.name.clone(),
+            name: Cow::Borrowed(&self.name),
             kind: self.kind,
             backing: Backing::decode(&self.image),
             size_mib: Some(self.size_mib),
@@ -165,20 +268,44 @@ impl Volume {
 }
 
 impl Share {
+    /// A writable share without state.
+    pub fn new(tag: &str, source: &str, protocol: ShareProtocol) -> Self {
+        Self {
+            tag: tag.to_owned(),
+            source: source.to_owned(),
+            protocol,
+            read_only: false,
+            socket: None,
+            state: false,
+            renamed_from: None,
+            mount_point: None,
+            disposable: false,
+        }
+    }
+
+    pub fn backing(&self) -> Backing<'_> {
+        Backing::directory(&self.source)
+    }
+
+    /// Whether this is the host's Nix store.
+    pub fn is_store(&self) -> bool {
+        self.source == STORE_DIR
+    }
+
     pub fn holds_state(&self) -> bool {
-        self.state || Backing::directory(&self.source).is_managed_directory()
+        self.state || self.backing().is_managed_directory()
     }
 
     pub fn is_writable(&self) -> bool {
-        !self.read_only && self.source != STORE_DIR
+        !self.read_only && !self.is_store()
     }
 
     /// The volume that the share has if it holds state.
     pub(crate) fn storage(&self) -> Storage<'_> {
         Storage {
-            name: self.tag.to_ascii_lowercase().replace(['_', '.'], "-").trim_matches('-').to_owned(),
+            name: self.tag.to_ascii_lowercase().replace(['_', '.'], "-").trim_matches('-').to_owned().into(),
             kind: VolumeKind::Local,
-            backing: Backing::directory(&self.source),
+            backing: self.backing(),
             size_mib: None,
             fs_type: None,
             label: None,
@@ -189,18 +316,71 @@ impl Share {
 }
 
 impl Definition {
-    pub fn renames_volumes(&self) -> bool {
-        self.storage().iter().any(|storage| storage.renamed_from.is_some())
+    /// The disks, and then the shares that hold state.
+    pub fn storage(&self) -> impl Iterator<Item = Storage<'_>> {
+        let shares = self.shares.iter().enumerate().filter(|(index, _)| self.declares_volume(*index));
+        self.disks.iter().map(Volume::storage).chain(shares.map(|(_, share)| share.storage()))
     }
 
-    /// The disks, and then the shares that hold state. A directory that is shared twice is one volume.
-    pub fn storage(&self) -> Vec<Storage<'_>> {
-        let mut all: Vec<_> = self.volumes.iter().map(Volume::storage).collect();
-        for storage in self.shares.iter().filter(|share| share.holds_state()).map(Share::storage) {
-            if all.iter().all(|other| other.backing != storage.backing) {
-                all.push(storage);
-            }
-        }
-        all
+    /// Whether the share at this position adds a volume. A directory that is shared twice is one volume.
+    pub(crate) fn declares_volume(&self, index: usize) -> bool {
+        let Some(share) = self.shares.get(index).filter(|share| share.holds_state()) else { return false };
+        let earlier = self.shares.iter().take(index).filter(|other| other.holds_state()).map(Share::backing);
+        self.disks
+            .iter()
+            .map(|disk| disk.storage().backing)
+            .chain(earlier)
+            .all(|other| other != share.backing())
+    }
+
+    /// The volumes of one kind, with their names.
+    pub fn volumes_of(&self, kind: VolumeKind) -> impl Iterator<Item = (VolumeName, Storage<'_>)> {
+        let of_kind = self.storage().filter(move |volume| volume.kind == kind);
+        of_kind.filter_map(|volume| Some((volume.volume_name()?, volume)))
+    }
+
+    pub fn volume(&self, name: &VolumeName) -> Option<Storage<'_>> {
+        self.storage().find(|volume| volume.name == name.as_str())
+    }
+
+    /// The volume of a share that holds state.
+    pub fn volume_of(&self, share: &Share) -> Option<Storage<'_>> {
+        self.storage().find(|volume| volume.backing == share.backing())
+    }
+
+    pub fn has_volumes(&self) -> bool {
+        self.storage().next().is_some()
+    }
+
+    pub fn has_volume(&self, kind: VolumeKind) -> bool {
+        self.storage().any(|volume| volume.kind == kind)
+    }
+
+    pub fn renames_volumes(&self) -> bool {
+        self.storage().any(|storage| storage.renamed_from.is_some())
+    }
+
+    /// The shares to which the guest can write.
+    pub fn writable_shares(&self) -> impl Iterator<Item = &Share> {
+        self.shares.iter().filter(|share| share.is_writable())
+    }
+
+    /// The images and directories of the host that the VM's local volumes use in place.
+    pub fn places(&self) -> impl Iterator<Item = Backing<'_>> {
+        self.volumes_of(VolumeKind::Local)
+            .map(|(_, volume)| volume.backing)
+            .filter(|backing| backing.is_in_place())
+    }
+
+    /// The paths of the images among the [places](Self::places).
+    pub fn host_images(&self) -> impl Iterator<Item = &str> {
+        self.places().filter(|place| !place.is_directory()).map(Backing::path)
+    }
+
+    /// Whether the volumes can be copied while the guest runs. A single directory needs no help from the hypervisor.
+    pub fn copies_while_running(&self) -> bool {
+        let local: Vec<_> = self.volumes_of(VolumeKind::Local).collect();
+        self.hypervisor == Hypervisor::Qemu
+            || matches!(local.as_slice(), [(_, only)] if only.backing.is_directory())
     }
 }

@@ -1,15 +1,14 @@
 mod keys;
 mod rollout;
+mod stored;
 
-use crate::spec::Rollout;
-use crate::{Spec, SpecError};
+use crate::settings::Rollout;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::codec::{decode_spec, encode_rollout, encode_spec};
 
-fn encoded(json: &Value) -> Result<(Spec, Rollout), SpecError> {
-    Definition::parse(json).map(|definition| (encode_spec(&definition), encode_rollout(&definition)))
+fn encoded(json: &Value) -> Result<(Definition, Rollout), SpecError> {
+    Definition::parse(json).map(|definition| (definition.spec(), definition.rollout()))
 }
 
 fn written(keys: &Value) -> Value {
@@ -42,7 +41,7 @@ fn committed_json_schema_matches_types() {
 
 #[test]
 fn users_label_switches_nothing_on() {
-    let plain = encode_spec(&parse(&json!({})));
+    let plain = parse(&json!({})).spec();
     for (name, value) in [
         ("switch", "true"),
         ("switch", "false"),
@@ -60,7 +59,7 @@ fn users_label_switches_nothing_on() {
         ("switch-proven", "true"),
     ] {
         let definition = parse(&json!({ "labels": { format!("blixard/{name}"): value } }));
-        assert_eq!(encode_spec(&definition), plain, "{name}");
+        assert_eq!(definition.spec(), plain, "{name}");
         assert_eq!(definition.ignored[0].key, format!("labels.\"blixard/{name}\""));
     }
 }
@@ -86,7 +85,7 @@ fn labels_of_released_modules_become_facts() {
     assert_eq!(json!(definition.labels), json!({ "blixard/team": "shop" }));
     let mut stored = keys["labels"].clone();
     stored["blixard/switch"] = json!("true");
-    assert_eq!(json!(encode_spec(&definition).labels), stored);
+    assert_eq!(json!(definition.spec().to_legacy())["labels"], stored);
 }
 
 #[test]
@@ -95,7 +94,7 @@ fn only_images_have_a_size() {
         "volumes": [{ "name": "a", "image": "a.img", "sizeMib": 1 }, { "name": "b", "image": "/b.img", "sizeMib": 2 }],
         "shares": [share("c", "c"), share("d", "/d")],
     }));
-    let found: Vec<_> = definition.storage().iter().map(|volume| (volume.backing, volume.size_mib)).collect();
+    let found: Vec<_> = definition.storage().map(|volume| (volume.backing, volume.size_mib)).collect();
     assert_eq!(
         found,
         [
@@ -120,14 +119,13 @@ fn unusual_shares_keep_their_released_bytes() {
             [("other", "a/", 7), ("b", "b/", 1)],
         ),
     ] {
-        let stored = encode_spec(&parse(&keys));
-        let found: Vec<_> = stored
-            .volumes
-            .iter()
-            .map(|volume| (volume.name.as_str(), volume.image.as_str(), volume.size_mib))
-            .collect();
-        assert_eq!(found, volumes);
-        assert_eq!(encode_spec(&decode_spec(&stored)), stored);
+        let spec = parse(&keys).spec();
+        let stored = json!(spec.to_legacy());
+        let volumes = volumes.map(
+            |(name, image, size)| json!({ "name": name, "image": image, "sizeMib": size, "kind": "local" }),
+        );
+        assert_eq!(stored["volumes"], json!(volumes));
+        assert_eq!(crate::legacy::read(&stored).unwrap(), spec);
     }
 }
 
@@ -161,7 +159,7 @@ fn rename_of_a_share_without_state_is_reported() {
 
 #[test]
 fn differences_of_stored_specs_name_written_keys() {
-    let stored = |keys: Value| decode_spec(&encode_spec(&parse(&keys)));
+    let stored = |keys: Value| parse(&keys).spec();
     let after = stored(json!({
         "network": { "ipv6": true, "lans": { "home": {} } }, "update": { "strategy": "switch" },
         "shares": [share("a", "a")], "placement": { "onPartition": "stop" }, "labels": { "blixard/cpu": "EPYC" },
@@ -172,11 +170,11 @@ fn differences_of_stored_specs_name_written_keys() {
 
 #[test]
 fn label_that_a_release_stored_is_a_difference() {
-    let mut released = encode_spec(&parse(&json!({})));
-    released.labels =
-        serde_json::from_value(json!({ "blixard/ipv6": "yes", "blixard/boot.kernel": "1" })).unwrap();
-    let after = encode_spec(&parse(&json!({ "network": { "ipv6": true } })));
-    let changes = decode_spec(&released).differences(&decode_spec(&after));
+    let mut stored = json!(parse(&json!({})).spec().to_legacy());
+    stored["labels"] = json!({ "blixard/ipv6": "yes", "blixard/boot.kernel": "1" });
+    let released = crate::legacy::read(&stored).unwrap();
+    assert_eq!(json!(released.to_legacy()), stored);
+    let changes = released.differences(&parse(&json!({ "network": { "ipv6": true } })).spec());
     let keys: Vec<_> = changes.into_iter().map(|change| change.key).collect();
     assert_eq!(keys, ["labels.blixard/boot.kernel", "labels.blixard/ipv6"]);
 }

@@ -1,10 +1,11 @@
 //! The key `update`.
 
-use crate::spec::{Promote, VmKind, VolumeKind, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, is_default};
+use super::input::rule_broken;
+use super::{Claim, Definition, SpecError, VmKind, VolumeKind, is_default, units};
+use crate::settings::Promote;
 
 /// How a newly deployed generation of the VM replaces the old one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,8 +39,8 @@ pub struct Update {
     pub promote: Promote,
     /// How long an updated VM must stay healthy before the deployment continues, in milliseconds. The default is 10
     /// seconds with `replicas`, and otherwise 0.
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "input::optional_milliseconds")]
-    #[schemars(with = "Option<input::RestartAfter>", extend("default" = null))]
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "units::optional_milliseconds")]
+    #[schemars(with = "Option<units::RestartAfter>", extend("default" = null))]
     pub min_healthy_ms: Option<u64>,
     /// Names of VMs of the same tenant that are deployed first. This VM waits until each of them is healthy or, for a
     /// task, has succeeded.
@@ -72,16 +73,48 @@ impl Default for Update {
 }
 
 impl Definition {
+    pub fn switches(&self) -> bool {
+        self.update.strategy == UpdateStrategy::Switch
+    }
+
+    /// Checks that a VM that [switches](Self::switches) is able to.
+    pub(super) fn check_switch(&self) -> Result<(), SpecError> {
+        let rule = match self.kind {
+            _ if !self.switches() => return Ok(()),
+            VmKind::Task => "a task is not updated while it runs",
+            VmKind::Service if self.agent.is_none() => "this needs the guest agent",
+            VmKind::Service => return Ok(()),
+        };
+        rule_broken("update.strategy".to_owned(), &"switch", rule)
+    }
+
+    /// Why two instances of the VM cannot run at once, if they cannot.
+    #[must_use]
+    pub fn surge_obstacle(&self) -> Option<&'static str> {
+        let has_tap = self.claims().iter().any(|claim| matches!(claim, Claim::Interface(_)));
+        let is_kept = |kind| kind != VolumeKind::Ephemeral;
+        let obstacles = [
+            (self.kind == VmKind::Task, "a task is not replaced while it runs"),
+            (
+                self.storage().any(|volume| is_kept(volume.kind)),
+                "two instances cannot share a persistent volume",
+            ),
+            (!self.devices.is_empty(), "two instances cannot share a PCI device"),
+            (has_tap, "two instances cannot share the taps in `interfaces`"),
+            (self.is_on_lan(), "two instances cannot share a MAC address on the LAN"),
+            (self.vsock_cid.is_some(), "two instances cannot share a `vsockCid`"),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, obstacle)| obstacle)
+    }
+
     /// Whether the default of `update.rollbackData` applies to the VM.
     pub fn rolls_data_back_by_default(&self) -> bool {
-        let storage = self.storage();
-        let has = |kind| storage.iter().any(|volume| volume.kind == kind);
         self.update.rollback_data.is_none()
             && self.kind == VmKind::Service
             && self.replicas.is_none()
             && self.update.rollback
-            && has(VolumeKind::Local)
-            && !has(VolumeKind::Rbd)
+            && self.has_volume(VolumeKind::Local)
+            && !self.has_volume(VolumeKind::Rbd)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::network::probes::Packet;
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType};
 
 use super::namespace::{Namespace, on_new_thread};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_core::deploy::validate::SPEC_MAX_BYTES;
 use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::StorePath;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

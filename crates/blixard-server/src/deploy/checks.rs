@@ -15,7 +15,7 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::rules::groups::workloads_of;
 use blixard_core::rules::refuse_first;
 use blixard_core::schedule::cron::DueTimes;
-use blixard_model::spec::{Backup, HttpRoute, Protection, Route};
+use blixard_model::settings::{Backup, HttpRoute, Protection, Route};
 use blixard_types::{Domain, VmId};
 
 use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, secrets, size, to_status};
@@ -122,7 +122,7 @@ impl Resolved {
         }
         store.read(|state| refuse_first(store_shares(state, vms)))?;
         refuse_first(uncovered_shares::find(vms))?;
-        size::check(&self.order, flake, vms)
+        size::check(&self.order, flake, vms, store.spec_form())
     }
 
     fn other_hosts_guests(

@@ -13,7 +13,7 @@ use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployedVm, VmChange, VmDefinition};
 use blixard_core::store::gc_roots::{RootName, build_root};
-use blixard_types::{ClosureRef, DeploymentId, Sha256Hash, StorePath, VmId};
+use blixard_types::{ClosureRef, DeploymentId, StorePath, VmId};
 
 use super::DeployError;
 use crate::{Builder, Server};
@@ -31,7 +31,7 @@ pub(super) struct Roots {
 struct Known {
     deployment: DeploymentId,
     closure: ClosureRef,
-    spec: Sha256Hash,
+    has_same_spec: bool,
 }
 
 pub(super) async fn define(
@@ -51,15 +51,13 @@ pub(super) async fn define(
         let same = rooted && known.closure.root == vm.out && !built.contains(&vm.out);
         same.then_some(known)
     };
-    let same_spec =
-        |vm: &ValidatedVm, known: &Known| vm.spec.digest().is_ok_and(|digest| digest == known.spec);
     let (mut closures, mut roots_of, mut new) = (BTreeMap::new(), Roots::default(), Vec::new());
     for vm in &admitted {
         let found = kept(vm);
         if let Some(found) = found {
             closures.insert(vm.out.clone(), found.closure.clone());
         }
-        if found.is_some_and(|found| same_spec(vm, found)) {
+        if found.is_some_and(|found| found.has_same_spec) {
             roots_of.unrooted.push((vm.vm.clone(), vm.out.clone()));
         } else {
             roots_of.rooted.push((vm.vm.clone(), vm.out.clone()));
@@ -107,9 +105,11 @@ impl Roots {
 fn known(state: &ClusterState, admitted: &[ValidatedVm]) -> BTreeMap<VmId, Known> {
     let of = |vm: &ValidatedVm| {
         let generation = state.vms.get(&vm.vm)?.target_generation()?;
-        let (deployment, closure, spec) =
-            (generation.deployment, generation.closure.clone(), generation.spec);
-        Some((vm.vm.clone(), Known { deployment, closure, spec }))
+        let has_same_spec = state.specs.get(&generation.spec) == Some(&vm.spec);
+        Some((
+            vm.vm.clone(),
+            Known { deployment: generation.deployment, closure: generation.closure.clone(), has_same_spec },
+        ))
     };
     admitted.iter().filter_map(of).collect()
 }

@@ -13,7 +13,6 @@ use blixard_core::model::command::DeployRollout;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{FlakeName, NamedFlake};
 use blixard_core::ports::nix::{self, EvaluateError, EvaluatedVm, EvaluationOptions, PartialResult};
-use blixard_model::codec::SpecLabels;
 use blixard_model::definition::UpdateStrategy;
 use blixard_types::StorePath;
 use tokio::sync::mpsc;
@@ -153,7 +152,7 @@ impl Resolved {
         for vm in vms.iter_mut().filter(|vm| vm.definition.update.strategy == UpdateStrategy::Switch) {
             let count = self.server.state.read(|state| state.forced_restarts(&vm.vm, self.order.restarts));
             if count > 0 {
-                vm.spec.set_forced_restarts(count);
+                vm.spec.forced_restarts = count;
             }
         }
     }

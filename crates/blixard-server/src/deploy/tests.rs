@@ -11,7 +11,7 @@ use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;
 use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::ClusterId;
 use ed25519_dalek::{Signer as _, SigningKey};
 use futures_util::FutureExt as _;
@@ -147,16 +147,9 @@ fn deployer_of_shop() -> Grants {
     Grants { roles: [("shop".parse().unwrap(), TenantRole::Deployer)].into(), ..Grants::default() }
 }
 
-fn validated(name: &str, vm: &EvaluatedVm, spec: Spec) -> ValidatedVm {
+fn validated(name: &str, vm: &EvaluatedVm, spec: Definition) -> ValidatedVm {
     let EvaluatedVm { drv, out, system, .. } = vm.clone();
-    ValidatedVm {
-        vm: name.parse().unwrap(),
-        drv,
-        out,
-        system,
-        definition: blixard_model::codec::decode_spec(&spec).into(),
-        spec,
-    }
+    ValidatedVm { vm: name.parse().unwrap(), drv, out, system, definition: spec.clone().into(), spec }
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,7 +191,7 @@ async fn existing_runners_survive_gc_during_build() {
     let scene = Scene::new();
     let (source, evaluated) = scene.flake(&["new", "there", "gone"]).await;
     let vms: Vec<_> =
-        evaluated.iter().map(|vm| validated(&vm.attribute, vm, Spec::minimal(1, 512))).collect();
+        evaluated.iter().map(|vm| validated(&vm.attribute, vm, Definition::minimal(1, 512))).collect();
     let [new, there, gone] = [0, 1, 2].map(|index| vms[index].out.clone());
     scene.nix.add_path(&there, &[], &[]);
     // The third runner existed when the store was queried, and was collected before it got a root.
@@ -222,7 +215,8 @@ async fn vm_of_another_tenant_is_not_built() {
 
 #[test]
 fn every_missing_secret_is_named_once() {
-    let spec = Spec { secrets: ["key", "token"].map(str::to_owned).into(), ..Spec::minimal(1, 64) };
+    let spec =
+        Definition { secrets: ["key", "token"].map(str::to_owned).into(), ..Definition::minimal(1, 64) };
     let fake = FakeVm::new("web", serde_json::Value::Null).vm;
     let vms = ["shop/web-0", "shop/web-1"].map(|name| validated(name, &fake, spec.clone()));
     let refused = secrets::check(&blixard_core::model::ClusterState::default(), &vms).unwrap_err();

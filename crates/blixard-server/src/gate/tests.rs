@@ -15,7 +15,7 @@ use blixard_convert::principal::PRINCIPAL;
 use blixard_core::access::methods::METHODS;
 use blixard_core::model::access::{API_TOKEN_USE_INTERVAL_MS, Grants, Policy, RateLimit, TenantRole};
 use blixard_core::model::command::{AccessCommand, Command};
-use blixard_model::spec::Spec;
+use blixard_model::definition::Definition;
 use blixard_pki::{AccessToken, KeyPin, TokenSecret};
 use blixard_types::{NodeId, Sha256Hash};
 use prost::Message as _;
@@ -52,7 +52,7 @@ fn apply(bench: &Bench, policy: &str) {
 fn cluster() -> (Bench, AccessToken) {
     let bench = Bench::elected(None);
     for (vm, tenant) in [("shop/web", "shop"), ("bank/db", "bank")] {
-        bench.deployed_with(vm, Spec { tenant: tenant.parse().unwrap(), ..Spec::minimal(1, 64) });
+        bench.deployed_with(vm, Definition { tenant: tenant.parse().unwrap(), ..Definition::minimal(1, 64) });
     }
     apply(&bench, POLICY);
     let (pin, addresses) = (KeyPin::of(Sha256Hash([1; 32])), vec!["n1:7443".parse().unwrap()]);

@@ -9,7 +9,7 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_core::time::UnixMillis;
-use blixard_model::spec::Schedule;
+use blixard_model::definition::Schedule;
 use blixard_types::VmId;
 use futures_util::future::join_all;
 
@@ -103,8 +103,8 @@ impl Timetable {
 mod tests {
     use blixard_core::model::Trigger;
     use blixard_core::model::command::Envelope;
-    use blixard_model::Spec;
-    use blixard_model::spec::VmKind;
+    use blixard_model::Definition;
+    use blixard_model::definition::VmKind;
     use blixard_types::{LogPosition, RequestId};
 
     use super::*;
@@ -114,7 +114,8 @@ mod tests {
     async fn new_leader_fires_missed_due_times_once() {
         let bench = Bench::elected(None);
         let schedule = Some(Schedule { cron: "0 * * * *".to_owned(), time_zone: "UTC".to_owned() });
-        let vm = bench.deployed_with("job", Spec { kind: VmKind::Task, schedule, ..Spec::minimal(1, 64) });
+        let vm = bench
+            .deployed_with("job", Definition { kind: VmKind::Task, schedule, ..Definition::minimal(1, 64) });
         let plan = |now| bench.server.state.read(|state| Timetable::default().plan(state, UnixMillis(now)));
         assert_eq!(plan(3_599_000), (vec![], Some(1000)));
         let (due, _) = plan(11_000_000);
@@ -133,7 +134,12 @@ mod tests {
         const HOUR_MS: u64 = 3_600_000;
         let bench = Bench::elected(None);
         let schedule = Some(Schedule { cron: "0 * * * *".to_owned(), time_zone: "UTC".to_owned() });
-        let spec = Spec { kind: VmKind::Task, schedule, timeout_ms: Some(60_000), ..Spec::minimal(1, 64) };
+        let spec = Definition {
+            kind: VmKind::Task,
+            schedule,
+            timeout_ms: Some(60_000),
+            ..Definition::minimal(1, 64)
+        };
         let vm = bench.deployed_with("job", spec);
         let mut state = bench.server.state.read(ClusterState::clone);
         let generation = state.vms[&vm].target;

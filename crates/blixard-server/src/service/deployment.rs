@@ -21,7 +21,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Note;
 use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand, VmChange};
 use blixard_core::model::{ClusterState, Failure, StepPhase};
-use blixard_model::spec::REPLICAS_MAX;
+use blixard_model::settings::REPLICAS_MAX;
 use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};

@@ -12,8 +12,8 @@ use blixard_api::v1::{
     ServerMessage, WatchNetworkRequest, host_message, server_message,
 };
 use blixard_convert::{
-    Hello, HostReport, SESSION_TAKEN, decode_heartbeat, decode_hello, decode_host_report, encode_grant,
-    encode_host_report,
+    Hello, HostReport, SESSION_TAKEN, SpecForm, decode_heartbeat, decode_hello, decode_host_report,
+    encode_grant, encode_host_report,
 };
 use blixard_core::fencing::GrantDenied;
 use blixard_core::fencing::assignment::AssignmentSet;
@@ -135,7 +135,7 @@ async fn attend(
             (answer, n, holds) = heartbeats.select_next_some() => {
                 if let Some(granting) = answered(answer)? {
                     let grant = grant(n, holds, granting, &mut granted);
-                    let mut grant = encode_grant(&grant)?;
+                    let mut grant = encode_grant(&grant, SpecForm::of(hello.facts.machine_version))?;
                     if holds.is_none() {
                         grant.recorded = server.state.read(|state| recorded_health(state, hello.node));
                     }

@@ -14,7 +14,7 @@ use blixard_core::model::rejection::TaskRejection;
 use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
-use blixard_model::spec::arguments_problem;
+use blixard_model::definition::arguments_problem;
 use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 

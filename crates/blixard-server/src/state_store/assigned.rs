@@ -94,7 +94,7 @@ mod tests {
     use blixard_core::model::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_model::Spec;
+    use blixard_model::Definition;
     use blixard_types::{
         ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash, StorePath,
     };
@@ -122,7 +122,7 @@ mod tests {
             path_count: 1,
             nar_size: 1,
         };
-        let (vm, spec) = ("web".parse().unwrap(), Spec::minimal(1, 64));
+        let (vm, spec) = ("web".parse().unwrap(), Definition::minimal(1, 64));
         let system = "x86_64-linux".to_owned();
         Command::Deploy(Deploy {
             deployment: DeploymentId([7; 16]),

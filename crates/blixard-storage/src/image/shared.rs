@@ -3,7 +3,7 @@
 use super::{Owner, VmDir, unlink};
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use rustix::fs::{CWD, Mode, OFlags, Uid, fchown, openat, readlinkat, symlinkat};
 use rustix::io::Errno;
 use std::fs::metadata;

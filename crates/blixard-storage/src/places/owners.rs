@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use serde::{Deserialize, Serialize};
 
 use super::listing::{FileError, below, list};

@@ -313,7 +313,7 @@ mod tests {
         let upload = |taken| Upload {
             cluster: blixard_types::ClusterId([1; 16]),
             taken: UnixMillis(taken),
-            keep: blixard_model::spec::Keep::default(),
+            keep: blixard_model::settings::Keep::default(),
             initializes: false,
             history: blixard_core::fencing::assignment::data::History::default(),
             limit_kib: None,

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use blixard_core::ports::accounts::Accounts as _;
 use blixard_core::ports::units::{Credential, TransientUnit, UnitManager as _};
 use blixard_fakes::accounts::contract;
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use blixard_systemd::UserRecords;
 use blixard_types::unit::RunUnitName;
 

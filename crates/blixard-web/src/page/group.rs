@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use blixard_api::v1::{GetVmRequest, GroupSummary, SearchGroupsRequest, Vm};
-use blixard_model::codec::labels::is_reserved;
+use blixard_model::legacy::labels::is_reserved;
 use blixard_types::VmId;
 use blixard_view::short_commit;
 use maud::{Markup, html};

@@ -7,7 +7,7 @@ use std::path::Path;
 use blixard_core::deploy::validate::HIDDEN;
 use blixard_core::model::DirectoryUse;
 use blixard_model::codec::host::encode_image_directory;
-use blixard_model::spec::is_plain_directory;
+use blixard_model::definition::is_plain_directory;
 use serde::Deserialize;
 
 use super::{Config, Host, InvalidKey, SharedVolume, ensure_absolute, invalid};

@@ -1,7 +1,7 @@
 //! Parses durations and sizes with units in the configuration. For a plain number, the key's suffix (such as `_mib`)
 //! gives the unit.
 
-use blixard_model::spec::Unit;
+use blixard_model::definition::Unit;
 use toml::{Table, Value};
 
 fn unit_of(key: &str) -> Option<Unit> {

@@ -3,7 +3,7 @@
 //! The guest module generates the runner and the initrd script.
 
 use anyhow::ensure;
-use blixard_model::spec::Identity;
+use blixard_model::definition::Identity;
 
 use super::guest::Guest;
 use super::{Area, Context, Needs, Scenario, Tier};

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use blixard_model::Spec;
 
 use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
@@ -106,7 +105,7 @@ fn guest_boots(host: &Host) -> anyhow::Result<()> {
     let guests = fixture::prepare(host, Fixture::Guests)?;
     let installable = format!("path:{guests}#microvms.hello.blixard");
     let json = host.run_ok(&["nix", "eval", "--json", "--no-write-lock-file", &installable])?;
-    Spec::from_json(&serde_json::from_str(&json)?).context("the fixture's spec is invalid")?;
+    blixard_model::legacy::read(&serde_json::from_str(&json)?).context("the fixture's spec is invalid")?;
     let build =
         format!("nix build --out-link /root/hello --no-write-lock-file 'path:{guests}#microvms.hello'");
     host.shell(&build)?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use blixard_core::ports::accounts::Accounts;
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use blixard_types::VmId;
 
 /// Runs the contract and returns the first violation.

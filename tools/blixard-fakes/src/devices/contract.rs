@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use blixard_core::ports::devices::{DeviceError, Devices};
-use blixard_model::spec::OwnNumber;
+use blixard_model::definition::OwnNumber;
 use blixard_types::VmId;
 
 use super::Device;

@@ -1,17 +1,37 @@
-//! Only the codec and the stored types may know the labels, slashes and sentences of the released encodings.
+//! Only the model may know the labels, slashes and sentences of the released encodings, and only the edges may use the
+//! legacy form of a spec.
 
 use super::source::is_tests_file;
 use super::{Finding, Text};
 
-const ALLOWED: [&str; 2] = ["crates/blixard-model/src/codec", "crates/blixard-types/"];
+const ALLOWED: [&str; 5] = [
+    "crates/blixard-model/src/codec",
+    "crates/blixard-model/src/legacy",
+    // These define the labels that users may match, and the reserved prefix.
+    "crates/blixard-model/src/definition/placement.rs",
+    "crates/blixard-model/src/definition.rs",
+    "crates/blixard-types/",
+];
+
+/// The code that may use the module `legacy`. docs/design/definition.md has the reason for each file of the core.
+const EDGES: [&str; 9] = [
+    "crates/blixard-model/",
+    "crates/blixard-convert/",
+    "crates/blixard-cli/",
+    "crates/blixard-web/",
+    "crates/blixard-core/src/apply/evaluation.rs",
+    "crates/blixard-core/src/deploy/plan_id.rs",
+    "crates/blixard-core/src/deploy/validate.rs",
+    "crates/blixard-core/src/rules/gitops.rs",
+    "crates/blixard-core/src/rules/switch.rs",
+];
 
 /// Signs of an encoding in source code, each with its replacement.
 const SIGNS: &[(&[&str], &str)] = &[
     (
         &["\"blixard/", "LABEL_BOOT", "LABEL_LAN"],
-        "`SpecLabels` or `HostSettings`, and give a new concept a field",
+        "a field of `Definition` or `HostSettings`, and give a new concept a field",
     ),
-    (&["is_in_place", "is_directory", "is_own_image"], "`Backing`"),
     (
         &["image.ends_with('/", "image.starts_with('/", "image.strip_suffix('/", "image.trim_end_matches('/"],
         "`Backing`",
@@ -23,9 +43,8 @@ const SIGNS: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Code that resembles a sign: the methods of `Backing`, and paths below a user's directories.
-const HARMLESS: [&str; 5] =
-    [".is_in_place()", ".is_directory()", "fn is_in_place(self", "fn is_directory(self", ".join(\"blixard/"];
+/// A path below a user's directories, which resembles a label.
+const HARMLESS: &str = ".join(\"blixard/";
 
 /// Checks the shipped code of one file. Tests spell the encodings out on purpose.
 pub(super) fn check(text: &Text) -> Vec<Finding> {
@@ -33,10 +52,15 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
     if !is_shipped || ALLOWED.iter().any(|allowed| text.path.starts_with(allowed)) {
         return Vec::new();
     }
+    let is_edge = EDGES.iter().any(|edge| text.path.starts_with(edge));
     let lines = (1..).zip(text.content.lines().take_while(|line| *line != "mod tests {"));
     let mut findings = Vec::new();
     for (number, line) in lines.filter(|(_, line)| !line.trim_start().starts_with("//")) {
-        let code = HARMLESS.iter().fold(line.to_owned(), |code, harmless| code.replace(harmless, ""));
+        let code = line.replace(HARMLESS, "");
+        if !is_edge && ["legacy::", "to_legacy"].iter().any(|sign| code.contains(sign)) {
+            let reason = format!("line {number}: only the edges may use the legacy form; use `Definition`");
+            findings.push(Finding { file: text.path.clone(), rule: "encodings", reason });
+        }
         for (signs, replacement) in SIGNS {
             if let Some(sign) = signs.iter().find(|sign| code.contains(**sign)) {
                 let reason =
@@ -60,14 +84,15 @@ mod tests {
     fn encodings_are_rejected_outside_the_codec() {
         for code in [
             r#"labels.get("blixard/new")"#,
-            "use blixard_model::spec::is_directory;",
+            "use blixard_model::legacy::labels;",
             "volume.image.ends_with('/')",
             r#"reason.contains("the guest cannot be copied while it runs")"#,
         ] {
             assert!(is_rejected("blixard-core/src/rules.rs", code), "{code}");
-            assert!(!is_rejected("blixard-model/src/codec/labels.rs", code), "{code}");
+            assert!(!is_rejected("blixard-model/src/legacy/labels.rs", code), "{code}");
             assert!(!is_rejected("blixard-core/src/rules/tests.rs", code), "{code}");
         }
         assert!(!is_rejected("blixard-core/src/rules.rs", "volume.backing().is_directory()"));
+        assert!(!is_rejected("blixard-convert/src/vm.rs", "spec.to_legacy()"));
     }
 }

@@ -1,6 +1,6 @@
 //! `blixard vm scale`.
 
-use blixard_model::spec::REPLICAS_MAX;
+use blixard_model::settings::REPLICAS_MAX;
 use blixard_types::VmId;
 use clap::Args;
 

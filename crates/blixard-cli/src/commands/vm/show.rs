@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_model::codec;
+use blixard_model::legacy::labels::is_reserved;
 use blixard_types::VmId;
 use blixard_view::{count, indent_below, mebibytes, one_line};
 
@@ -76,7 +76,7 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     for (position, options) in &vm.check_options {
         out.field(&format!("Check {}", position + 1), options.to_string())?;
     }
-    out.field("Labels", label_list(&spec::labels(&vm.spec), codec::labels::is_reserved))?;
+    out.field("Labels", label_list(&spec::labels(&vm.spec), is_reserved))?;
     out.field("Epoch", vm.epoch)?;
     out.field("Failures", vm.failures)?;
     out.field("Source", one_line(&vm.source))?;

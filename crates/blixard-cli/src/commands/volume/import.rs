@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use blixard_api::v1::import_volume_request::{End, Header, Part};
 use blixard_api::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
 use blixard_model::Backing;
-use blixard_model::spec::{Spec, VolumeKind};
+use blixard_model::definition::{Definition, VolumeKind};
 use blixard_types::{NameError, VolumeId};
 use blixard_view::one_line;
 use clap::Args;
@@ -57,13 +57,13 @@ fn volume_or_image(text: &str) -> Result<VolumeId, NameError> {
 pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result {
     let disk = Disk::open(&args.file)?;
     let cluster = read_cluster(session, args).await?;
-    let spec = cluster.vm.as_ref().and_then(|vm| serde_json::from_str::<Spec>(&vm.spec).ok());
+    let spec = cluster.vm.as_ref().and_then(|vm| crate::resources::spec::parse(&vm.spec).ok());
     if let Some(volume) = spec
         .iter()
-        .flat_map(|spec| &spec.volumes)
+        .flat_map(Definition::storage)
         .find(|volume| volume.name == args.volume.name.as_str() && volume.kind == VolumeKind::Local)
     {
-        check_form(args, &volume.image)?;
+        check_form(args, &volume.image())?;
     }
     let target = target::find(&cluster, &args.volume, args.replace)?;
     if !args.same_secrets {

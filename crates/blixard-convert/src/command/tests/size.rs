@@ -1,6 +1,6 @@
 //! The size of encoded deployments.
 
-use blixard_model::spec::DataSettings;
+use blixard_model::settings::DataSettings;
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn single_vm_deployment_overhead_is_under_1_kib() {
     // The longest store path name that Nix allows, and the longest VM name without dashes.
     let vm = format!("{}/{}", long(63), long(63));
     let one = definition(&vm, &long(211), rich_spec());
-    let spec = one.spec.to_canonical_json().unwrap().len();
+    let spec = one.spec.to_legacy().to_json().len();
     let whole = encode_envelope(&envelope(deploy(TakeOver::Allow, vec![one]))).unwrap().len();
     assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
 }
@@ -19,7 +19,7 @@ fn single_vm_deployment_overhead_is_under_1_kib() {
 fn overhead_with_cached_evaluation_is_under_1_kib() {
     let name = "n".repeat(40);
     let one = definition(&format!("{name}/{name}"), &name, rich_spec());
-    let spec = one.spec.to_canonical_json().unwrap().len();
+    let spec = one.spec.to_legacy().to_json().len();
     let remember = Command::CacheEvaluation(CacheEvaluation {
         name: None,
         key: EvaluationKey(Sha256Hash::of(b"key")),
@@ -30,7 +30,7 @@ fn overhead_with_cached_evaluation_is_under_1_kib() {
             drv: one.drv.clone(),
             out: one.closure.root.clone(),
             system: one.system.clone(),
-            spec: one.spec.digest().unwrap(),
+            spec: one.spec.to_legacy().digest(),
             rollout: Rollout::default(),
         }],
         on_failure: OnFailure::default(),

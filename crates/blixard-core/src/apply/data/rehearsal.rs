@@ -3,7 +3,7 @@
 
 use blixard_model::Settings;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::VolumeKind;
+use blixard_model::definition::VolumeKind;
 use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
 
 use super::ApplyContext;
@@ -67,7 +67,7 @@ impl ClusterState {
         self.check_definitions(std::slice::from_ref(&definition))?;
         let (id, number) = (definition.vm, GenerationNumber(1));
         let invalid = || Rejection::SpecEncoding { vm: id.clone() };
-        let spec = definition.spec.digest().map_err(|_| invalid())?;
+        let spec = self.specs.digest_of(&definition.spec);
         let source = format!("rehearsal:{}", operation.vm).parse().map_err(|_| invalid())?;
         let generation = Generation {
             answered: [].into(),
@@ -88,7 +88,7 @@ impl ClusterState {
         };
         let vm = Vm { generations: [(number, generation)].into(), ..new_vm(source, self.retired_epoch) };
         self.vms.insert(id.clone(), vm);
-        self.specs.insert(spec, definition.spec);
+        self.specs.insert(spec, &definition.spec);
         self.set_target(&id, number, context);
         self.allocate_addresses([&id]);
         let outcome = self.begin_operation(operation, context);
@@ -106,7 +106,7 @@ impl ClusterState {
         let spec = self.vms.get(&clone).and_then(|vm| self.target_spec(vm));
         for (name, volume) in spec.into_iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local)) {
             if let Some(copy) = operation.volumes.get_mut(&name).filter(|copy| copy.backing().is_in_place()) {
-                copy.image.clone_from(&volume.image);
+                copy.image = volume.image();
             }
         }
         // The temporary VM must never get the real VM's paths.

@@ -126,8 +126,8 @@ impl ClusterState {
         for (old, mut record) in self.take_volumes(to, &names) {
             let name = wanted.get(&old).map_or(&old, |(name, _)| name).clone();
             if let Some((_, volume)) = wanted.get(&old) {
-                record.image.clone_from(&volume.image);
-                record.size_mib = record.size_mib.max(volume.size_mib);
+                record.image = volume.image();
+                record.size_mib = record.size_mib.max(volume.counted_mib());
             }
             if record.rbd.is_none() && (from, &old) != (to, &name) {
                 node = Some(record.node);

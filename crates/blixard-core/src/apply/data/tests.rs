@@ -18,8 +18,8 @@ mod upkeep;
 
 use std::assert_matches;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Hypervisor, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Hypervisor, VolumeKind};
 use blixard_types::{NodeId, OperationId};
 
 use crate::fencing::assignment::data::{DataOrders, Step};
@@ -36,9 +36,9 @@ use crate::model::{Desired, HealthStatus, NodeFacts, VmReport};
 use crate::problems::Kind;
 use crate::scheduler;
 
-fn database() -> Spec {
-    Spec {
-        volumes: vec![volume("data", 100, VolumeKind::Local), volume("log", 20, VolumeKind::Local)],
+fn database() -> Definition {
+    Definition {
+        disks: vec![volume("data", 100, VolumeKind::Local), volume("log", 20, VolumeKind::Local)],
         ..spec(64)
     }
 }
@@ -201,7 +201,7 @@ fn stopped_vm_starts_only_after_its_copy() {
 #[test]
 fn guest_that_cannot_be_paused_is_copied_only_while_stopped() {
     let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
-    cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Crosvm, ..database() });
+    cluster.deploy("db", "one", Definition { hypervisor: Hypervisor::Crosvm, ..database() });
     cluster.refuses(snapshot("a"), "no local or RBD volume with data");
     cluster.boot("db", 1, HealthStatus::Healthy);
     cluster.refuses(snapshot("a"), "it uses crosvm");
@@ -213,7 +213,7 @@ fn guest_that_cannot_be_paused_is_copied_only_while_stopped() {
 #[test]
 fn running_firecracker_is_copied_only_by_an_upgraded_host() {
     let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
-    cluster.deploy("db", "one", Spec { hypervisor: Hypervisor::Firecracker, ..database() });
+    cluster.deploy("db", "one", Definition { hypervisor: Hypervisor::Firecracker, ..database() });
     cluster.boot("db", 1, HealthStatus::Healthy);
     let mut released = cluster.clone();
     let machine_version = crate::model::version::StateMachineVersion(11);

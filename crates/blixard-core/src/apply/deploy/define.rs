@@ -9,7 +9,6 @@ use blixard_types::{GenerationNumber, Sha256Hash, VmId};
 use super::{add_generation, new_vm};
 use crate::apply::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, TakeOver, VmChange, VmDefinition};
-use crate::model::rejection::Rejection;
 use crate::model::{
     BootHistory, ClusterState, EventKind, Feature, FlakeIdentity, Generation, HealthHistory, Principal, Run,
     Unplaced, Vm, VmRollout,
@@ -49,7 +48,7 @@ impl ClusterState {
         &self,
         deploy: &'a Deploy,
         departing: &BTreeSet<&VmId>,
-    ) -> Result<Vec<Declaration<'a>>, Rejection> {
+    ) -> Vec<Declaration<'a>> {
         let workloads =
             workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
         let mut declarations = Vec::with_capacity(deploy.vms.len());
@@ -57,7 +56,7 @@ impl ClusterState {
             first.spec == next.spec && workloads.get(&first.vm) == workloads.get(&next.vm)
         }) {
             let Some(VmDefinition { vm, spec, .. }) = alike.first() else { continue };
-            let spec = spec.digest().map_err(|_| Rejection::SpecEncoding { vm: vm.clone() })?;
+            let spec = self.specs.digest_of(spec);
             let settings = Rc::new(match workloads.get(vm) {
                 Some(workload) if self.has(Feature::SettingsHistory) => deploy.rollout.settings_of(workload),
                 _ => Settings::default(),
@@ -71,7 +70,7 @@ impl ClusterState {
                 departs: departing.contains(&definition.vm),
             }));
         }
-        Ok(declarations)
+        declarations
     }
 
     pub(super) fn define_all(
@@ -235,7 +234,7 @@ impl ClusterState {
         let is_target_needed = waits || proven.is_some();
         let number =
             add_generation(vm, generation, [is_target_needed.then_some(vm.target), revert_point, with_data]);
-        self.specs.entry(declaration.spec).or_insert_with(|| declaration.definition.spec.clone());
+        self.specs.insert(declaration.spec, &declaration.definition.spec);
         if let Some(digest) = declaration.settings_digest {
             self.settings.entry(digest).or_insert_with(|| Settings::clone(&declaration.settings));
         }

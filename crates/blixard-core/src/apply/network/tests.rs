@@ -6,8 +6,8 @@ mod reports;
 use std::assert_matches;
 use std::net::Ipv4Addr;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Check, Identity, Network, NetworkMode, Port, Protocol};
+use blixard_model::Definition;
+use blixard_model::definition::{CheckTarget, Identity, Network, NetworkMode, Port, Protocol};
 use blixard_types::network::{DNS_PORT, TUNNEL_PORT};
 use blixard_types::{ClusterId, Incarnation};
 
@@ -105,16 +105,16 @@ impl Tracked {
     }
 }
 
-fn networked() -> Spec {
-    Spec { identity: Some(Identity::default()), network: Some(Network::default()), ..spec(100) }
+fn networked() -> Definition {
+    Definition { identity: Some(Identity::default()), network: Some(Network::default()), ..spec(100) }
 }
 
-fn publishing(protocol: Protocol, publish: u16) -> Spec {
-    let port = Port { port: 80, publish: Some(publish), protocol };
-    Spec { ports: [("main".to_owned(), port)].into(), ..networked() }
+fn publishing(protocol: Protocol, publish: u16) -> Definition {
+    let port = Port::new(80, Some(publish), protocol);
+    Definition { ports: [("main".to_owned(), port)].into(), ..networked() }
 }
 
-fn add(name: &str, spec: Spec) -> Command {
+fn add(name: &str, spec: Definition) -> Command {
     deploy(vec![definition(name, "a", spec)])
 }
 
@@ -148,7 +148,7 @@ fn address_is_not_in_use_after_leaving_cluster_network() {
     net.ok(add("web", networked()));
     net.start("web", 1, 1);
     let network = Some(Network { mode: NetworkMode::Lan, ..Network::default() });
-    net.ok(add("web", Spec { network, ..networked() }));
+    net.ok(add("web", Definition { network, ..networked() }));
     assert_eq!(net.cluster.state.address_in_use(&vm("web")), Some(ip(2)), "the old generation still runs");
     net.ok(report(1, "web", 1, running(2, HealthStatus::Healthy)));
     assert_eq!((net.cluster.state.address_in_use(&vm("web")), net.address("web")), (None, Some(ip(2))));
@@ -264,7 +264,7 @@ fn upgraded_cluster_keeps_network_disabled() {
     assert_eq!(net.cluster.state.machine_version, StateMachineVersion::V9);
     assert!(!serde_json::to_string(&net.cluster.state).unwrap().contains("network"));
     let mut checked = networked();
-    checked.health.checks = vec![Check::Tcp { address: ":80".to_owned() }];
+    checked.health.checks = vec![CheckTarget::Tcp { address: ":80".to_owned() }.into()];
     for command in
         [add("web", publishing(Protocol::Tcp, 8080)), add("web", checked), announce(1, key("a"), 1)]
     {
@@ -331,7 +331,7 @@ fn removed_node_frees_its_address() {
 fn vm_on_lost_host_is_unhealthy() {
     let mut net = Tracked::new();
     let mut kept = networked();
-    kept.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+    kept.placement.on_partition = blixard_model::definition::OnPartition::Keep;
     net.ok(add("web", kept));
     net.start("web", 1, 1);
     net.ok(lost(1));
@@ -383,7 +383,8 @@ fn restored_and_recovered_state_keeps_addresses() {
 #[test]
 fn lan_mac_is_local_unicast_and_differs_between_vms() {
     let net = Tracked::upgraded();
-    let lan = Spec { network: Some(Network { mode: NetworkMode::Lan, ..Network::default() }), ..networked() };
+    let lan =
+        Definition { network: Some(Network { mode: NetworkMode::Lan, ..Network::default() }), ..networked() };
     let [web, db] = ["web", "db"].map(|name| Attachment::of(&net.cluster.state, &vm(name), &lan));
     assert_matches!(web, Attachment::Lan { mac: [first, ..] } if first & 3 == 2);
     assert_ne!(web, db);

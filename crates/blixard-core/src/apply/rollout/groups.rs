@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::VmId;
 
 use super::ApplyContext;
@@ -16,7 +16,7 @@ impl ClusterState {
     /// Names the first resource that the VMs add against the policy.
     pub fn check_limits_after_scaling(
         &self,
-        vms: &BTreeMap<&VmId, &Spec>,
+        vms: &BTreeMap<&VmId, &Definition>,
         settings: &Settings,
     ) -> Result<(), AccessRejection> {
         self.check_tenant_limits(vms).or_else(|_| {

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{VmId, VolumeName};
 
 use crate::apply::ApplyContext;
@@ -18,7 +18,7 @@ use crate::rules::groups::workloads_of;
 use crate::rules::refuse_first;
 use crate::time::UnixMillis;
 
-type Defined<'a> = BTreeMap<&'a VmId, &'a Spec>;
+type Defined<'a> = BTreeMap<&'a VmId, &'a Definition>;
 
 impl ClusterState {
     /// A copy of the state with the deployment's outgoing VMs, unless it would be the same.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::VmId;
 
 use super::ApplyContext;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::{GenerationNumber, VmId};
 
 use super::undo::has_succeeded;

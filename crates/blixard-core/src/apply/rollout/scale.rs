@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::REPLICAS_MAX;
+use blixard_model::settings::REPLICAS_MAX;
 use blixard_types::{GenerationNumber, VmId};
 
 use super::ApplyContext;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::{GenerationNumber, SecretId, TenantName, VmId};
 
 use super::ApplyContext;

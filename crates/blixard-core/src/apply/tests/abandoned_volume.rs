@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_model::spec::{Spec, VolumeKind};
+use blixard_model::definition::{Definition, VolumeKind};
 use blixard_types::{Epoch, NodeId};
 
 use super::no_room_on_n1;
@@ -16,8 +16,8 @@ use crate::model::rejection::{Rejection, VolumeRejection};
 use crate::model::{HealthStatus, NodeFacts, Resource, Role, Shortage, VmReport};
 use crate::scheduler::plan;
 
-fn with_disk(size_mib: u64) -> Spec {
-    Spec { volumes: vec![volume("data", size_mib, VolumeKind::Local)], ..spec(100) }
+fn with_disk(size_mib: u64) -> Definition {
+    Definition { disks: vec![volume("data", size_mib, VolumeKind::Local)], ..spec(100) }
 }
 
 /// Two hosts with 100 MiB of disk each. `db` had a 60 MiB volume on the first, which was lost, and has a new one on the

@@ -1,7 +1,7 @@
 //! Names that the policy reserves, labels that it fixes, and the return of a node after a recovery.
 
-use blixard_model::Spec;
-use blixard_model::spec::{OnPartition, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{OnPartition, VolumeKind};
 use blixard_types::{Incarnation, NodeId, Sha256Hash};
 
 use crate::access::changes::policy_warnings;
@@ -99,7 +99,7 @@ fn invalid_fixed_label_is_refused() {
 #[test]
 fn cut_off_node_rejoins_with_its_id_and_volumes() {
     let mut cluster = cluster();
-    let mut database = Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) };
+    let mut database = Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) };
     database.placement.on_partition = OnPartition::Keep;
     cluster.deploy("db", "a", database);
     cluster.ok(place("db", 2, 1));

@@ -89,7 +89,7 @@ fn newest_ten_generations_and_their_specs_are_kept() {
     let web = cluster.vm("web");
     for generation in web.generations.values() {
         let kept = &cluster.state.specs[&generation.spec];
-        assert_eq!(kept.digest().unwrap(), generation.spec);
+        assert_eq!(cluster.state.specs.digest_of(kept), generation.spec);
     }
     assert_eq!(cluster.state.target_spec(web).unwrap().resources.memory_mib, 113);
 }

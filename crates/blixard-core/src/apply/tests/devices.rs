@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 
 use crate::fixture::{
     Cluster, definition, deploy, facts, place, report, running, session, spec, starting, vm,
@@ -24,12 +24,12 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn with_device() -> Spec {
-    Spec { devices: vec![DEVICE.to_owned()], ..spec(100) }
+fn with_device() -> Definition {
+    Definition { devices: vec![DEVICE.to_owned()], ..spec(100) }
 }
 
 /// Runs a VM on host 1.
-fn run(cluster: &mut Cluster, name: &str, spec: Spec) {
+fn run(cluster: &mut Cluster, name: &str, spec: Definition) {
     cluster.deploy(name, "r1", spec);
     cluster.ok(place(name, 1, 1));
     cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));

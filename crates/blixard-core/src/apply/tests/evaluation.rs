@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_model::spec::{DataSettings, OnFailure, Rollout};
+use blixard_model::settings::{DataSettings, OnFailure, Rollout};
 use blixard_types::Sha256Hash;
 
 use crate::fixture::{Cluster, delete, spec, store_path};
@@ -24,7 +24,7 @@ fn remember(name: &str, memory_mib: u64) -> Command {
         drv: store_path("web.drv"),
         out: store_path("web"),
         system: "x86_64-linux".to_owned(),
-        spec: spec(memory_mib).digest().unwrap(),
+        spec: spec(memory_mib).to_legacy().digest(),
         rollout: Rollout::default(),
     };
     Command::CacheEvaluation(CacheEvaluation {
@@ -42,13 +42,13 @@ fn recalled<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Evaluation> {
 
 #[test]
 fn evaluation_is_cached_once_without_event() {
-    let mut cluster = Cluster::with_hosts(&[]);
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
     cluster.deploy("web", "a", spec(100));
     let events = cluster.state.events.clone();
     assert_matches!(cluster.ok(remember("flake", 100)), Outcome::Changed { .. });
     let remembered = recalled(&cluster, "flake").unwrap();
     assert_eq!(remembered.vms[0].attribute, "web");
-    let text = spec(100).to_canonical_json().unwrap();
+    let text = spec(100).to_legacy().to_json();
     assert!(remembered.bytes > text.len(), "a shared spec counts, too: {}", remembered.bytes);
     assert_eq!(cluster.ok(remember("flake", 100)), Outcome::Unchanged);
     assert_eq!(cluster.state.events, events);
@@ -56,7 +56,7 @@ fn evaluation_is_cached_once_without_event() {
 
 #[test]
 fn evaluation_without_configurations_field_is_read() {
-    let mut cluster = Cluster::with_hosts(&[]);
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(remember("flake", 100));
     let mut remembered = recalled(&cluster, "flake").unwrap().clone();
@@ -72,18 +72,18 @@ fn evaluation_without_configurations_field_is_read() {
 
 #[test]
 fn evaluation_with_missing_specs_is_not_cached() {
-    let mut cluster = Cluster::with_hosts(&[]);
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
     assert_eq!(cluster.ok(remember("flake", 100)), Outcome::Unchanged);
     assert_eq!(recalled(&cluster, "flake"), None);
 }
 
 #[test]
 fn cached_evaluation_keeps_its_spec_alive() {
-    let mut cluster = Cluster::with_hosts(&[]);
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(remember("flake", 100));
     cluster.ok(delete("web"));
-    let digest = spec(100).digest().unwrap();
+    let digest = spec(100).to_legacy().digest();
     assert!(cluster.state.vms.is_empty() && cluster.state.specs.contains_key(&digest));
 
     cluster.deploy("web", "b", spec(200));
@@ -93,7 +93,7 @@ fn cached_evaluation_keeps_its_spec_alive() {
 
 #[test]
 fn state_without_evaluations_field_is_read() {
-    let mut cluster = Cluster::with_hosts(&[]);
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
     cluster.deploy("web", "a", spec(100));
     let mut json = serde_json::to_value(&cluster.state).unwrap();
     json.as_object_mut().unwrap().remove("evaluations").unwrap();
@@ -104,7 +104,7 @@ fn state_without_evaluations_field_is_read() {
 #[test]
 fn rollout_settings_are_cached_from_version_9() {
     let stored = |version| {
-        let mut cluster = Cluster::with_hosts(&[]);
+        let mut cluster = Cluster::at_version(StateMachineVersion::V12);
         cluster.deploy("web", "a", spec(100));
         cluster.state.machine_version = version;
         let Command::CacheEvaluation(mut evaluation) = remember("flake", 100) else { panic!() };
@@ -131,7 +131,7 @@ fn stale_result_empties_the_cache_and_is_recorded_until_its_own_report_is_resolv
     };
     let times =
         |cluster: &Cluster| cluster.state.evaluations.stale().map(|stale| stale.at.0).collect::<Vec<_>>();
-    let mut cluster = Cluster::with_hosts(&[]);
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
     cluster.deploy("web", "a", spec(100));
     for command in [remember("flake", 100), report(1, false), report(2, false)] {
         cluster.ok(command);

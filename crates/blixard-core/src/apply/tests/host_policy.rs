@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_model::spec::{Constraint, ConstraintOperator, Hypervisor, KvmUse};
+use blixard_model::definition::{Constraint, ConstraintOperator, Hypervisor, KvmUse};
 use blixard_types::NodeId;
 
 use crate::fixture::{Cluster, facts, place, session, spec, vm};
@@ -11,7 +11,10 @@ use crate::model::rejection::Rejection;
 use crate::scheduler;
 
 /// Plans `web` on a host, restarts the host's daemon with other facts, and returns why the placement is rejected.
-fn replaced(change: impl FnOnce(&mut NodeFacts), wants: impl FnOnce(&mut blixard_model::Spec)) -> String {
+fn replaced(
+    change: impl FnOnce(&mut NodeFacts),
+    wants: impl FnOnce(&mut blixard_model::Definition),
+) -> String {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut before = facts(1000);
     before.policy.labels.insert("zone".to_owned(), "a".to_owned());
@@ -37,7 +40,7 @@ fn replaced(change: impl FnOnce(&mut NodeFacts), wants: impl FnOnce(&mut blixard
     reason.to_string()
 }
 
-fn in_zone_a(spec: &mut blixard_model::Spec) {
+fn in_zone_a(spec: &mut blixard_model::Definition) {
     let values = vec!["a".to_owned()];
     spec.placement.constraints =
         vec![Constraint { label: "zone".to_owned(), operator: ConstraintOperator::In, values }];

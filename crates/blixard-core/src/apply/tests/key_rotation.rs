@@ -1,6 +1,6 @@
 //! Rotations of the cluster key and of the API's key.
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{Incarnation, NodeId, SecretId, Sha256Hash};
 
 use crate::fixture::{Cluster, place, register, spec};
@@ -58,7 +58,7 @@ fn cluster() -> Cluster {
     ] {
         cluster.ok(command);
     }
-    cluster.deploy("web", "a", Spec { secrets: vec!["password".to_owned()], ..spec(64) });
+    cluster.deploy("web", "a", Definition { secrets: vec!["password".to_owned()], ..spec(64) });
     cluster.ok(place("web", 1, 1));
     cluster
 }

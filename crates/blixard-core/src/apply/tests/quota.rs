@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Spec;
-use blixard_model::spec::{ShareProtocol, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{ShareProtocol, VolumeKind};
 use blixard_types::GenerationNumber;
 use proptest::prelude::*;
 use serde_json::json;
@@ -31,17 +31,17 @@ fn used(cluster: &Cluster) -> TenantUse {
     cluster.state.tenant_use()[&"shop".parse().unwrap()]
 }
 
-fn refusal(cluster: &mut Cluster, name: &str, spec: Spec) -> Option<AccessRejection> {
+fn refusal(cluster: &mut Cluster, name: &str, spec: Definition) -> Option<AccessRejection> {
     match cluster.apply(deploy(vec![definition(name, "new", spec)])) {
         Err(Rejection::Access(rejection)) => Some(rejection),
         _ => None,
     }
 }
 
-fn with_disks(local_mib: u64) -> Spec {
+fn with_disks(local_mib: u64) -> Definition {
     let volumes =
         vec![volume("data", local_mib, VolumeKind::Local), volume("tmp", 10, VolumeKind::Ephemeral)];
-    Spec { volumes, ..spec(100) }
+    Definition { disks: volumes, ..spec(100) }
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn each_quota_refuses_with_both_values() {
 
 #[test]
 fn overhead_counts_only_above_its_default() {
-    let (mut cluster, mut spec) = (limited("{}"), Spec::minimal(1, 512));
+    let (mut cluster, mut spec) = (limited("{}"), Definition::minimal(1, 512));
     cluster.deploy("shop/web", "a", spec.clone());
     assert_eq!(used(&cluster).memory_mib, 512);
     spec.resources.overhead_mib += 100;
@@ -145,7 +145,7 @@ fn host_resource_needs_entry_in_allow() {
     for (key, value, allow) in cases {
         let mut json = serde_json::to_value(spec(100)).unwrap();
         json[key] = value;
-        let spec: Spec = serde_json::from_value(json).unwrap();
+        let spec: Definition = serde_json::from_value(json).unwrap();
         let mut cluster = limited("{}");
         let refused = refusal(&mut cluster, "shop/web", spec.clone());
         assert_matches!(refused, Some(AccessRejection::NotAllowed { .. }), "{allow}: {refused:?}");
@@ -167,7 +167,7 @@ fn affinity_cannot_name_other_tenants_vm() {
 
 #[test]
 fn vm_keeps_but_cannot_extend_withdrawn_resource() {
-    let writable = Spec { shares: vec![share("/srv/media", ShareProtocol::NineP)], ..spec(100) };
+    let writable = Definition { shares: vec![share("/srv/media", ShareProtocol::NineP)], ..spec(100) };
     let mut read_only = writable.clone();
     read_only.shares[0].read_only = true;
     let mut cluster = limited(r#"{ "allow": { "directories": ["/srv/media"] } }"#);

@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Constraint, ConstraintOperator, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Constraint, ConstraintOperator, VolumeKind};
 use blixard_types::{GenerationNumber, NodeId};
 
 use crate::fencing::assignment::{Intent, assignments_of};
@@ -31,18 +31,18 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn in_zone(zone: &str) -> Spec {
+fn in_zone(zone: &str) -> Definition {
     let mut spec = spec(100);
     let (label, values) = ("zone".to_owned(), vec![zone.to_owned()]);
     spec.placement.constraints = vec![Constraint { label, operator: ConstraintOperator::In, values }];
     spec
 }
 
-fn with_volume(size_mib: u64, kind: VolumeKind) -> Spec {
-    Spec { volumes: vec![volume("data", size_mib, kind)], ..spec(100) }
+fn with_volume(size_mib: u64, kind: VolumeKind) -> Definition {
+    Definition { disks: vec![volume("data", size_mib, kind)], ..spec(100) }
 }
 
-fn next(spec: Spec) -> Command {
+fn next(spec: Definition) -> Command {
     deploy(vec![definition("web", "b", spec)])
 }
 
@@ -175,7 +175,7 @@ fn vm_restarting_for_new_volume_keeps_capacity() {
         cluster.ok(place("files", 1, 1));
         cluster.ok(report(1, "files", 1, running(1, HealthStatus::Healthy)));
         let mut wants = with_volume(100, VolumeKind::Local);
-        wants.volumes.push(volume("more", 500, VolumeKind::Local));
+        wants.disks.push(volume("more", 500, VolumeKind::Local));
         wants.resources.memory_mib = 500;
         cluster.deploy("files", "b", wants);
         // This holds during the shutdown, even if the VM is stopped and started meanwhile.
@@ -216,7 +216,7 @@ fn memory_growth_ignores_overcommitted_disk() {
     let mut cluster = cluster();
     let wants = |memory_mib, size_mib| {
         let resources = spec(memory_mib).resources;
-        Spec { resources, ..with_volume(size_mib, VolumeKind::Local) }
+        Definition { resources, ..with_volume(size_mib, VolumeKind::Local) }
     };
     let next = |runner, spec| deploy(vec![definition("files", runner, spec)]);
     cluster.ok(next("a", wants(100, 600)));
@@ -237,7 +237,7 @@ fn new_volumes_of_two_vms_are_counted_together() {
     let mut cluster = cluster();
     let with_more = |size_mib| {
         let mut spec = with_volume(100, VolumeKind::Local);
-        spec.volumes.push(volume("more", size_mib, VolumeKind::Local));
+        spec.disks.push(volume("more", size_mib, VolumeKind::Local));
         spec
     };
     for name in ["files", "mail"] {

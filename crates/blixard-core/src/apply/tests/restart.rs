@@ -87,7 +87,7 @@ fn stopped_deleting_or_unknown_vm_cannot_restart() {
 fn changed_partition_behaviour_needs_new_placement() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut kept = spec(100);
-    kept.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+    kept.placement.on_partition = blixard_model::definition::OnPartition::Keep;
     for (before, after, then) in
         [(spec(100), kept.clone(), InPartition::MayRun), (kept, spec(100), InPartition::Stops)]
     {

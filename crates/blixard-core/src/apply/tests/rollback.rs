@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Interface, InterfaceKind, VmKind, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Interface, InterfaceKind, VmKind, VolumeKind};
 use blixard_types::GenerationNumber;
 
 use crate::deploy::progress::{Stage, stages};
@@ -20,7 +20,7 @@ fn unhealthy(generation: u64) -> VmReport {
 }
 
 /// `web` was healthy with the first spec, and its target is now the second.
-fn upgraded(first: Spec, second: Spec) -> Cluster {
+fn upgraded(first: Definition, second: Definition) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "a", first);
     cluster.ok(place("web", 1, 1));
@@ -35,7 +35,7 @@ fn target(cluster: &Cluster) -> u64 {
 
 /// Checks whether generation 2 is rolled back when it misses its health deadline.
 #[track_caller]
-fn check(first: Spec, second: Spec, between: impl FnOnce() -> Vec<Command>, returns: bool) {
+fn check(first: Definition, second: Definition, between: impl FnOnce() -> Vec<Command>, returns: bool) {
     let mut cluster = upgraded(first, second);
     for command in between() {
         cluster.ok(command);
@@ -183,7 +183,7 @@ fn first_generation_cannot_roll_back() {
     assert_eq!((target(&cluster), &cluster.vm("web").rollback), (1, &None));
 }
 
-fn tap() -> Spec {
+fn tap() -> Definition {
     let (id, mac) = ("vm-web".to_owned(), "02:00:00:00:00:01".to_owned());
     let mut spec = spec(100);
     spec.interfaces = vec![Interface {
@@ -216,8 +216,8 @@ fn rollback_waits_for_claim_of_other_vm() {
     assert_eq!(target(&cluster), 1);
 }
 
-fn with_volume(size_mib: u64) -> Spec {
-    Spec { volumes: vec![volume("v", size_mib, VolumeKind::Ephemeral)], ..spec(100) }
+fn with_volume(size_mib: u64) -> Definition {
+    Definition { disks: vec![volume("v", size_mib, VolumeKind::Ephemeral)], ..spec(100) }
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn grown_or_added_volume_is_rolled_back_from_version_13() {
 
 #[test]
 fn rollback_is_skipped_when_disabled_or_impossible() {
-    let new = |change: fn(&mut Spec)| {
+    let new = |change: fn(&mut Definition)| {
         let mut new = spec(100);
         change(&mut new);
         new

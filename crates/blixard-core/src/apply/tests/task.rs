@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Restart, VmKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Restart, VmKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId};
 
 use crate::deploy::progress::{Stage, stages};
@@ -17,9 +17,9 @@ use crate::scheduler::drain::{self, DrainBlocker};
 use crate::time::UnixMillis;
 
 /// A task with three attempts, and delays of 2 s and 4 s.
-fn task() -> Spec {
+fn task() -> Definition {
     let restart = Restart { delay_ms: 2000, burst: 3, within_ms: 60_000 };
-    Spec { kind: VmKind::Task, restart, ..spec(100) }
+    Definition { kind: VmKind::Task, restart, ..spec(100) }
 }
 
 fn succeeded(generation: u64) -> VmReport {

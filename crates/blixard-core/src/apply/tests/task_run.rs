@@ -1,7 +1,7 @@
 //! The runs of tasks: requests, cancellation and schedules.
 
-use blixard_model::Spec;
-use blixard_model::spec::{Identity, Restart, Schedule, VmKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Identity, Restart, Schedule, VmKind};
 use blixard_types::{GenerationNumber, NodeId};
 
 use crate::deploy::progress::{Stage, stages};
@@ -15,17 +15,17 @@ use crate::model::{Desired, RUNS_KEPT, RunResult, TaskState, Trigger, VmReport};
 use crate::scheduler;
 use crate::time::UnixMillis;
 
-fn task() -> Spec {
+fn task() -> Definition {
     let restart = Restart { delay_ms: 1000, burst: 2, within_ms: 60_000 };
-    Spec { kind: VmKind::Task, restart, ..spec(100) }
+    Definition { kind: VmKind::Task, restart, ..spec(100) }
 }
 
-fn scheduled(cron: &str) -> Spec {
-    Spec { schedule: Some(Schedule { cron: cron.to_owned(), time_zone: "UTC".to_owned() }), ..task() }
+fn scheduled(cron: &str) -> Definition {
+    Definition { schedule: Some(Schedule { cron: cron.to_owned(), time_zone: "UTC".to_owned() }), ..task() }
 }
 
 /// A cluster in which `job` was deployed at the time 1000.
-fn deployed(spec: Spec) -> Cluster {
+fn deployed(spec: Definition) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.at = UnixMillis(1000);
     cluster.deploy("job", "a", spec);
@@ -225,8 +225,8 @@ fn version_1_records_no_runs() {
     assert_eq!(cluster.vm("job").task, TaskState::default());
 }
 
-fn limited() -> Spec {
-    Spec { timeout_ms: Some(5000), ..task() }
+fn limited() -> Definition {
+    Definition { timeout_ms: Some(5000), ..task() }
 }
 
 fn time_out(cluster: &mut Cluster, at: u64) -> Result<Outcome, Rejection> {
@@ -254,7 +254,7 @@ fn timed_out_run_fails_without_a_retry() {
 
 #[test]
 fn pending_run_times_out_and_its_schedule_continues() {
-    let mut cluster = deployed(Spec { timeout_ms: Some(5000), ..scheduled("* * * * *") });
+    let mut cluster = deployed(Definition { timeout_ms: Some(5000), ..scheduled("* * * * *") });
     cluster.ok(fire(1, 60_000));
     time_out(&mut cluster, 70_000).unwrap();
     assert_eq!((results(&cluster), is_planned(&cluster)), (vec![Some(timed_out())], false));
@@ -283,8 +283,8 @@ fn only_a_new_generation_restarts_the_timeout() {
     assert_eq!((results(&cluster), cluster.vm("job").run_deadline()), (vec![None], Some(UnixMillis(11_000))));
 }
 
-fn with_arguments() -> Spec {
-    Spec { identity: Some(Identity::default()), arguments: Some(vec!["default".to_owned()]), ..task() }
+fn with_arguments() -> Definition {
+    Definition { identity: Some(Identity::default()), arguments: Some(vec!["default".to_owned()]), ..task() }
 }
 
 /// The arguments with which host 1 must run the task.

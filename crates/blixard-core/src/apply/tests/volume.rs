@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_model::spec::{Spec, VolumeKind};
+use blixard_model::definition::{Definition, VolumeKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VolumeId};
 
 use super::no_room_on_n1;
@@ -22,13 +22,13 @@ use crate::model::{
 use crate::scheduler::explain::explain;
 use crate::scheduler::plan;
 
-fn with(volumes: &[(&str, u64, VolumeKind)]) -> Spec {
+fn with(volumes: &[(&str, u64, VolumeKind)]) -> Definition {
     let mut spec = spec(100);
-    spec.volumes = volumes.iter().map(|&(name, size_mib, kind)| volume(name, size_mib, kind)).collect();
+    spec.disks = volumes.iter().map(|&(name, size_mib, kind)| volume(name, size_mib, kind)).collect();
     spec
 }
 
-fn local(size_mib: u64) -> Spec {
+fn local(size_mib: u64) -> Definition {
     with(&[("data", size_mib, VolumeKind::Local)])
 }
 
@@ -213,11 +213,11 @@ fn volume_cannot_change_kind_image_or_name() {
     let refusal = refused(cluster.apply(deploy(vec![definition("db", "b", ephemeral)])));
     assert_eq!(refusal, VolumeRejection::IsLocal { id: id("db:data") });
     let mut moved = local(100);
-    moved.volumes[0].image = "elsewhere.img".to_owned();
+    moved.disks[0].image = "elsewhere.img".to_owned();
     let refusal = refused(cluster.apply(deploy(vec![definition("db", "b", moved)])));
     assert_matches!(refusal, VolumeRejection::OtherImage { .. }, "{refusal}");
     let mut renamed = local(100);
-    renamed.volumes[0].name = "other".to_owned();
+    renamed.disks[0].name = "other".to_owned();
     let refusal = refused(cluster.apply(deploy(vec![definition("db", "b", renamed)])));
     let owner = id("db:data");
     assert_eq!(refusal, VolumeRejection::ImageTaken { image: "data.img".to_owned(), owner });

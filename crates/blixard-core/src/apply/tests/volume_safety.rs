@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::{Spec, VolumeKind};
+use blixard_model::definition::{Definition, VolumeKind};
 use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 use proptest::prelude::*;
 
@@ -117,10 +117,10 @@ fn ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn wants(volumes: &[(usize, u64, VolumeKind)]) -> Spec {
+fn wants(volumes: &[(usize, u64, VolumeKind)]) -> Definition {
     let mut spec = spec(1);
     let named: BTreeMap<_, _> = volumes.iter().map(|&(name, size, kind)| (name, (size, kind))).collect();
-    spec.volumes = named.into_iter().map(|(name, (size, kind))| volume(VOLUMES[name], size, kind)).collect();
+    spec.disks = named.into_iter().map(|(name, (size, kind))| volume(VOLUMES[name], size, kind)).collect();
     spec
 }
 

@@ -1,6 +1,6 @@
 //! Tests of the operator's confirmations, and of the steps that follow a recovery.
 
-use blixard_model::spec::{OnPartition, Spec, VolumeKind};
+use blixard_model::definition::{Definition, OnPartition, VolumeKind};
 
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
@@ -16,7 +16,7 @@ fn cluster() -> Cluster {
     let mut kept = spec(64);
     kept.placement.on_partition = OnPartition::Keep;
     cluster.deploy("kept", "a", kept);
-    cluster.deploy("db", "b", Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) });
+    cluster.deploy("db", "b", Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) });
     cluster.ok(place("kept", 2, 1));
     cluster.ok(place("db", 3, 1));
     cluster.ok(report(3, "db", 1, running(1, HealthStatus::Healthy)));

@@ -1,5 +1,6 @@
 use std::assert_matches;
 
+use blixard_model::definition::RunnerFacts;
 use blixard_types::Revision;
 
 use super::*;
@@ -227,8 +228,8 @@ fn prune_spares_vm_taken_over_by_another_flake() {
 #[test]
 fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
     let mut cluster = with_web();
-    let labels = [("blixard/declared-in".to_owned(), "server".to_owned())].into();
-    cluster.deploy("wiki", "a", blixard_model::Spec { labels, ..spec(100) });
+    let runner = RunnerFacts { declared_in: Some("server".to_owned()), ..RunnerFacts::default() };
+    cluster.deploy("wiki", "a", blixard_model::Definition { runner, ..spec(100) });
     let left = |configuration: &str| {
         let (source, listed) = (SOURCE.parse::<SourceId>().unwrap(), [vm("web")].into());
         unlisted(&cluster.state, &source, None, &listed, Some(&[configuration.to_owned()]))

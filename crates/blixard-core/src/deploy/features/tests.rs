@@ -1,6 +1,6 @@
 //! Walks the schema: a deployment stores every key. `keys.txt` has the examples.
 
-use blixard_model::{Definition, codec};
+use blixard_model::{Definition, StoredDefinition, legacy};
 use serde_json::{Value, json};
 
 use super::*;
@@ -82,6 +82,16 @@ fn every_key_is_stored() {
     }
 }
 
+#[test]
+fn every_key_survives_both_stored_forms() {
+    for Example { written, .. } in examples() {
+        let spec = Definition::parse(&written).unwrap().spec();
+        assert_eq!(legacy::read(&json!(spec.to_legacy())).unwrap(), spec);
+        let stored: StoredDefinition = serde_json::from_value(json!(StoredDefinition::from(&spec))).unwrap();
+        assert_eq!(Definition::from(stored), spec);
+    }
+}
+
 /// Lists each key and choice below `node` for which `values` have only the default.
 fn lacking(
     root: &Value,
@@ -144,11 +154,9 @@ fn parser_and_codec_give_the_released_results() {
             let mut written = first.written.clone();
             written.as_object_mut().unwrap().extend(second.written.as_object().unwrap().clone());
             results.push(match Definition::parse(&written) {
-                Ok(definition) => json!([
-                    codec::encode_spec(&definition),
-                    codec::encode_rollout(&definition),
-                    codec::encode_data_settings(&definition),
-                ]),
+                Ok(definition) => {
+                    json!([definition.spec().to_legacy(), definition.rollout(), definition.data_settings()])
+                }
                 Err(error) => json!(error.key),
             });
         }

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use blixard_model::{Definition, codec};
+use blixard_model::Definition;
 use blixard_types::{ClusterId, Sha256Hash};
 use serde_json::json;
 
@@ -33,7 +33,7 @@ fn app_with(secrets: &[&str], generated: &serde_json::Value) -> ValidatedVm {
         drv: store_path("app.drv"),
         out: store_path("app"),
         system: "x86_64-linux".to_owned(),
-        spec: codec::encode_spec(&definition),
+        spec: definition.spec(),
         definition: Arc::new(definition),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_model::spec::OnPartition;
+use blixard_model::definition::OnPartition;
 use blixard_types::Epoch;
 
 use super::*;

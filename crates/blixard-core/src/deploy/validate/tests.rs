@@ -40,7 +40,7 @@ fn valid_vm_is_accepted_unchanged() {
     let admitted = admit(vec![given.clone()]).unwrap();
     let [vm] = admitted.as_slice() else { panic!("{admitted:?}") };
     assert_eq!(vm.vm.to_string(), "shop/web-1");
-    assert_eq!(vm.spec, Spec::from_json(&given.spec).unwrap());
+    assert_eq!(vm.spec, blixard_model::legacy::read(&given.spec).unwrap());
     assert_eq!((&vm.drv, &vm.out, &vm.system), (&given.drv, &given.out, &given.system));
     assert_eq!(admit(vec![]), Ok(vec![]));
 }
@@ -221,7 +221,7 @@ fn converted(attribute: &str, keys: &Value) -> EvaluatedVm {
 #[test]
 fn conversion_marker_is_not_part_of_the_admitted_spec() {
     let admitted = admit(vec![converted("web", &json!({}))]).unwrap();
-    assert_eq!(admitted[0].spec, Spec::minimal(1, 128));
+    assert_eq!(admitted[0].spec, Definition::minimal(1, 128));
     let outside = refused("web", &json!({ "microvmNix": { "refusals": [] } }));
     assert!(outside.starts_with("microvms.web: blixard.microvmNix: unknown field"), "{outside}");
 }
@@ -357,7 +357,7 @@ fn shares_and_lans_are_encoded() {
         "shares": [{ "tag": "My_db", "source": "/srv", "protocol": "9p", "state": true, "mountPoint": "/db" }],
     });
     let vm = admit(vec![evaluated("web", spec(&keys))]).unwrap().remove(0);
-    let settings = codec::encode_data_settings(&vm.definition);
+    let settings = vm.definition.data_settings();
     assert!(vm.spec.has_ipv6() && vm.spec.is_on_lan() && settings.starts_stopped);
     assert_eq!(json!(settings.mount_points), json!({ "my-db": "/db" }));
 }

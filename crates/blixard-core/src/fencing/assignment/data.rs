@@ -5,8 +5,9 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use blixard_model::Backing;
-use blixard_model::codec::{HasBacking as _, SpecLabels as _};
-use blixard_model::spec::{Keep, Volume, VolumeKind};
+use blixard_model::codec::HasBacking as _;
+use blixard_model::definition::VolumeKind;
+use blixard_model::settings::Keep;
 use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -279,7 +280,7 @@ fn growing(state: &ClusterState, id: &VmId, host: NodeId) -> Option<GrowingVolum
     }
     let (name, record) = state.growing_volume(id)?;
     let spec = state.target_spec(vm)?;
-    let is_live = spec.copies_while_running() && !spec.runner_facts().lacks_qmp && record.rbd.is_none();
+    let is_live = spec.copies_while_running() && !spec.runner.lacks_qmp && record.rbd.is_none();
     Some(GrowingVolume { name, size_mib: record.size_mib, live_image: is_live.then(|| record.image.clone()) })
 }
 
@@ -310,10 +311,10 @@ fn move_order(
     let mut volumes = operation.volumes.clone();
     if let Some((spec, instance)) = running.zip(epoch).filter(|_| moved.method == MoveMethod::Live) {
         volumes.extend(spec.volumes_of(VolumeKind::Ephemeral).map(|(name, volume)| {
-            (name, Image { image: volume.image.clone(), size_mib: volume.size_mib, instance })
+            (name, Image { image: volume.image(), size_mib: volume.counted_mib(), instance })
         }));
     }
-    let attached = running.iter().flat_map(|spec| &spec.volumes).filter_map(Volume::volume_name);
+    let attached = running.iter().flat_map(|spec| spec.storage()).filter_map(|volume| volume.volume_name());
     let attached = attached.filter(|name| volumes.contains_key(name)).collect();
     let can_shutdown = running.is_some_and(|spec| spec.can_shutdown);
     let with = |peer| Transfer { peer, method: moved.method, epoch, attached, can_shutdown };
@@ -433,7 +434,7 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         cluster: state.identity?.cluster,
         taken: operation.copied.unwrap_or(operation.started),
         // Retention runs for the whole repository.
-        keep: blixard_model::spec::Keep::default(),
+        keep: blixard_model::settings::Keep::default(),
         initializes: *initializes,
         limit_kib: state
             .data

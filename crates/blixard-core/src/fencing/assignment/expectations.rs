@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Spec;
-use blixard_model::definition::{CheckOptions, Health};
-use blixard_model::spec::{Check, Protocol, VmKind};
+use blixard_model::Definition;
+use blixard_model::definition::{CheckOptions, CheckTarget, Health, Protocol, VmKind};
 use blixard_types::VmId;
 
 use super::RunIntent;
@@ -28,7 +27,7 @@ impl RunIntent {
     #[must_use]
     pub fn health(&self) -> Health {
         let options = self.expectations.as_ref().map(|expected| expected.check_options.clone());
-        Health::new(&self.spec.health, &options.unwrap_or_default())
+        self.spec.health.with_options(&options.unwrap_or_default())
     }
 }
 
@@ -43,7 +42,7 @@ impl Expectations {
         let vm = state.vms.get(id)?;
         let spec = state.target_spec(vm).filter(|spec| spec.kind == VmKind::Service)?;
         let ports = public_ports(state, id, spec);
-        let has_http_check = spec.health.checks.iter().any(|check| matches!(check, Check::Http { .. }));
+        let has_http_check = spec.health.targets().any(|check| matches!(check, CheckTarget::Http { .. }));
         if ports.is_empty() && spec.agent.is_none() && !has_http_check {
             return None;
         }
@@ -72,7 +71,7 @@ fn was_healthy(generation: &Generation) -> bool {
     generation.health_history == HealthHistory::EverHealthy
 }
 
-fn public_ports(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeSet<u16> {
+fn public_ports(state: &ClusterState, id: &VmId, spec: &Definition) -> BTreeSet<u16> {
     if !spec.uses_cluster_network() || !state.network.addresses.contains_key(id) {
         return BTreeSet::new();
     }
@@ -93,7 +92,7 @@ fn previous<'a>(state: &'a ClusterState, id: &'a VmId, vm: &'a Vm) -> Option<&'a
 }
 
 /// The ports of `spec` that have the name, the number or the published port of one on which `previous` answered.
-fn successors(state: &ClusterState, previous: &Generation, spec: &Spec) -> impl Iterator<Item = u16> {
+fn successors(state: &ClusterState, previous: &Generation, spec: &Definition) -> impl Iterator<Item = u16> {
     let earlier = state.specs.get(&previous.spec).into_iter().flat_map(|spec| &spec.ports);
     let answered =
         earlier.filter(|(_, old)| old.protocol == Protocol::Tcp && previous.answered.contains(&old.port));

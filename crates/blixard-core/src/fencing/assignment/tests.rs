@@ -11,6 +11,7 @@ fn run(generation: u64, runner: &str, memory_mib: u64) -> Intent {
         generation: GenerationNumber(generation),
         closure: closure(runner),
         spec: spec(memory_mib),
+        orders: blixard_model::StartOrders::default(),
         sources: vec![],
         volumes: [].into(),
         network: Attachment::None,

@@ -1,4 +1,4 @@
-use blixard_model::spec::OnPartition;
+use blixard_model::definition::OnPartition;
 
 use super::*;
 use crate::fixture::{Cluster, lost, place, spec, vm};

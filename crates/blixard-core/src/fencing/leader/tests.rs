@@ -187,7 +187,7 @@ fn decision_from_other_term_or_incarnation_is_rejected() {
 fn declared_lost_host_still_waits_for_timeout() {
     let mut cluster = two_hosts();
     let mut kept = spec(100);
-    kept.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+    kept.placement.on_partition = blixard_model::definition::OnPartition::Keep;
     cluster.deploy("kept", "a", kept);
     cluster.ok(place("kept", 1, 1));
     cluster.ok(fence(FenceCommand::DeclareLost { node: NodeId(1) }));
@@ -203,7 +203,7 @@ fn declared_lost_host_still_waits_for_timeout() {
 fn keep_generation_pins_vm_despite_later_generation() {
     let mut cluster = two_hosts();
     let mut kept = spec(100);
-    kept.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+    kept.placement.on_partition = blixard_model::definition::OnPartition::Keep;
     cluster.deploy("web", "a", kept);
     cluster.deploy("web", "b", spec(100));
     cluster.ok(fence(lost(1)));
@@ -216,7 +216,7 @@ fn keep_generation_pins_vm_despite_later_generation() {
 #[test]
 fn declare_lost_waits_if_any_generation_is_fenced() {
     let mut kept = spec(100);
-    kept.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+    kept.placement.on_partition = blixard_model::definition::OnPartition::Keep;
     for (first, second) in [(kept.clone(), spec(100)), (spec(100), kept.clone())] {
         let mut cluster = two_hosts();
         cluster.deploy("both", "a", first);

@@ -1,6 +1,6 @@
 //! Pins the frozen decisions on random clusters. The digest is that of the scheduler of version 9, and must not change.
 
-use blixard_model::spec::VolumeKind;
+use blixard_model::definition::VolumeKind;
 use blixard_types::{Epoch, Sha256Hash};
 
 use super::*;
@@ -30,7 +30,7 @@ impl Random {
         }
     }
 
-    fn spec(&mut self) -> Spec {
+    fn spec(&mut self) -> Definition {
         let mut spec = spec(50 * (1 + self.below(8)));
         spec.labels = self.labels();
         spec.placement.affinity = self.labels();
@@ -42,7 +42,7 @@ impl Random {
             spec.placement.preferences.push(serde_json::from_value(zone).unwrap());
         }
         spec.devices.extend(self.one_in(8).then(|| DEVICE.to_owned()));
-        spec.volumes.extend(self.one_in(6).then(|| volume("data", 100, VolumeKind::Local)));
+        spec.disks.extend(self.one_in(6).then(|| volume("data", 100, VolumeKind::Local)));
         spec
     }
 
@@ -98,8 +98,8 @@ fn random_cluster(seed: u64) -> (ClusterState, Vec<VmId>) {
     let mut state = cluster.state;
     for id in &leaving {
         let grown = random.spec();
-        let digest = grown.digest().unwrap();
-        state.specs.insert(digest, grown);
+        let digest = state.specs.digest_of(&grown);
+        state.specs.insert(digest, &grown);
         state
             .vms
             .get_mut(id)

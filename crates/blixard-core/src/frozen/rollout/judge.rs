@@ -160,7 +160,7 @@ impl Planner<'_> {
             && vm.run.generation() != step.goal()
             && vm.preparing.is_none()
             && !surges;
-        let stop_ms = self.state.spec_that_runs(vm).map_or(0, |spec| spec.stop_timeout_ms);
+        let stop_ms = self.state.spec_that_runs(vm).map_or(0, blixard_model::Definition::stop_timeout);
         match step.phase {
             _ if self.state.is_offline(vm) => true,
             StepPhase::Started { at, .. } => is_ignored && self.has_passed(at, stop_ms + SILENT_MS),

@@ -11,8 +11,9 @@ mod secrets;
 mod surge;
 mod switch;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Identity, Network, OnFailure, Port, Promote, Protocol, Rollout, VmKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Identity, Network, Port, Protocol, VmKind};
+use blixard_model::settings::{OnFailure, Promote, Rollout};
 use blixard_types::{Epoch, GenerationNumber, NodeId};
 
 use super::*;
@@ -32,12 +33,16 @@ const WEB: [&str; 3] = ["web-0", "web-1", "web-2"];
 
 /// One attribute of a flake: its name, runner, spec and rollout settings.
 #[derive(Clone)]
-struct Attribute(&'static str, &'static str, Spec, Rollout);
+struct Attribute(&'static str, &'static str, Definition, Rollout);
 
 fn web(runner: &'static str, change: impl FnOnce(&mut Rollout)) -> Attribute {
-    let ports = [("http".to_owned(), Port { port: 80, publish: Some(8080), protocol: Protocol::Tcp })].into();
-    let spec =
-        Spec { identity: Some(Identity::default()), network: Some(Network::default()), ports, ..spec(100) };
+    let ports = [("http".to_owned(), Port::new(80, Some(8080), Protocol::Tcp))].into();
+    let spec = Definition {
+        identity: Some(Identity::default()),
+        network: Some(Network::default()),
+        ports,
+        ..spec(100)
+    };
     let mut rollout = Rollout { replicas: Some(3), ..Rollout::default() };
     change(&mut rollout);
     Attribute("web", runner, spec, rollout)
@@ -379,7 +384,7 @@ fn old_flake_cancels_the_rollout_in_progress() {
 fn lost_or_silent_host_does_not_block_the_others() {
     for is_lost in [true, false] {
         let mut pinned = web("a", |_| {});
-        pinned.2.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+        pinned.2.placement.on_partition = blixard_model::definition::OnPartition::Keep;
         let mut world = World::with(std::slice::from_ref(&pinned));
         let node = world.host("web-0");
         world.silent.push(node);

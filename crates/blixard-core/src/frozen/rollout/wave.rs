@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::Promote;
+use blixard_model::settings::Promote;
 use blixard_types::VmId;
 
 use super::judge::STUCK_MS;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 
 use super::Evidence;
 use crate::fencing::assignment::{Attachment, RunIntent};

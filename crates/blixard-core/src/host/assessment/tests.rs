@@ -31,6 +31,7 @@ impl Guest {
             generation: GenerationNumber(1),
             closure: closure("a"),
             spec,
+            orders: blixard_model::StartOrders::default(),
             sources: Vec::new(),
             volumes: [].into(),
             network: Attachment::Cluster { address: [10, 213, 0, 2].into(), range: AddressRange::DEFAULT },

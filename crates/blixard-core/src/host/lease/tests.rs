@@ -121,6 +121,7 @@ fn failures_are_deferred_while_lease_is_expired() {
         generation: GenerationNumber(1),
         closure: closure("a"),
         spec: spec(100),
+        orders: blixard_model::StartOrders::default(),
         sources: Vec::new(),
         volumes: [].into(),
         network: crate::fencing::assignment::Attachment::None,
@@ -139,13 +140,14 @@ fn failures_are_deferred_while_lease_is_expired() {
 fn keep_vm_needs_grant_but_no_watchdog() {
     let mut host = HostLease::default();
     let mut spec = spec(100);
-    spec.placement.on_partition = blixard_model::spec::OnPartition::Keep;
+    spec.placement.on_partition = blixard_model::definition::OnPartition::Keep;
     let run = RunIntent {
         continues: None,
         expectations: None,
         generation: GenerationNumber(1),
         closure: closure("a"),
         spec,
+        orders: blixard_model::StartOrders::default(),
         sources: Vec::new(),
         volumes: [].into(),
         network: crate::fencing::assignment::Attachment::None,

@@ -1,6 +1,6 @@
 //! Decides whether a running VM is healthy, according to its spec.
 
-use blixard_model::spec::VmKind;
+use blixard_model::definition::VmKind;
 use blixard_types::Epoch;
 
 use super::lifecycle::stop;

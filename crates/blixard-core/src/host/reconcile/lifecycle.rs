@@ -1,6 +1,5 @@
 //! Plans the next step of one VM from its assignment and its unit: fetch, start, report or stop.
 
-use blixard_model::codec::SpecLabels as _;
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::health::{Health, health, restart};
@@ -48,7 +47,7 @@ pub(super) fn step(
         {
             Step::Do(Action::Activate { epoch })
         }
-        (Intent::Run(run), unit, None) if run.spec.awaits_snapshot() => {
+        (Intent::Run(run), unit, None) if run.orders.awaits_snapshot => {
             let end = || Step::Do(stop(epoch, unit, StopCause::Ended(Ended::requested(epoch))));
             if unit.is_some_and(|unit| unit.epoch == Some(epoch) && unit.is_up()) {
                 prefetch::then(epoch, run, memory, now, end)

@@ -1,6 +1,6 @@
 //! Plans the activation of another generation in a running guest. See docs/design/switching.md.
 
-use blixard_model::codec::{SpecLabels, SwitchOrder};
+use blixard_model::SwitchOrder;
 use blixard_types::{Epoch, GenerationNumber};
 use serde::{Deserialize, Serialize};
 
@@ -77,8 +77,8 @@ pub(super) fn or_restart(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, mem
     let is_stuck =
         |last: &SwitchRecord| matches!(last.phase, SwitchPhase::TimedOut | SwitchPhase::NeedsRestart);
     let is_allowed =
-        |order: SwitchOrder| order.may_switch && unit.environment.get(ENV_BOOT_KEY) == Some(&order.boot_key);
-    let can_switch = run.spec.switch_order().is_some_and(is_allowed)
+        |order: &SwitchOrder| order.may_switch && unit.environment.get(ENV_BOOT_KEY) == Some(&order.boot_key);
+    let can_switch = run.orders.switch.as_ref().is_some_and(is_allowed)
         && unit.state == UnitState::Active
         && number < SWITCHES_MAX
         && !memory.switch_of(unit).is_some_and(is_stuck);
@@ -106,7 +106,7 @@ pub(super) fn step(
     let record = memory.switch.as_ref()?;
     let is_same_guest = memory.switch_of(unit).is_some();
     // No rollback follows if a generation that has been healthy fails. A boot is the way back to it.
-    let is_proven = run.spec.switch_order().is_some_and(|order| order.is_proven);
+    let is_proven = run.orders.switch.as_ref().is_some_and(|order| order.is_proven);
     let failed = |reason: &str| {
         let health = HealthStatus::Unhealthy { reason: format!("the switch failed: {reason}") };
         if is_proven {

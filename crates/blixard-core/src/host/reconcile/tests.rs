@@ -28,6 +28,7 @@ fn run(epoch: u64, generation: u64) -> Assignment {
         generation,
         closure: closure("a"),
         spec: spec(100),
+        orders: blixard_model::StartOrders::default(),
         sources,
         volumes: [].into(),
         network: crate::fencing::assignment::Attachment::None,

@@ -1,6 +1,6 @@
 //! The units that specs result in.
 
-use blixard_model::spec::{LABEL_LANS, Network, NetworkMode};
+use blixard_model::definition::{Lan, Network, NetworkMode};
 use blixard_types::network::AddressRange;
 use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::fencing::assignment::Attachment;
 use crate::ports::units::{Credential, UnitState};
 
-fn intent(spec: Spec) -> RunIntent {
+fn intent(spec: Definition) -> RunIntent {
     let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner".parse().unwrap();
     let nar_hash = Sha256Hash::of(b"runner");
     let record = PathRecord { path: root.clone(), nar_hash, nar_size: 1, references: [].into() };
@@ -19,6 +19,7 @@ fn intent(spec: Spec) -> RunIntent {
         generation: GenerationNumber(3),
         closure,
         spec,
+        orders: blixard_model::StartOrders::default(),
         sources: vec![],
         volumes: [].into(),
         network: Attachment::None,
@@ -30,7 +31,7 @@ fn unit_uses_tenant_slice_and_records_placement() {
     let unit = run_unit(
         &"a-b/web".parse().unwrap(),
         Epoch(2),
-        &intent(Spec::minimal(1, 128)),
+        &intent(Definition::minimal(1, 128)),
         &HostLayout::default(),
         None,
     );
@@ -88,7 +89,7 @@ fn unit_uses_tenant_slice_and_records_placement() {
 
 #[test]
 fn credentials_come_from_tenant_directory() {
-    let mut spec = Spec::minimal(1, 128);
+    let mut spec = Definition::minimal(1, 128);
     spec.credentials = [("key".to_owned(), "web/key".to_owned())].into();
     let unit = run_unit(&"shop/web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
     let file = "/etc/blixard/credentials/shop/web/key".to_owned();
@@ -98,7 +99,7 @@ fn credentials_come_from_tenant_directory() {
 
 #[test]
 fn unit_records_guest_agent() {
-    let mut spec = Spec::minimal(1, 128);
+    let mut spec = Definition::minimal(1, 128);
     spec.agent = Some("vsock:notify.vsock".parse().unwrap());
     let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
     assert_eq!(unit.environment.get(ENV_AGENT).unwrap(), "vsock:notify.vsock");
@@ -106,7 +107,7 @@ fn unit_records_guest_agent() {
 
 #[test]
 fn unit_records_identity_values() {
-    let spec = Spec { identity: Some(Identity::default()), ..Spec::minimal(1, 128) };
+    let spec = Definition { identity: Some(Identity::default()), ..Definition::minimal(1, 128) };
     let vm = "shop/web".parse().unwrap();
     let unit = run_unit(&vm, Epoch(1), &intent(spec), &HostLayout::default(), None);
     let expected = "system.hostname=web system.machine_id=9a74b79870f34406ab4a4aaaa2145d64";
@@ -117,7 +118,7 @@ fn unit_records_identity_values() {
 fn only_fenced_vm_is_bound_to_lease() {
     let (vm, layout): (VmId, _) = ("web".parse().unwrap(), HostLayout::default());
     let lease = UnitLease { name: LeaseName("7-1".to_owned()), grace_ms: 1000 };
-    let mut spec = Spec::minimal(1, 128);
+    let mut spec = Definition::minimal(1, 128);
     let unit = run_unit(&vm, Epoch(1), &intent(spec.clone()), &layout, Some(&lease));
     let runner = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner/bin/microvm-run";
     let mark = "/run/blixard-epochs/blixard-vm-default-web-run.service";
@@ -134,8 +135,9 @@ fn only_fenced_vm_is_bound_to_lease() {
 
 #[test]
 fn unit_environment_describes_graceful_stop() {
-    let mut spec = Spec::minimal(1, 128);
-    (spec.can_shutdown, spec.stop_timeout_ms) = (true, 7000);
+    let mut spec = Definition::minimal(1, 128);
+    spec.can_shutdown = true;
+    spec.stop_timeout_ms = Some(7000);
     let (vm, layout): (VmId, _) = ("a-b/web".parse().unwrap(), HostLayout::default());
     let unit = run_unit(&vm, Epoch(2), &intent(spec.clone()), &layout, None);
     let observed = |unit: TransientUnit| ObservedUnit {
@@ -163,7 +165,7 @@ fn unit_environment_describes_graceful_stop() {
 
 #[test]
 fn graceful_stop_uses_recorded_account() {
-    let mut spec = Spec::minimal(1, 128);
+    let mut spec = Definition::minimal(1, 128);
     let account = Account { user: "microvm".to_owned(), group: "kvm".to_owned() };
     (spec.can_shutdown, spec.account) = (true, Some(account.clone()));
     let vm: VmId = "web".parse().unwrap();
@@ -187,7 +189,7 @@ fn graceful_stop_uses_recorded_account() {
 
 #[test]
 fn taps_use_own_or_default_bridge_and_account() {
-    let mut spec = Spec::minimal(2, 128);
+    let mut spec = Definition::minimal(2, 128);
     spec.account = Some(Account { user: "microvm".to_owned(), group: "kvm".to_owned() });
     let interface = |kind, id: &str, bridge: Option<&str>| Interface {
         kind,
@@ -215,7 +217,7 @@ fn taps_use_own_or_default_bridge_and_account() {
 
 #[test]
 fn keep_vm_runs_outside_fenced_slice() {
-    let mut spec = Spec::minimal(1, 128);
+    let mut spec = Definition::minimal(1, 128);
     spec.placement.on_partition = OnPartition::Keep;
     let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
     assert_eq!(unit.slice, "blixardkeep-default.slice");
@@ -229,12 +231,17 @@ fn vm_runtime_directory_is_outside_daemon_directory() {
 
 const ON_LAN: Attachment = Attachment::Lan { mac: [2, 0, 0, 0, 0, 1] };
 
-fn networked(mode: NetworkMode) -> Spec {
-    Spec { network: Some(Network { mode, ..Network::default() }), ..Spec::minimal(1, 128) }
+fn networked(mode: NetworkMode) -> Definition {
+    Definition { network: Some(Network { mode, ..Network::default() }), ..Definition::minimal(1, 128) }
 }
 
 /// The commands that create the namespace of `shop/web`, one per line, or the error.
-fn namespace_setup(spec: &Spec, attachment: Attachment, lan: Option<&str>, layout: &HostLayout) -> String {
+fn namespace_setup(
+    spec: &Definition,
+    attachment: Attachment,
+    lan: Option<&str>,
+    layout: &HostLayout,
+) -> String {
     match attach::namespace(&"shop/web".parse().unwrap(), spec, attachment, lan, layout) {
         Ok(namespace) => namespace.unwrap().setup.iter().map(|words| words.join(" ") + "\n").collect(),
         Err(error) => error.to_string(),
@@ -253,7 +260,11 @@ fn missing_lan_names_the_hosts_setting() {
     let layout = HostLayout::default();
     let mut spec = networked(NetworkMode::Lan);
     assert!(namespace_setup(&spec, ON_LAN, None, &layout).contains("does not set `network.lan` to"));
-    spec.labels.insert(format!("{LABEL_LANS}dmz"), "02:00:00:00:00:02".to_owned());
+    spec.network
+        .as_mut()
+        .unwrap()
+        .lans
+        .insert("dmz".to_owned(), Lan { mac: Some("02:00:00:00:00:02".to_owned()) });
     assert!(
         namespace_setup(&spec, ON_LAN, Some("eth0"), &layout).contains("does not set `network.lans.dmz` to")
     );
@@ -263,7 +274,11 @@ fn missing_lan_names_the_hosts_setting() {
 fn isolated_guest_has_its_taps_but_joins_no_lan() {
     let layout = HostLayout { lans: [("dmz".to_owned(), "eth1".to_owned())].into(), ..HostLayout::default() };
     let mut spec = networked(NetworkMode::Lan);
-    spec.labels.insert(format!("{LABEL_LANS}dmz"), "02:00:00:00:00:02".to_owned());
+    spec.network
+        .as_mut()
+        .unwrap()
+        .lans
+        .insert("dmz".to_owned(), Lan { mac: Some("02:00:00:00:00:02".to_owned()) });
     let setup = namespace_setup(&spec, ON_LAN, Some("eth0"), &layout);
     assert!(setup.contains("ip link add link eth1 name outer0 address 02:00:00:00:00:02"), "{setup}");
     spec.isolated = true;
@@ -294,7 +309,7 @@ fn further_interfaces_join_the_hosts_bridge_or_their_link() {
 fn isolated_guest_only_answers_its_host_and_has_no_ipv6() {
     let attachment = Attachment::Cluster { address: [10, 213, 0, 2].into(), range: AddressRange::DEFAULT };
     let mut spec = networked(NetworkMode::Cluster);
-    spec.labels.insert("blixard/ipv6".to_owned(), String::new());
+    spec.network.as_mut().unwrap().ipv6 = true;
     let setup = namespace_setup(&spec, attachment, None, &HostLayout::default());
     assert!(setup.contains("ip6 saddr fd62:6c78:6172::ad5:2 ip6 daddr"), "{setup}");
     spec.isolated = true;

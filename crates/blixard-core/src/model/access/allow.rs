@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use blixard_model::Spec;
-use blixard_model::codec::HasBacking;
-use blixard_model::codec::storage::host_images;
-use blixard_model::spec::{
+use blixard_model::Definition;
+use blixard_model::definition::{
     Egress, InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
 };
 use blixard_types::{Domain, Subnet, TenantName, VmId, VolumeName};
@@ -78,10 +76,10 @@ pub enum HostResource {
 
 impl HostResource {
     /// The resources that a VM with this spec uses.
-    pub fn of(vm: &VmId, spec: &Spec) -> BTreeSet<Self> {
+    pub fn of(vm: &VmId, spec: &Definition) -> BTreeSet<Self> {
         let mut used: BTreeSet<Self> =
             spec.ports.values().filter_map(|port| port.publish).map(Self::Port).collect();
-        used.extend(host_images(spec).map(|path| Self::Image(path.to_owned())));
+        used.extend(spec.host_images().map(|path| Self::Image(path.to_owned())));
         for share in spec.shares.iter().filter(|share| share.backing().is_in_place()) {
             used.insert(Self::Directory(share.source.clone()));
             let is_writable = !share.read_only && !share.is_store();
@@ -196,7 +194,7 @@ impl Allow {
         check("directories", &self.directories, is_plain_directory, directory)?;
         check("imageDirectories", &self.image_directories, is_plain_directory, directory)?;
         check("devices", &self.devices, is_pci_address, "a PCI address such as 0000:01:00.0")?;
-        check("lans", &self.lans, blixard_model::spec::is_lan_name, "the name of a LAN")?;
+        check("lans", &self.lans, blixard_model::definition::is_lan_name, "the name of a LAN")?;
         check("bridges", &self.bridges, |name| is_name(name, 15), "an interface name")?;
         check("accounts", &self.accounts, |name| is_name(name, 31), "the name of a Unix user or group")
     }

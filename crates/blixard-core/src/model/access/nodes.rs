@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::codec::labels;
+use blixard_model::definition::LABEL_PREFIX;
 use blixard_types::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ impl Policy {
                         "a key must not be empty, and keys and values have at most {LABEL_MAX_BYTES} bytes and no control characters"
                     ));
                 }
-                if key.starts_with(labels::PREFIX) {
+                if key.starts_with(LABEL_PREFIX) {
                     return invalid(format!(
                         "Blixard sets the label {key} itself; choose a key without `blixard/`"
                     ));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
-use blixard_model::spec::Unit;
+use blixard_model::definition::Unit;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;

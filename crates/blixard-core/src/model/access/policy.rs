@@ -136,7 +136,7 @@ impl Policy {
         let declared: Value = serde_json::from_str(json).unwrap_or_default();
         for (name, tenant) in &mut policy.tenants {
             if declared.pointer(&format!("/tenants/{name}/allow/egress")).is_none() {
-                tenant.allow.egress = blixard_model::spec::Egress::Internet;
+                tenant.allow.egress = blixard_model::definition::Egress::Internet;
             }
         }
         Ok(policy)

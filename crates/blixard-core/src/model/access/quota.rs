@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::VolumeKind;
+use blixard_model::Definition;
+use blixard_model::definition::VolumeKind;
 use blixard_types::text::count;
 use blixard_types::{TenantName, VmId};
 use serde::{Deserialize, Serialize};
@@ -111,15 +111,15 @@ impl TenantUse {
     }
 
     /// Adds a VM, without the volumes that the state already records.
-    fn add_vm(&mut self, state: &ClusterState, id: &VmId, spec: &Spec) {
+    fn add_vm(&mut self, state: &ClusterState, id: &VmId, spec: &Definition) {
         let resources = spec.resources;
         self.vms += 1;
         self.vcpus += u64::from(resources.vcpus);
         self.memory_mib += resources.memory_mib + resources.overhead_mib.saturating_sub(FREE_OVERHEAD_MIB);
         self.disk_mib +=
-            spec.volumes_of(VolumeKind::Ephemeral).map(|(_, volume)| volume.size_mib).sum::<u64>();
+            spec.volumes_of(VolumeKind::Ephemeral).map(|(_, volume)| volume.counted_mib()).sum::<u64>();
         for (_, wanted, record) in state.managed_volumes(state.data_owner(id), spec) {
-            self.disk_mib += wanted.size_mib.saturating_sub(record.map_or(0, |record| record.size_mib));
+            self.disk_mib += wanted.counted_mib().saturating_sub(record.map_or(0, |record| record.size_mib));
         }
     }
 }
@@ -148,7 +148,7 @@ impl ClusterState {
     /// The use of the selected tenants after the VMs in `defined` are added or replaced. Omits tenants that use nothing.
     pub(crate) fn use_after(
         &self,
-        defined: &BTreeMap<&VmId, &Spec>,
+        defined: &BTreeMap<&VmId, &Definition>,
         selected: impl Fn(&TenantName) -> bool,
         counts_retiring: bool,
     ) -> BTreeMap<TenantName, TenantUse> {

@@ -182,7 +182,7 @@ fn changes_list_added_changed_and_removed() {
 fn warnings_describe_consequences_of_policy() {
     let mut cluster = cluster();
     let mut sharing = spec(600);
-    sharing.shares = vec![share("/srv/media", blixard_model::spec::ShareProtocol::NineP)];
+    sharing.shares = vec![share("/srv/media", blixard_model::definition::ShareProtocol::NineP)];
     cluster.deploy("shop/web", "a", sharing);
     cluster.deploy("old", "a", spec(100));
     let strict = r#"{ "tenants": { "shop": { "quota": { "memoryMib": 512 } } }, "users": { "a": { "logins": ["a@n9"] } } }"#;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::CheckOptions;
-use blixard_model::spec::{DataSettings, OnFailure, Protection, Rollout, Routes};
+use blixard_model::settings::{DataSettings, OnFailure, Protection, Rollout, Routes};
 use blixard_model::{GuardedPorts, Settings};
 use blixard_types::{GenerationNumber, VmId, VolumeId};
 use serde::{Deserialize, Serialize};

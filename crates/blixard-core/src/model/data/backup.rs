@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::Protection;
+use blixard_model::settings::Protection;
 use blixard_types::{RepositoryName, VmId};
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_model::Spec;
+use blixard_model::Definition;
+use blixard_model::definition::Storage;
 use blixard_types::{ClusterId, Sha256Hash, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -131,7 +132,7 @@ impl ClusterState {
     pub(crate) fn record_for(
         &self,
         vm: &VmId,
-        spec: &Spec,
+        spec: &Definition,
         name: &VolumeName,
     ) -> Option<(&VolumeName, &Volume)> {
         let records = self.volumes.get(vm)?;
@@ -159,29 +160,32 @@ impl ClusterState {
     }
 
     /// Whether two specs have the same volumes, apart from what a rename changes.
-    pub(crate) fn has_same_volumes(&self, id: &VmId, first: &Spec, second: &Spec) -> bool {
-        let is_same = |(one, other): (&blixard_model::spec::Volume, &blixard_model::spec::Volume)| {
-            let is_alias = |name| self.names_of(id, &name).skip(1).any(|known| known.as_str() == other.name);
-            one == other
-                || one.volume_name().is_some_and(is_alias)
-                    && (one.size_mib, one.kind, one.fs_type) == (other.size_mib, other.kind, other.fs_type)
+    pub(crate) fn has_same_volumes(&self, id: &VmId, first: &Definition, second: &Definition) -> bool {
+        let is_same = |(earlier, later): (Storage<'_>, Storage<'_>)| {
+            let is_alias = |name| self.names_of(id, &name).skip(1).any(|known| known.as_str() == later.name);
+            earlier == later
+                || earlier.volume_name().is_some_and(is_alias)
+                    && earlier.counted_mib() == later.counted_mib()
+                    && earlier.kind == later.kind
+                    && earlier.fs_type == later.fs_type
         };
-        first.volumes.len() == second.volumes.len() && first.volumes.iter().zip(&second.volumes).all(is_same)
+        first.storage().count() == second.storage().count()
+            && first.storage().zip(second.storage()).all(is_same)
     }
 
     /// Whether an `earlier` generation can run on the volumes that a `later` one has left. A volume that has grown stays
     /// larger, and one that was added becomes unused.
-    pub(crate) fn has_volumes_for_rollback(&self, id: &VmId, earlier: &Spec, later: &Spec) -> bool {
+    pub(crate) fn has_volumes_for_rollback(
+        &self,
+        id: &VmId,
+        earlier: &Definition,
+        later: &Definition,
+    ) -> bool {
         if self.has_same_volumes(id, earlier, later) {
             return true;
         }
-        let is_kept = |old: &blixard_model::spec::Volume| {
-            later
-                .volumes
-                .iter()
-                .any(|new| *old == blixard_model::spec::Volume { size_mib: old.size_mib, ..new.clone() })
-        };
-        self.has(Feature::RollbackOnLargerVolumes) && earlier.volumes.iter().all(is_kept)
+        let is_kept = |old: Storage<'_>| later.storage().any(|new| old.is_resized(&new));
+        self.has(Feature::RollbackOnLargerVolumes) && earlier.storage().all(is_kept)
     }
 
     /// The names under which a VM's data was backed up. The backups from before a rename belong to the renamed VM.
@@ -215,6 +219,6 @@ impl ClusterState {
     }
 }
 
-pub(crate) fn declares(spec: &Spec, name: &VolumeName) -> bool {
-    spec.volumes.iter().any(|volume| volume.name == name.as_str())
+pub(crate) fn declares(spec: &Definition, name: &VolumeName) -> bool {
+    spec.volume(name).is_some()
 }

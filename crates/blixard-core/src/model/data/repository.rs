@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use blixard_model::spec::{Keep, Schedule, is_plain_directory};
+use blixard_model::definition::{Schedule, is_plain_directory};
+use blixard_model::settings::Keep;
 use blixard_types::{RepositoryName, SecretId, TenantName};
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use blixard_model::definition::PathPrefix;
 use blixard_model::path_set::{PathSet, is_below};
-use blixard_model::spec::{Auth, PathPrefix};
+use blixard_model::settings::Auth;
 use blixard_types::{Domain, Subnet, VmId};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::spec::{DOMAINS_MAX, SUBNETS_MAX};
+use blixard_model::settings::{DOMAINS_MAX, SUBNETS_MAX};
 use blixard_types::{Domain, NodeName, SecretId, Subnet};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Why a domain or a command for a certificate is rejected.
 
-use blixard_model::spec::DOMAINS_MAX;
+use blixard_model::settings::DOMAINS_MAX;
 use blixard_types::{Domain, SecretId, VmId};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Why a command for the cluster network is rejected.
 
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use blixard_types::network::AddressRange;
 use blixard_types::{NodeId, VmId};
 use serde::{Deserialize, Serialize};

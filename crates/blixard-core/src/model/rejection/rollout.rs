@@ -1,6 +1,6 @@
 //! Why a deployment with replicas or an order, or a command for a deployment, is rejected.
 
-use blixard_model::spec::REPLICAS_MAX;
+use blixard_model::settings::REPLICAS_MAX;
 use blixard_types::text::count;
 use blixard_types::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};

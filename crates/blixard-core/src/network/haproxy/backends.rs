@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::spec::{Auth, HeaderName, PathPrefix, Speaks};
+use blixard_model::definition::{HeaderName, PathPrefix};
+use blixard_model::settings::{Auth, Speaks};
 use blixard_types::{Domain, TenantName, VmId};
 use data_encoding::BASE64;
 

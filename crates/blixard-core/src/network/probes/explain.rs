@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::spec::Protocol;
+use blixard_model::definition::Protocol;
 use blixard_types::network::{AddressRange, DNS_PORT};
 
 use super::{DUMMY_ADDRESS, Origin, Probe, Traffic};

@@ -181,7 +181,7 @@ pub struct Evaluated {
     /// The flake output `blixard.name`.
     pub name: Option<FlakeName>,
     /// The flake output `blixard.deployment.onFailure`.
-    pub on_failure: blixard_model::spec::OnFailure,
+    pub on_failure: blixard_model::settings::OnFailure,
     /// The tenants that have a repository in the flake output `blixard.cluster`.
     pub repository_tenants: Vec<String>,
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::HostSettings;
-use blixard_model::spec::{ConstraintOperator, Interface, InterfaceKind};
+use blixard_model::definition::{ConstraintOperator, Interface, InterfaceKind, RunnerFacts};
 
 use super::*;
 use crate::fixture::{
@@ -13,7 +13,7 @@ use crate::model::{Desired, GENERATIONS_KEPT, HealthStatus, VmReport};
 use crate::time::UnixMillis;
 
 /// A spec with a tap of this name and MAC address.
-fn with_tap(id: &str, mac: &str) -> Spec {
+fn with_tap(id: &str, mac: &str) -> Definition {
     let mut spec = spec(10);
     let (id, mac) = (id.to_owned(), mac.to_owned());
     spec.interfaces = vec![Interface {
@@ -44,7 +44,7 @@ fn cluster() -> Cluster {
 }
 
 #[track_caller]
-fn refused(cluster: &mut Cluster, name: &str, spec: Spec, why: &Rejection) {
+fn refused(cluster: &mut Cluster, name: &str, spec: Definition, why: &Rejection) {
     let before = cluster.state.vms.clone();
     assert_eq!(cluster.apply(deploy(vec![definition(name, "r2", spec)])), Err(why.clone()));
     assert_eq!(cluster.state.vms, before);
@@ -127,9 +127,9 @@ fn running_generation_is_never_pruned() {
 }
 
 /// A guest of this host's `microvm.vms`, with the same tap, MAC address and CID as every other.
-fn declared_in(host: &str) -> Spec {
-    let labels = [("blixard/declared-in".to_owned(), host.to_owned())].into();
-    Spec { labels, vsock_cid: Some(3), ..with_tap("vm-a", &mac(1)) }
+fn declared_in(host: &str) -> Definition {
+    let runner = RunnerFacts { declared_in: Some(host.to_owned()), ..RunnerFacts::default() };
+    Definition { runner, vsock_cid: Some(3), ..with_tap("vm-a", &mac(1)) }
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn constraints_contradict_if_no_value_meets_both() {
 fn vm_cannot_take_a_claim_of_its_neighbour() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("a", "r1", declared_in("alpha"));
-    cluster.deploy("b", "r1", Spec { labels: declared_in("beta").labels, ..spec(10) });
+    cluster.deploy("b", "r1", Definition { labels: declared_in("beta").labels, ..spec(10) });
     cluster.ok(place("a", 1, 1));
     cluster.ok(place("b", 1, 1));
     refused(&mut cluster, "b", declared_in("beta"), &claimed("b", "the interface vm-a", "a"));

@@ -1,6 +1,5 @@
 //! By how much the automatic volume of a guest grows.
 
-use blixard_model::codec::SpecLabels as _;
 use blixard_types::{VmId, VolumeName};
 
 use crate::model::data::{Operation, OperationPhase};
@@ -14,7 +13,7 @@ const STEP_MIN_MIB: u64 = 16;
 impl ClusterState {
     pub(crate) fn growing_volume(&self, id: &VmId) -> Option<(VolumeName, &Volume)> {
         let records = self.volumes.get(id).filter(|_| self.has(Feature::GrowingVolumes))?;
-        let name = self.target_spec(self.vms.get(id)?)?.runner_facts().growing_volume?;
+        let name = self.target_spec(self.vms.get(id)?)?.runner.growing_volume.clone()?;
         records.get(&name).map(|record| (name, record))
     }
 

@@ -1,10 +1,9 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_model::codec::HasBacking;
-use blixard_model::codec::SpecLabels;
 use blixard_model::codec::reason::MoveFailure;
-use blixard_model::spec::{Hypervisor, MovePolicy, VolumeKind};
+use blixard_model::definition::{Hypervisor, MovePolicy, VolumeKind};
 use blixard_types::{NodeId, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
@@ -154,10 +153,9 @@ impl ClusterState {
     }
 
     /// Whether a QEMU guest is known not to allow a copy while it runs.
-    fn lacks_mirrors(&self, id: &VmId, spec: &Spec) -> bool {
+    fn lacks_mirrors(&self, id: &VmId, spec: &Definition) -> bool {
         self.has(Feature::MoveMethods)
-            && (spec.runner_facts().lacks_qmp
-                || self.failed_moves(id, MoveFailure::NoLiveCopy).next().is_some())
+            && (spec.runner.lacks_qmp || self.failed_moves(id, MoveFailure::NoLiveCopy).next().is_some())
     }
 
     /// The retained moves of the VM's generation that have failed with this cause.
@@ -185,7 +183,7 @@ impl ClusterState {
         let facts = |node| self.nodes.get(&node)?.session.as_ref().map(|session| &session.facts);
         let differs = |(source, target): (&NodeFacts, &NodeFacts)| {
             // These hosts compare the guest's CPUs before they copy anything.
-            let is_portable = spec.runner_facts().portable_cpu.is_some()
+            let is_portable = spec.runner.portable_cpu.is_some()
                 && self.has(Feature::MoveMethods)
                 && [source, target].iter().all(|host| host.machine_version.has(Feature::MoveMethods))
                 && self.failed_moves(id, MoveFailure::CpuDiffers).all(|failed| failed.to != to);
@@ -295,7 +293,7 @@ impl ClusterState {
 }
 
 /// Whether the VM's moves must be live, or must not be.
-const fn live_by_policy(spec: &Spec) -> Option<bool> {
+const fn live_by_policy(spec: &Definition) -> Option<bool> {
     match spec.placement.move_policy {
         MovePolicy::Auto | MovePolicy::Never => None,
         MovePolicy::Live => Some(true),
@@ -314,7 +312,7 @@ fn running_epoch(vm: &Vm) -> Option<blixard_types::Epoch> {
 }
 
 /// What a guest has that cannot follow it to another host.
-fn bound_to_host(spec: &Spec) -> Option<String> {
+fn bound_to_host(spec: &Definition) -> Option<String> {
     if spec.hypervisor != Hypervisor::Qemu {
         return Some(format!("it runs under {}, and only QEMU guests can", spec.hypervisor.name()));
     }

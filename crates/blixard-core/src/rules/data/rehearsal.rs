@@ -1,13 +1,9 @@
 //! Plans a rehearsal: a temporary VM that runs a generation on a copy of real data, and reaches nothing.
 
-use blixard_model::Settings;
-use blixard_model::Spec;
-use blixard_model::codec::HasBacking;
-use blixard_model::codec::SpecLabels;
-use blixard_model::codec::storage::host_images;
-use blixard_model::definition::Health;
-use blixard_model::spec::ShareProtocol;
-use blixard_model::spec::{Check, Identity, InterfaceKind, Placement, VolumeKind};
+use blixard_model::definition::{
+    Check, CheckTarget, Identity, InterfaceKind, Placement, ShareProtocol, VolumeKind,
+};
+use blixard_model::{Definition, Settings};
 use blixard_types::{NodeId, VmId};
 
 use crate::model::command::{Download, VmDefinition};
@@ -89,7 +85,7 @@ impl ClusterState {
         // The temporary VM has no domains, but its application may expect one.
         if let Some(routes) = self.ingress.routes.get(self.workload_of(id)) {
             for check in &mut spec.health.checks {
-                check.default_host(|port| Self::host_name_of(routes, &definition.spec, port));
+                check.target.default_host(|port| Self::host_name_of(routes, &definition.spec, port));
             }
         }
         let clone: VmId = format!("{}/rehearsal-{}", id.tenant(), operation.id)
@@ -104,7 +100,7 @@ impl ClusterState {
         }
         for (name, wanted) in spec.volumes_of(VolumeKind::Local) {
             if let Some(image) = operation.volumes.get_mut(&name) {
-                image.size_mib = image.size_mib.max(wanted.size_mib);
+                image.size_mib = image.size_mib.max(wanted.counted_mib());
             }
         }
         let clone = VmDefinition { vm: clone, spec, ..definition.clone() };
@@ -138,22 +134,22 @@ impl ClusterState {
 
 /// A check with an IP address would reach the real VM.
 fn reaches_clone(check: &Check) -> bool {
-    match check {
-        Check::Tcp { address } | Check::Http { address, .. } => address.starts_with(':'),
-        Check::Command { .. } => true,
+    match &check.target {
+        CheckTarget::Tcp { address } | CheckTarget::Http { address, .. } => address.starts_with(':'),
+        CheckTarget::Command { .. } => true,
     }
 }
 
 /// The settings of the temporary VM of a VM with this definition: only the options of its remaining checks.
-pub(crate) fn clone_settings(spec: &Spec, settings: &Settings) -> Settings {
-    let mut health = Health::new(&spec.health, &settings.check_options);
-    health.checks.retain(|check| reaches_clone(&check.target));
+pub(crate) fn clone_settings(spec: &Definition, settings: &Settings) -> Settings {
+    let mut health = spec.health.with_options(&settings.check_options);
+    health.checks.retain(reaches_clone);
     Settings { check_options: health.check_options(), ..Settings::default() }
 }
 
 /// The spec of the temporary VM, or the resource that prevents one. The runner is the same, so a resource on its command
 /// line cannot be left out.
-fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
+fn isolate(id: &VmId, spec: &Definition) -> Result<Definition, &'static str> {
     let obstacles = [
         (
             spec.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User),
@@ -161,7 +157,7 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
         ),
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "a shared volume"),
         (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "an RBD volume"),
-        (host_images(spec).next().is_some(), "an image at an absolute path"),
+        (spec.host_images().next().is_some(), "an image at an absolute path"),
         (
             spec.shares.iter().any(|share| {
                 share.protocol == ShareProtocol::NineP
@@ -186,12 +182,13 @@ fn isolate(id: &VmId, spec: &Spec) -> Result<Spec, &'static str> {
     for port in spec.ports.values_mut() {
         port.publish = None;
     }
-    for share in spec.shares.iter_mut().filter(|share| share.backing().is_in_place()) {
+    for (index, share) in
+        spec.shares.clone().iter().enumerate().filter(|(_, share)| share.backing().is_in_place())
+    {
         // The copy of a share that holds state becomes a relative share.
-        if let Some(volume) = spec.volumes.iter_mut().find(|volume| volume.backing() == share.backing()) {
-            share.source = format!("copy-of-{}", volume.name);
-            volume.image = share.backing().encode();
-        } else {
+        if let Some(source) = spec.volume_of(share).map(|volume| format!("copy-of-{}", volume.name)) {
+            spec.move_share(index, &source);
+        } else if let Some(share) = spec.shares.get_mut(index) {
             share.read_only = true;
         }
     }

@@ -1,8 +1,8 @@
 //! Plans the restore of a snapshot or a backup.
 
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_model::codec::HasBacking;
-use blixard_model::spec::{Volume as SpecVolume, VolumeKind};
+use blixard_model::definition::{Volume as Disk, VolumeKind};
 use blixard_types::{GenerationNumber, NodeId, SnapshotName, VmId, VolumeId, VolumeName};
 
 use crate::model::command::Download;
@@ -123,17 +123,11 @@ impl ClusterState {
     /// Anyone who has a repository's password can write its contents, so they get the checks of a spec.
     pub(super) fn check_download(&self, id: &VmId, download: &Download) -> Result<(), Refused> {
         self.usable_repository(id.tenant(), &download.backup.repository)?;
-        let volumes = download.volumes.iter().map(|(name, Image { image, size_mib, .. })| SpecVolume {
-            name: name.to_string(),
-            image: image.clone(),
-            size_mib: *size_mib,
-            kind: VolumeKind::Local,
-            fs_type: None,
-            label: None,
-        });
-        let spec = Spec { volumes: volumes.collect(), ..Spec::minimal(1, 128) };
+        let volumes =
+            download.volumes.iter().map(|(name, copy)| Disk::new(name.as_str(), &copy.image, copy.size_mib));
+        let spec = Definition { disks: volumes.collect(), ..Definition::minimal(1, 128) };
         let is_valid = StoredBackup::is_id(&download.backup.id)
-            && !spec.volumes.is_empty()
+            && spec.has_volumes()
             && spec.validate().is_ok()
             && Feature::of_spec(&spec).all(|feature| self.has(feature));
         if is_valid { Ok(()) } else { Err(Refused::InvalidBackup) }
@@ -201,13 +195,12 @@ impl ClusterState {
         }
         for (name, restored) in &mut images {
             let named = |name: &blixard_types::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
-            let wanted = spec.into_iter().flat_map(|spec| &spec.volumes);
-            if let Some(wanted) = wanted.clone().find(|volume| volume.name == name.as_str()) {
+            if let Some(wanted) = spec.and_then(|spec| spec.volume(name)) {
                 if !matches!(wanted.kind, VolumeKind::Local | VolumeKind::Rbd) {
                     return Err(VolumeRejection::IsLocal { id: named(name) }.into());
                 }
-                (restored.image, restored.size_mib) =
-                    (wanted.image.clone(), restored.size_mib.max(wanted.size_mib));
+                restored.image = wanted.image();
+                restored.size_mib = restored.size_mib.max(wanted.counted_mib());
             }
             if let Some((_, record)) = self.volumes_of(id).find(|(known, _)| *known == name) {
                 if record.disposition == VolumeDisposition::Delete
@@ -224,13 +217,14 @@ impl ClusterState {
             {
                 return Err(VolumeRejection::OtherForm { id: named(name) }.into());
             }
-            let recorded = self.volumes_of(id).map(|(other, record)| (other.clone(), &record.image));
+            let recorded = self.volumes_of(id).map(|(other, record)| (other.clone(), record.image.clone()));
+            let declared = spec.into_iter().flat_map(Definition::storage);
             let mut others =
-                wanted.filter_map(|volume| Some((volume.volume_name()?, &volume.image))).chain(recorded);
+                declared.filter_map(|volume| Some((volume.volume_name()?, volume.image()))).chain(recorded);
             if let Some((owner, image)) =
-                others.find(|(other, image)| other != name && **image == restored.image)
+                others.find(|(other, image)| other != name && *image == restored.image)
             {
-                return Err(VolumeRejection::ImageTaken { image: image.clone(), owner: named(&owner) }.into());
+                return Err(VolumeRejection::ImageTaken { image, owner: named(&owner) }.into());
             }
         }
         Ok(images)

@@ -1,6 +1,5 @@
 //! Which updates have a [trial](crate::model::data::Trial), and what a trial in progress prevents.
 
-use blixard_model::codec::SpecLabels as _;
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::model::data::{Operation, OperationPhase, TrialStage};
@@ -97,7 +96,7 @@ impl ClusterState {
         let spec = self.vms.get(&operation.vm).and_then(|vm| self.target_spec(vm));
         // The snapshot of a revert that is repeated is no longer temporary, but its copy may still be deferred.
         (operation.is_temporary || operation.is_trial && operation.is_restore())
-            && spec.is_some_and(|spec| spec.runner_facts().opens_overlays)
+            && spec.is_some_and(|spec| spec.runner.opens_overlays)
             && operation.node.is_some_and(|node| self.host_has(node, Feature::AutoRollbackData))
     }
 }

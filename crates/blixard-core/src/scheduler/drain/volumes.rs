@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::codec::reason::MoveFailure;
-use blixard_model::spec::MovePolicy;
+use blixard_model::definition::MovePolicy;
 use blixard_types::{NodeId, VmId};
 
 use super::{DrainBlocker, DrainPlan};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_model::spec::Strategy;
+use blixard_model::definition::Strategy;
 use blixard_types::{NodeId, VmId};
 
 use super::{Host, Planner};

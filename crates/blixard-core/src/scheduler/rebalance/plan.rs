@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_model::spec::Strategy;
+use blixard_model::definition::Strategy;
 use blixard_types::{Epoch, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;

@@ -90,7 +90,9 @@ fn why(state: &ClusterState, id: &VmId, vm: &Vm, no_copy: bool) -> NoStandbyReas
         };
     }
     match &vm.run {
-        _ if spec.is_some_and(blixard_model::Spec::keeps_in_partition) => NoStandbyReason::KeptInPartition,
+        _ if spec.is_some_and(blixard_model::Definition::keeps_in_partition) => {
+            NoStandbyReason::KeptInPartition
+        }
         Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. } => {
             NoStandbyReason::NoHost(id.clone())
         }

@@ -38,7 +38,7 @@ impl Destination {
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::spec::OnPartition;
+    use blixard_model::definition::OnPartition;
     use blixard_types::{Epoch, Incarnation};
 
     use super::*;

@@ -28,7 +28,7 @@ pub(crate) fn lasting_holders(state: &ClusterState, vm: &Vm) -> BTreeSet<NodeId>
 
 /// The only host on which the VM can run, if its volumes tie it to one.
 pub(crate) fn pinned_to(state: &ClusterState, id: &VmId, vm: &Vm) -> Option<NodeId> {
-    let spec = state.target_spec(vm).filter(|spec| !spec.volumes.is_empty())?;
+    let spec = state.target_spec(vm).filter(|spec| spec.has_volumes())?;
     state.pin(id, vm, spec).map(|pin| pin.node)
 }
 

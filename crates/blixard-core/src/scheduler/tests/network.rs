@@ -1,7 +1,7 @@
 //! Placement of VMs that need a host's LAN interface, or an address from a full range.
 
-use blixard_model::Spec;
-use blixard_model::spec::{Identity, LABEL_LAN, Network, NetworkMode};
+use blixard_model::Definition;
+use blixard_model::definition::{Identity, LABEL_LAN, Network, NetworkMode};
 use blixard_types::{ClusterId, NodeId};
 
 use super::shown;
@@ -30,9 +30,9 @@ fn upgraded(memory_mib: &[u64]) -> Cluster {
     cluster
 }
 
-fn in_mode(mode: NetworkMode, memory_mib: u64) -> Spec {
+fn in_mode(mode: NetworkMode, memory_mib: u64) -> Definition {
     let network = Some(Network { mode, ..Network::default() });
-    Spec { identity: Some(Identity::default()), network, ..spec(memory_mib) }
+    Definition { identity: Some(Identity::default()), network, ..spec(memory_mib) }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Property tests of the incremental planner against a rebuilt one, and against its explanations.
 
-use blixard_model::spec::Strategy as Order;
+use blixard_model::definition::Strategy as Order;
 use blixard_types::{Incarnation, Revision, Sha256Hash};
 use proptest::prelude::*;
 

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use blixard_model::spec::{
-    Constraint, ConstraintOperator, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Spec, Strategy, Volume,
-    VolumeKind,
+use blixard_model::definition::{
+    Constraint, ConstraintOperator, Definition, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Strategy,
+    Volume, VolumeKind,
 };
 
 use super::super::explain::explain;
@@ -40,14 +40,14 @@ fn constraint(label: &str, operator: ConstraintOperator, values: &[&str]) -> Con
 }
 
 /// A spec of 100 MiB, modified by `change`.
-fn wants(change: impl FnOnce(&mut Spec)) -> Spec {
+fn wants(change: impl FnOnce(&mut Definition)) -> Definition {
     let mut spec = spec(100);
     change(&mut spec);
     spec
 }
 
 /// Deploys the VMs in turn, and places each as planned.
-fn place_each(cluster: &mut Cluster, vms: &[(&str, Spec)]) {
+fn place_each(cluster: &mut Cluster, vms: &[(&str, Definition)]) {
     for (name, spec) in vms {
         cluster.deploy(name, "a", spec.clone());
         for PlacementDecision { vm, node, epoch } in plan(&cluster.state, UnixMillis(0)).placements {
@@ -127,7 +127,7 @@ fn capacity_covers_memory_cpus_and_disk() {
     let disk = |size_mib, kind| {
         wants(move |spec| {
             let (name, image) = ("data".to_owned(), "data.img".to_owned());
-            spec.volumes = vec![Volume { name, image, size_mib, kind, fs_type: None, label: None }];
+            spec.disks = vec![Volume { kind, ..Volume::new(&name, &image, size_mib) }];
         })
     };
     place_each(&mut cluster, &[("a", wants(|spec| spec.resources.vcpus = 4))]);

@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Spec;
-use blixard_model::spec::{OnPartition, Placement, VmKind, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{OnPartition, Placement, VmKind, VolumeKind};
 
 use super::super::explain::explain;
 use super::*;
@@ -24,7 +24,7 @@ fn cluster(hosts: u64, vms: u64) -> Cluster {
     cluster
 }
 
-fn run_on(cluster: &mut Cluster, name: &str, host: u64, spec: Spec) {
+fn run_on(cluster: &mut Cluster, name: &str, host: u64, spec: Definition) {
     cluster.deploy(name, "a", spec);
     let epoch = cluster.vm(name).last_epoch.0 + 1;
     cluster.ok(place(name, host, epoch));
@@ -97,9 +97,14 @@ fn standby_host_changes_only_when_ineligible() {
 fn immovable_vms_get_no_standby_copy() {
     let mut cluster = cluster(2, 0);
     run_on(&mut cluster, "large", 1, spec(900));
-    run_on(&mut cluster, "disk", 1, Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(1) });
+    run_on(
+        &mut cluster,
+        "disk",
+        1,
+        Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(1) },
+    );
     let stays = Placement { on_partition: OnPartition::Keep, ..Placement::default() };
-    run_on(&mut cluster, "stays", 1, Spec { placement: stays, ..spec(1) });
+    run_on(&mut cluster, "stays", 1, Definition { placement: stays, ..spec(1) });
     run_on(&mut cluster, "other", 2, spec(500));
     assert_eq!(changes(&cluster), []);
     // A VM that no longer needs its copy releases it.
@@ -109,7 +114,7 @@ fn immovable_vms_get_no_standby_copy() {
 }
 
 /// Three hosts, and one VM that host 1 has built and that is not placed.
-fn built_on_host_1(spec: Spec) -> Cluster {
+fn built_on_host_1(spec: Definition) -> Cluster {
     let mut cluster = cluster(3, 0);
     cluster.deploy("job", "a", spec);
     let generations = cluster.state.vms.values_mut().flat_map(|vm| vm.generations.values_mut());
@@ -124,7 +129,7 @@ fn drain(cluster: &mut Cluster, node: u64) {
 
 #[test]
 fn idle_task_keeps_two_copies() {
-    let mut cluster = built_on_host_1(Spec { kind: VmKind::Task, ..spec(1) });
+    let mut cluster = built_on_host_1(Definition { kind: VmKind::Task, ..spec(1) });
     assert_eq!((settle(&mut cluster), standby_of(&cluster, "job")), (1, Some(2)));
     drain(&mut cluster, 1);
     assert_eq!(sole_copies(&cluster.state, NodeId(1)), []);
@@ -170,7 +175,7 @@ fn standby_planning_resumes_after_last_vm() {
 }
 
 /// `web` has lost host 1. Host 2 has a copy and `has` MiB, and host 3 has `other` MiB.
-fn lost_with_a_copy(has: u64, other: u64, change: impl FnOnce(&mut Spec)) -> Cluster {
+fn lost_with_a_copy(has: u64, other: u64, change: impl FnOnce(&mut Definition)) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, has), (3, other)]);
     let mut wanted = spec(100);
     change(&mut wanted);
@@ -196,12 +201,12 @@ fn failover_prefers_standby_unless_much_worse() {
         3,
         "the VM does not fit on host 2"
     );
-    let avoids = |spec: &mut Spec| {
+    let avoids = |spec: &mut Definition| {
         spec.placement.anti_affinity = [("app".to_owned(), "db".to_owned())].into();
     };
     let mut cluster = lost_with_a_copy(1000, 1000, avoids);
     assert_eq!(goes(&cluster), 2);
-    let labelled = Spec { labels: [("app".to_owned(), "db".to_owned())].into(), ..spec(1) };
+    let labelled = Definition { labels: [("app".to_owned(), "db".to_owned())].into(), ..spec(1) };
     run_on(&mut cluster, "db", 2, labelled);
     assert_eq!(goes(&cluster), 3, "anti-affinity excludes host 2");
     let verdicts = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap().verdicts;

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::spec::{Promote, Rollout, UpdateStrategy};
-use crate::{Spec, SpecError};
+use crate::settings::{Promote, Rollout, UpdateStrategy};
+use crate::{Definition, SpecError};
 use blixard_types::VmId;
 
 use super::encoded;
 
-fn parse(keys: &Value) -> Result<(Spec, Rollout), SpecError> {
+fn parse(keys: &Value) -> Result<(Definition, Rollout), SpecError> {
     let mut json = json!({ "schema": 1, "tenant": "shop", "resources": { "vcpus": 1, "memoryMib": 64 } });
     json.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
     encoded(&json)

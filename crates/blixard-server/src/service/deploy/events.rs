@@ -8,7 +8,7 @@ use blixard_core::deploy::dry_run::Absence;
 use blixard_core::model::ClusterState;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixProgress;
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::VmId;
 use tokio::sync::mpsc;
 
@@ -118,7 +118,7 @@ impl Observer for Call {
 /// Describes the volumes that stay larger than their specs, for example after a size increase was reverted.
 pub(super) fn volume_warnings<'a>(
     state: &ClusterState,
-    specs: impl Iterator<Item = (&'a VmId, &'a Spec)>,
+    specs: impl Iterator<Item = (&'a VmId, &'a Definition)>,
 ) -> Vec<String> {
     specs.flat_map(|(vm, spec)| state.oversized_volumes(vm, spec)).map(|volume| volume.to_string()).collect()
 }

@@ -264,8 +264,8 @@ mod tests {
     use blixard_core::model::Desired;
     use blixard_core::model::command::{Command, MembershipCommand, VmChange};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_model::Spec;
-    use blixard_model::spec::{Identity, Network, Port, Protocol};
+    use blixard_model::Definition;
+    use blixard_model::definition::{Identity, Network, Port, Protocol};
     use blixard_types::{GenerationNumber, NodeId};
     use tokio::sync::mpsc;
 
@@ -284,12 +284,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn addresses_are_sent_before_the_result() {
         let bench = Bench::elected(None);
-        let spec = Spec {
+        let spec = Definition {
             identity: Some(Identity::default()),
             network: Some(Network::default()),
-            ports: [("http".to_owned(), Port { port: 80, publish: Some(8080), protocol: Protocol::Tcp })]
-                .into(),
-            ..Spec::minimal(1, 64)
+            ports: [("http".to_owned(), Port::new(80, Some(8080), Protocol::Tcp))].into(),
+            ..Definition::minimal(1, 64)
         };
         let vms = [bench.deployed_with("shop/web", spec), bench.deployed("plain", 64)].map(|vm| {
             bench.log.append(Command::SetDesired { vm: vm.clone(), desired: Desired::Stopped });

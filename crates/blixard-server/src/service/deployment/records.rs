@@ -99,7 +99,7 @@ mod tests {
     use blixard_core::model::access::Grants;
     use blixard_core::model::{DeploymentEnd, DeploymentKind, DeploymentResult};
     use blixard_core::time::UnixMillis;
-    use blixard_model::spec::OnFailure;
+    use blixard_model::settings::OnFailure;
     use blixard_types::Revision;
     use tonic::Code;
 

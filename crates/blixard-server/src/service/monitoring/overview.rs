@@ -8,7 +8,7 @@ use blixard_convert::{HostLoad, host_loads, node_view_with, vm_status_to};
 use blixard_core::model::{ClusterState, Node};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::problems::{ClusterView, VmRow};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{Domain, NodeId, VmId};
 use tonic::Status;
 
@@ -66,7 +66,7 @@ pub(super) fn vm_matches(view: &ClusterView<'_>, search: &Search, row: &VmRow<'_
         return row.id.tenant() == tenant;
     }
     let state = view.state;
-    let spec_matches = |spec: &Spec| {
+    let spec_matches = |spec: &Definition| {
         let mut ports = spec.ports.values().flat_map(|port| [Some(port.port), port.publish]);
         spec.labels.iter().any(|(key, value)| search.occurs_in(&format_args!("{key}={value}")))
             || search.port.is_some() && ports.any(|port| port == search.port)

@@ -41,7 +41,7 @@ fn cluster() -> Bench {
 }
 
 fn run(bench: &Bench, name: &str, host: u64, report: VmReport) {
-    let mut spec = blixard_model::Spec::minimal(1, 32);
+    let mut spec = blixard_model::Definition::minimal(1, 32);
     spec.resources.overhead_mib = 0;
     let (vm, node, epoch) = (bench.deployed_with(name, spec), NodeId(host), Epoch(1));
     bench.log.append(Command::Place { vm: vm.clone(), node, epoch });

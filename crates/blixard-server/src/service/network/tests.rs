@@ -197,8 +197,9 @@ fn with_domains(bench: &Bench) {
     bench.server.keyring.files().save_cluster_key(&key).unwrap();
     bench.log.append(Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }));
     let domains = ["dns.test", "http.test", "own.test"].map(|name| name.parse().unwrap()).into();
-    let routes = [("http".to_owned(), blixard_model::spec::Route { domains, ..Default::default() })].into();
-    bench.deployed_routed("web", blixard_model::Spec::minimal(1, 64), routes);
+    let routes =
+        [("http".to_owned(), blixard_model::settings::Route { domains, ..Default::default() })].into();
+    bench.deployed_routed("web", blixard_model::Definition::minimal(1, 64), routes);
 }
 
 #[tokio::test(start_paused = true)]

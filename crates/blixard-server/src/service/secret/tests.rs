@@ -1,7 +1,7 @@
 //! Which node may receive secrets and the cluster key, and how secrets affect VMs.
 
 use blixard_core::model::Restart;
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tonic::{Code, Extensions};
 
@@ -16,8 +16,8 @@ fn set(bench: &Bench, id: &str, ciphertext: &str) {
     bench.log.append(Command::Secret(command));
 }
 
-fn using(secret: &str) -> Spec {
-    Spec { secrets: vec![secret.to_owned()], ..Spec::minimal(1, 64) }
+fn using(secret: &str) -> Definition {
+    Definition { secrets: vec![secret.to_owned()], ..Definition::minimal(1, 64) }
 }
 
 /// A cluster with three secrets, in which `web` uses one and is placed on `OPEN`.
@@ -117,7 +117,7 @@ async fn used_secret_is_not_deleted() {
 #[tokio::test(start_paused = true)]
 async fn secret_of_another_tenant_counts_as_missing() {
     let (bench, _) = placed();
-    let vm = bench.deployed_with("blog/web", Spec { tenant: "blog".parse().unwrap(), ..using("key") });
+    let vm = bench.deployed_with("blog/web", Definition { tenant: "blog".parse().unwrap(), ..using("key") });
     assert!(bench.server.state.read(|state| !state.vms.contains_key(&vm)));
 }
 

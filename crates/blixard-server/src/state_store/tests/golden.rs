@@ -13,7 +13,7 @@ mod version_9;
 
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, SecretCommand};
-use blixard_model::{Definition, codec};
+use blixard_model::Definition;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -26,10 +26,8 @@ use blixard_core::model::{
     CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
     NamedFlake, NodeFacts, Preemption, Principal, Role, VmReport,
 };
-use blixard_model::Spec;
-use blixard_model::spec::{
-    DataSettings, Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind,
-};
+use blixard_model::definition::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
+use blixard_model::settings::DataSettings;
 use blixard_types::{
     ClosureRef, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash, StorePath,
 };
@@ -64,8 +62,8 @@ fn facts() -> NodeFacts {
     }
 }
 
-fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Spec)) -> Command {
-    let mut spec = Spec::minimal(1, 512);
+fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Definition)) -> Command {
+    let mut spec = Definition::minimal(1, 512);
     change(&mut spec);
     let hash = Sha256Hash::of(runner.as_bytes());
     let closure = ClosureRef {
@@ -138,11 +136,11 @@ fn instances() -> Vec<Command> {
     let failed = |reason: &str| VmReport::Failed { generation, reason: reason.to_owned() };
     let running = |health| VmReport::Running { generation, health };
     let (name, image) = ("data".to_owned(), "data.img".to_owned());
-    let data = Volume { name, image, size_mib: 100, kind: VolumeKind::Local, fs_type: None, label: None };
-    let keep = |spec: &mut Spec| spec.placement.on_partition = OnPartition::Keep;
+    let data = Volume::new(&name, &image, 100);
+    let keep = |spec: &mut Definition| spec.placement.on_partition = OnPartition::Keep;
     vec![
         deploy("web", "web-1", |_| {}),
-        deploy("db", "db-1", |spec| spec.volumes = vec![data]),
+        deploy("db", "db-1", |spec| spec.disks = vec![data]),
         deploy("kept", "kept-1", keep),
         deploy("job", "job-1", |spec| spec.kind = VmKind::Task),
         place("web", 1, 1),
@@ -180,10 +178,10 @@ fn instances() -> Vec<Command> {
                 drv: store_path("web-1.drv"),
                 out: store_path("web-1"),
                 system: "x86_64-linux".to_owned(),
-                spec: Spec::minimal(1, 512).digest().unwrap(),
-                rollout: blixard_model::spec::Rollout::default(),
+                spec: Definition::minimal(1, 512).to_legacy().digest(),
+                rollout: blixard_model::settings::Rollout::default(),
             }],
-            on_failure: blixard_model::spec::OnFailure::default(),
+            on_failure: blixard_model::settings::OnFailure::default(),
             configurations: None,
             name: None,
         }),
@@ -191,14 +189,14 @@ fn instances() -> Vec<Command> {
 }
 
 /// What a flake's keys are stored as. The digests show that this is what the released parsers gave.
-fn encoded(json: &serde_json::Value) -> (Spec, blixard_model::spec::Rollout, DataSettings) {
+fn encoded(json: &serde_json::Value) -> (Definition, blixard_model::settings::Rollout, DataSettings) {
     let definition = Definition::parse(json).unwrap();
-    let mut spec = codec::encode_spec(&definition);
+    let mut spec = definition.spec();
     // Release 0.3.0 has stored reserved labels as they were written.
     spec.labels.extend(
         serde_json::from_value::<Option<BTreeMap<_, _>>>(json["labels"].clone()).unwrap().unwrap_or_default(),
     );
-    (spec, codec::encode_rollout(&definition), codec::encode_data_settings(&definition))
+    (spec, definition.rollout(), definition.data_settings())
 }
 
 fn unhealthy(generation: u64) -> VmReport {
@@ -418,7 +416,7 @@ fn version_9_network_log_matches_golden_digests() {
     let networked = |vm: &str, publish| {
         deploy(vm, vm, |spec| {
             (spec.identity, spec.network) = (Some(Identity::default()), Some(Network::default()));
-            spec.ports.insert("http".to_owned(), Port { port: 80, publish, protocol: Protocol::Tcp });
+            spec.ports.insert("http".to_owned(), Port::new(80, publish, Protocol::Tcp));
         })
     };
     let (node, key) = (NodeId(1), format!("{}=", "A".repeat(43)));

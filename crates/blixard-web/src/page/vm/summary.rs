@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use blixard_api::v1::{Allocation, UsageHistoryRequest};
-use blixard_model::codec::decode_spec;
-use blixard_model::codec::labels::is_reserved;
 use blixard_model::definition::CheckOptions;
+use blixard_model::legacy::{self, labels::is_reserved};
 use blixard_view::{mebibytes, short_commit, size};
 use maud::{Markup, html};
 
@@ -76,8 +75,8 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
     let labels: BTreeMap<String, String> =
         serde_json::from_value(page.spec("/labels").clone()).unwrap_or_default();
     let running = vm.running_generation.filter(|&running| running != vm.generation);
-    let settings =
-        serde_json::from_str(&vm.spec).map_or_default(|spec| blixard_view::vm_settings(&decode_spec(&spec)));
+    let settings = serde_json::from_str::<legacy::Spec>(&vm.spec)
+        .map_or_default(|spec| blixard_view::vm_settings(&spec.into()));
     widget::facts_and_settings(
         &[
             ("Node", &node_link(&vm.node)),

@@ -13,7 +13,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail, ensure};
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, Command};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{AuditLog, Gate, Listener, Server, services};
@@ -109,7 +109,7 @@ async fn compare(gated: &Server, plain: &Server, arguments: &Arguments) -> anyho
 
 /// Defines the VM, and returns the routes of `VmService`.
 async fn routes(server: &Server) -> anyhow::Result<Routes> {
-    idle::define(server, 1, &Spec::minimal(1, 256)).await?;
+    idle::define(server, 1, &Definition::minimal(1, 256)).await?;
     Ok(Routes::new(services(server, BuildsInFlight::default(), Arc::new(Outside)).vm).prepare())
 }
 

@@ -11,7 +11,7 @@ use blixard_api::v1::ListVmsRequest;
 use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_core::model::access::Policy;
 use blixard_core::model::command::{AccessCommand, Command};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{Gate, Listener, Server, services};
@@ -42,7 +42,7 @@ pub(crate) async fn run(cluster: Cluster) -> anyhow::Result<()> {
 
 async fn populate(server: &Server, cluster: &Cluster) -> anyhow::Result<()> {
     idle::await_hosts(server, cluster.hosts).await;
-    idle::deploy(server, cluster.vms, &Spec::minimal(1, 256)).await?;
+    idle::deploy(server, cluster.vms, &Definition::minimal(1, 256)).await?;
     idle::until(server, |state| state.vms.iter().all(|(id, vm)| state.serves(id, vm))).await;
     propose(server, Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(POLICY)?) }))
         .await

@@ -17,7 +17,7 @@ use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_pki::KeyFiles;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
@@ -203,14 +203,14 @@ pub(crate) async fn await_hosts(server: &Server, hosts: u64) {
 }
 
 /// Deploys `count` VMs, and waits until they are placed.
-pub(crate) async fn deploy(server: &Server, count: u64, spec: &Spec) -> anyhow::Result<()> {
+pub(crate) async fn deploy(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
     define(server, count, spec).await?;
     until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
     Ok(())
 }
 
 /// Defines `count` VMs, named `app-0` and so on.
-pub(crate) async fn define(server: &Server, count: u64, spec: &Spec) -> anyhow::Result<()> {
+pub(crate) async fn define(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
     for first in (0..count).step_by(usize::try_from(PER_COMMAND)?) {
         let last = (first + PER_COMMAND).min(count);
         let vms =
@@ -236,7 +236,7 @@ async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figur
     await_hosts(server, arguments.cluster.hosts).await;
     let (cpu_ms_without_vms, _) = measure_idle(server, arguments.seconds).await?;
     let begun = server.clock.wall().0;
-    deploy(server, arguments.cluster.vms, &Spec::minimal(1, 256)).await?;
+    deploy(server, arguments.cluster.vms, &Definition::minimal(1, 256)).await?;
     let placing = (begun, server.clock.wall().0);
     let (cpu_ms, entries) = measure_idle(server, arguments.seconds).await?;
     Ok(Figures { cpu_ms, cpu_ms_without_vms, memory_mib: memory_mib()?, entries, placing })
@@ -257,7 +257,7 @@ pub(crate) async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool
     }
 }
 
-fn definition(number: u64, spec: Spec) -> anyhow::Result<VmDefinition> {
+fn definition(number: u64, spec: Definition) -> anyhow::Result<VmDefinition> {
     let root: StorePath = format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-app-{number}").parse()?;
     let hash = Sha256Hash::of(root.to_string().as_bytes());
     let closure =

@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail};
 use blixard_core::model::command::{Command, NetworkCommand, PlacementCommand};
 use blixard_core::model::{ClusterState, Run};
 use blixard_core::network::map::MapVm;
-use blixard_model::Spec;
-use blixard_model::spec::{Identity, Network};
+use blixard_model::Definition;
+use blixard_model::definition::{Identity, Network};
 use blixard_server::Server;
 use blixard_types::network::TUNNEL_PORT;
 use blixard_types::{NodeId, VmId};
@@ -52,7 +52,8 @@ async fn populate(server: &Server, cluster: &Cluster) -> anyhow::Result<()> {
     }
     idle::await_hosts(server, cluster.hosts).await;
     let (identity, network) = (Some(Identity::default()), Some(Network::default()));
-    idle::deploy(server, cluster.vms, &Spec { identity, network, ..Spec::minimal(1, 256) }).await?;
+    idle::deploy(server, cluster.vms, &Definition { identity, network, ..Definition::minimal(1, 256) })
+        .await?;
     until(server, |state| state.vms.keys().all(|vm| healthy_on(state, vm).is_some())).await;
     Ok(())
 }

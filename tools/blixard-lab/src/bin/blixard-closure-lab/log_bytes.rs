@@ -4,7 +4,7 @@ use blixard_convert::encode_envelope;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
 use blixard_core::time::UnixMillis;
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_types::{DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, StorePath};
 
 /// Returns the size of the command that deploys one VM with this many closure paths, excluding its spec.
@@ -19,8 +19,8 @@ pub(crate) fn measure(paths: u32) -> anyhow::Result<usize> {
         anyhow::Ok(PathRecord { path, nar_hash, nar_size: 700_000, references: [next].into() })
     };
     let records = (0..paths).map(record).collect::<anyhow::Result<Vec<_>>>()?;
-    let spec = Spec::minimal(2, 512);
-    let without = spec.to_canonical_json()?.len();
+    let spec = Definition::minimal(2, 512);
+    let without = spec.to_legacy().to_json().len();
     let vm = VmDefinition {
         vm: "default/hello".parse()?,
         drv: "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-hello.drv".parse()?,

@@ -4,8 +4,8 @@
 //! VM cannot start anywhere else: on another host it would get an empty volume.
 
 use blixard_api::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState};
-use blixard_model::Spec;
-use blixard_model::spec::VolumeKind;
+use blixard_model::Definition;
+use blixard_model::definition::VolumeKind;
 use blixard_types::VolumeId;
 
 use crate::error::{ErrorKind, Failure, Result};
@@ -28,7 +28,7 @@ pub(super) struct Target {
 }
 
 pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Target> {
-    let spec = cluster.vm.as_ref().map(|vm| serde_json::from_str::<Spec>(&vm.spec)).transpose()?;
+    let spec = cluster.vm.as_ref().map(|vm| crate::resources::spec::parse(&vm.spec)).transpose()?;
     let size_mib = spec.as_ref().map(|spec| size_in_spec(spec, id)).transpose()?;
     // The volume may have grown.
     let recorded = cluster.volumes.iter().filter(|volume| volume.volume == id.to_string());
@@ -70,15 +70,15 @@ fn refused(text: String, hint: impl Into<String>) -> Failure {
     Failure::refused(text).hint(hint)
 }
 
-fn size_in_spec(spec: &Spec, id: &VolumeId) -> Result<u64> {
+fn size_in_spec(spec: &Definition, id: &VolumeId) -> Result<u64> {
     let local: Vec<String> = spec.volumes_of(VolumeKind::Local).map(|(name, _)| name.to_string()).collect();
     let hint = if local.is_empty() {
         "it has no local volumes; add one to its flake and deploy it".to_owned()
     } else {
         format!("its local volumes: {}", local.join(", "))
     };
-    match spec.volumes.iter().find(|volume| volume.name == id.name.as_str()) {
-        Some(volume) if volume.kind == VolumeKind::Local => Ok(volume.size_mib),
+    match spec.storage().find(|volume| volume.name == id.name.as_str()) {
+        Some(volume) if volume.kind == VolumeKind::Local => Ok(volume.counted_mib()),
         Some(_) => Err(refused(format!("volume {id} is not local, and cannot be imported"), hint)),
         None => {
             Err(Failure::new(ErrorKind::NotFound, format!("{} has no volume {}", id.vm, id.name)).hint(hint))

@@ -1,6 +1,6 @@
 //! The default of `update.rollbackData`.
 
-use blixard_model::codec::SpecLabels as _;
+use blixard_model::definition::RunnerFacts;
 use blixard_types::Epoch;
 
 use super::*;
@@ -11,7 +11,8 @@ use crate::model::version::StateMachineVersion;
 
 /// Deploys a runner that opens overlays.
 fn update(cluster: &mut Cluster, runner: &str) {
-    let spec = Spec { labels: [("blixard/overlays".to_owned(), "true".to_owned())].into(), ..database() };
+    let spec =
+        Definition { runner: RunnerFacts { opens_overlays: true, ..RunnerFacts::default() }, ..database() };
     let Command::Deploy(mut command) = deploy(vec![definition("db", runner, spec)]) else { panic!() };
     command.rollout.protection.entry(vm("db")).or_default().auto_rollback_data = true;
     cluster.ok(Command::Deploy(command));
@@ -38,14 +39,14 @@ fn intent(cluster: &Cluster) -> Intent {
 fn old_generation_serves_while_the_new_one_is_fetched() {
     let mut cluster = cluster();
     update(&mut cluster, "two");
-    assert_matches!(intent(&cluster), Intent::Run(run) if run.spec.awaits_snapshot());
+    assert_matches!(intent(&cluster), Intent::Run(run) if run.orders.awaits_snapshot);
     assert!(!cluster.state.is_closed_for_trial(&vm("db")));
     cluster.halt("db");
     assert!(cluster.state.is_closed_for_trial(&vm("db")));
     assert!(cluster.orders(1).operations[&vm("db")].defers_copy);
     capture(&mut cluster);
     cluster.boot("db", 1, HealthStatus::Pending);
-    assert_matches!(intent(&cluster), Intent::Run(run) if !run.spec.awaits_snapshot());
+    assert_matches!(intent(&cluster), Intent::Run(run) if !run.orders.awaits_snapshot);
 }
 
 #[test]

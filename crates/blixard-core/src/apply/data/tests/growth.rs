@@ -1,13 +1,15 @@
 //! The volumes whose size changes without a deployment.
 
+use blixard_model::definition::RunnerFacts;
+
 use super::*;
 use crate::fencing::assignment::Intent;
 use crate::ports::meter::{Inodes, VolumeReading};
 
 fn with_growing_volume() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
-    let labels = [("blixard/growing-volume".to_owned(), "data".to_owned())].into();
-    cluster.deploy("db", "one", Spec { labels, ..database() });
+    let runner = RunnerFacts { growing_volume: "data".parse().ok(), ..RunnerFacts::default() };
+    cluster.deploy("db", "one", Definition { runner, ..database() });
     cluster.boot("db", 1, HealthStatus::Healthy);
     cluster
 }
@@ -31,7 +33,7 @@ fn filling_volume_doubles_once_without_a_generation() {
     cluster.refuses(filling(100), "outdated");
     assert_eq!((ordered_mib(&cluster), cluster.vm("db").target.0), (200, 1));
     let intent = &assignments_of(&cluster.state, NodeId(1)).assignments[&vm("db")].intent;
-    assert_matches!(intent, Intent::Run(run) if run.spec.volumes[0].size_mib == 200);
+    assert_matches!(intent, Intent::Run(run) if run.spec.disks[0].size_mib == 200);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use std::assert_matches;
 
 use blixard_model::codec::reason::MoveFailure;
-use blixard_model::spec::{MovePolicy, Rollout, ShareProtocol};
+use blixard_model::definition::{MovePolicy, RunnerFacts, ShareProtocol};
+use blixard_model::settings::Rollout;
 use blixard_types::Epoch;
 
 use super::*;
@@ -21,11 +22,11 @@ use crate::scheduler::drain::{self, DrainBlocker};
 const LIVE: [OperationPhase; 8] =
     [Preparing, Fetching, Comparing, Starting, Copying, Verifying, Migrating, Switching];
 
-fn movable() -> Spec {
-    Spec { live_migration: true, can_shutdown: true, ..database() }
+fn movable() -> Definition {
+    Definition { live_migration: true, can_shutdown: true, ..database() }
 }
 
-fn running_with(spec: Spec) -> Cluster {
+fn running_with(spec: Definition) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
     cluster.deploy("db", "one", spec);
     cluster.boot("db", 1, HealthStatus::Healthy);
@@ -136,7 +137,7 @@ fn reserved_epoch_is_assigned_only_when_the_old_one_ends() {
 
 #[test]
 fn each_method_has_its_phases() {
-    let other = Spec { hypervisor: Hypervisor::Firecracker, live_migration: false, ..movable() };
+    let other = Definition { hypervisor: Hypervisor::Firecracker, live_migration: false, ..movable() };
     for (spec, phases) in [
         (movable(), &[Preparing, Fetching, Copying, Verifying, Stopping, Switching][..]),
         (other, &[Preparing, Fetching, Stopping, Copying, Verifying]),
@@ -194,8 +195,10 @@ fn policy_and_devices_decide_the_method() {
         spec.placement.move_policy = policy;
         spec
     };
-    let sharing = Spec { shares: vec![share("/nix/store", ShareProtocol::NineP)], ..movable() };
-    for spec in [with(MovePolicy::Restart), sharing.clone(), Spec { live_migration: false, ..movable() }] {
+    let sharing = Definition { shares: vec![share("/nix/store", ShareProtocol::NineP)], ..movable() };
+    for spec in
+        [with(MovePolicy::Restart), sharing.clone(), Definition { live_migration: false, ..movable() }]
+    {
         let mut cluster = running_with(spec);
         cluster.ok(move_to(2, None));
         assert_eq!(cluster.operation().as_move().unwrap().method, MoveMethod::Restart);
@@ -360,8 +363,8 @@ fn attempt(cluster: &mut Cluster, reason: &str) -> MoveMethod {
 
 #[test]
 fn guest_without_mirrors_moves_while_stopped() {
-    let labels = [("blixard/no-qmp".to_owned(), "true".to_owned())].into();
-    let mut plain = running_with(Spec { labels, ..database() });
+    let runner = RunnerFacts { lacks_qmp: true, ..RunnerFacts::default() };
+    let mut plain = running_with(Definition { runner, ..database() });
     assert_eq!(attempt(&mut plain, "any"), MoveMethod::Offline);
     let mut cluster = running_with(movable());
     let methods = ["the link is down", MoveFailure::NoLiveCopy.encode(), "any"]
@@ -372,7 +375,10 @@ fn guest_without_mirrors_moves_while_stopped() {
 
 #[test]
 fn portable_cpu_moves_live_until_the_target_is_unfit() {
-    let portable = Spec { labels: [("blixard/cpu".to_owned(), "Nehalem".to_owned())].into(), ..movable() };
+    let portable = Definition {
+        runner: RunnerFacts { portable_cpu: Some("Nehalem".to_owned()), ..RunnerFacts::default() },
+        ..movable()
+    };
     for (spec, first) in [(movable(), MoveMethod::Restart), (portable, MoveMethod::Live)] {
         let mut cluster = running_with(spec);
         cluster.ok(session(2, 2, NodeFacts { cpu: "another".to_owned(), ..facts(1024) }));
@@ -384,7 +390,7 @@ fn portable_cpu_moves_live_until_the_target_is_unfit() {
 }
 
 /// A move whose hosts have reported different copies of the closure.
-fn with_different_closures(spec: Spec, live: Option<bool>) -> Cluster {
+fn with_different_closures(spec: Definition, live: Option<bool>) -> Cluster {
     let mut cluster = running_with(spec);
     cluster.ok(move_to(2, live));
     cluster.move_until(Comparing);
@@ -401,7 +407,7 @@ fn with_different_closures(spec: Spec, live: Option<bool>) -> Cluster {
 
 #[test]
 fn automatic_move_restarts_between_different_closures() {
-    let stateless = Spec { live_migration: true, ..spec(64) };
+    let stateless = Definition { live_migration: true, ..spec(64) };
     let cases = [(movable(), vec![Copying, Verifying, Stopping, Switching]), (stateless, vec![Stopping])];
     for (spec, phases) in cases {
         let mut cluster = with_different_closures(spec, None);

@@ -5,8 +5,8 @@ use crate::fencing::assignment::Intent;
 use crate::fixture::delete_volume;
 use crate::model::command::MembershipCommand;
 
-fn in_ceph() -> Spec {
-    Spec { volumes: vec![volume("data", 100, VolumeKind::Rbd)], ..spec(64) }
+fn in_ceph() -> Definition {
+    Definition { disks: vec![volume("data", 100, VolumeKind::Rbd)], ..spec(64) }
 }
 
 fn cluster() -> Cluster {
@@ -46,7 +46,7 @@ fn vm_fails_over_with_the_same_image_and_uses_no_disk() {
 
 #[test]
 fn kind_of_a_volume_never_changes() {
-    let local = Spec { volumes: vec![volume("data", 100, VolumeKind::Local)], ..spec(64) };
+    let local = Definition { disks: vec![volume("data", 100, VolumeKind::Local)], ..spec(64) };
     cluster().refuses(deploy(vec![definition("db", "two", local)]), "is in Ceph");
     super::cluster().refuses(deploy(vec![definition("db", "two", in_ceph())]), "is local");
 }

@@ -1,10 +1,10 @@
 //! Rehearsals, and the verification of backups.
 
-use blixard_model::spec::Check;
+use blixard_model::definition::CheckTarget;
 
 use super::*;
 
-fn rehearse(spec: Spec) -> Command {
+fn rehearse(spec: Definition) -> Command {
     let Command::Deploy(command) = deploy(vec![definition("db", "two", spec)]) else { panic!() };
     Command::Rehearse(command)
 }
@@ -35,9 +35,9 @@ fn clone_boots_beside_its_copy_and_is_removed() {
 #[test]
 fn clone_is_isolated_and_skips_checks_of_the_real_vm() {
     let mut cluster = cluster();
-    cluster.refuses(rehearse(Spec { vsock_cid: Some(9), ..database() }), "cannot boot in isolation");
+    cluster.refuses(rehearse(Definition { vsock_cid: Some(9), ..database() }), "cannot boot in isolation");
     let mut checked = database();
-    checked.health.checks.push(Check::Tcp { address: "192.0.2.1:80".to_owned() });
+    checked.health.checks.push(CheckTarget::Tcp { address: "192.0.2.1:80".to_owned() }.into());
     cluster.ok(rehearse(checked));
     let spec = cluster.state.target_spec(cluster.vm("rehearsal-1")).unwrap();
     assert!(spec.isolated && spec.health.checks.is_empty() && cluster.operation().warning.is_some());

@@ -34,7 +34,7 @@ fn restore_stops_the_vm_last_and_keeps_the_replaced_images() {
     let mut cluster = cluster();
     cluster.take_snapshot("a");
     let mut larger = database();
-    larger.volumes[0].size_mib = 200;
+    larger.disks[0].size_mib = 200;
     cluster.deploy("db", "one", larger);
     cluster.ok(request("a"));
     assert!(cluster.vm("db").should_keep_placement());

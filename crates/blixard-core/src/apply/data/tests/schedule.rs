@@ -117,7 +117,8 @@ fn repositories_alone_do_not_turn_access_control_on() {
 fn no_vm_receives_the_password_of_the_clusters_backups() {
     let mut cluster = protected();
     cluster.ok(policy(r#"{"backup":{"repository":{"url":"/srv/own","secret":"own"}}}"#));
-    let thief = Spec { secrets: vec!["own".to_owned()], tenant: "cluster".parse().unwrap(), ..spec(64) };
+    let thief =
+        Definition { secrets: vec!["own".to_owned()], tenant: "cluster".parse().unwrap(), ..spec(64) };
     cluster.refuses(deploy(vec![definition("cluster/thief", "one", thief)]), "the cluster's own backups");
 }
 

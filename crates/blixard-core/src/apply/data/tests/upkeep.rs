@@ -80,7 +80,7 @@ fn times_from_the_future_delay_no_upkeep() {
 
 #[test]
 fn backup_of_unknown_age_is_repeated_at_once() {
-    let nightly = blixard_model::spec::Schedule::nightly();
+    let nightly = blixard_model::definition::Schedule::nightly();
     let now = UnixMillis(10 * DAY_MS);
     let future = now.plus(30 * DAY_MS);
     let mut status = BackupStatus { since: future, last: Some(future), ..BackupStatus::default() };
@@ -107,7 +107,7 @@ fn failed_check_reads_the_same_part_again() {
 fn missed_verification_waits_for_its_next_due_time() {
     let mut cluster = backed_up();
     cluster.state.data.settings.entry(vm("db")).or_default().verify =
-        Some(blixard_model::spec::Schedule::nightly());
+        Some(blixard_model::definition::Schedule::nightly());
     let is_due = |cluster: &Cluster| backups::due_verification(&cluster.state, cluster.at).is_some();
     cluster.at.0 += DAY_MS;
     assert!(is_due(&cluster));

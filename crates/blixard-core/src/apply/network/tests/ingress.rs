@@ -2,7 +2,8 @@
 
 mod routes;
 
-use blixard_model::spec::{Egress, Route};
+use blixard_model::definition::Egress;
+use blixard_model::settings::Route;
 use blixard_types::{Domain, Sha256Hash};
 
 use super::*;
@@ -28,11 +29,8 @@ fn acme(server: &str, more: &str) -> Command {
     ))
 }
 
-fn listening(name: &str, port: u16) -> Spec {
-    Spec {
-        ports: [(name.to_owned(), Port { port, publish: None, protocol: Protocol::Tcp })].into(),
-        ..networked()
-    }
+fn listening(name: &str, port: u16) -> Definition {
+    Definition { ports: [(name.to_owned(), Port::new(port, None, Protocol::Tcp))].into(), ..networked() }
 }
 
 fn routed(mut command: Command, workload: &str, port: &str, domains: &[&str]) -> Command {
@@ -255,17 +253,19 @@ fn limit_applies_before_its_generation_starts() {
     net.start("web", 1, 1);
     let resolve = |net: &Tracked| net.copy.resolve(&vm("web"), &["example", "org"]);
     assert_eq!(resolve(&net), Resolved::Forward);
-    let limited = |egress| Spec { network: Some(Network { egress, ..Network::default() }), ..networked() };
+    let limited =
+        |egress| Definition { network: Some(Network { egress, ..Network::default() }), ..networked() };
     net.ok(policy(r#"{"tenants": {"default": {"allow": {"egress": "none"}}}}"#));
     assert!(
-        net.refused(add("new", limited(Egress::Internet))).contains("outbound connections to the Internet")
+        net.refused(add("new", limited(Some(Egress::Internet))))
+            .contains("outbound connections to the Internet")
     );
     assert!(net.refused(add("new", spec(100))).contains("outbound connections"));
-    net.ok(add("web", limited(Egress::Internet)));
-    net.ok(add("web", limited(Egress::None)));
+    net.ok(add("web", limited(Some(Egress::Internet))));
+    net.ok(add("web", limited(Some(Egress::None))));
     assert_eq!(resolve(&net), Resolved::NoSuchName);
     // An older host would ignore the limit.
-    assert_eq!(Feature::host_version(&limited(Egress::None)), StateMachineVersion::V10);
+    assert_eq!(Feature::host_version(&limited(Some(Egress::None))), StateMachineVersion::V10);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The lease rules for ordinary outages: the quorum, pauses, extensions, and VMs that outlive their lease.
 
-use blixard_model::spec::{OnPartition, Volume, VolumeKind};
+use blixard_model::definition::{OnPartition, Volume};
 
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
@@ -141,9 +141,7 @@ fn placed(policy: OnPartition, version: StateMachineVersion) -> (Cluster, OnPart
     let mut spec = spec(100);
     spec.placement.on_partition = policy;
     if policy != OnPartition::Replace {
-        let (name, image) = ("data".to_owned(), "data.img".to_owned());
-        spec.volumes =
-            vec![Volume { name, image, size_mib: 1, kind: VolumeKind::Local, fs_type: None, label: None }];
+        spec.disks = vec![Volume::new("data", "data.img", 1)];
     }
     cluster.deploy("db", "a", spec);
     cluster.ok(place("db", 1, 1));

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Spec;
-use blixard_model::spec::OnPartition;
+use blixard_model::Definition;
+use blixard_model::definition::OnPartition;
 use blixard_types::{DaemonId, LogPosition, NodeId, RequestId, VmId};
 
 use super::Flaw;
@@ -85,7 +85,11 @@ impl Model {
         let mut cluster = Cluster::with_hosts(&[(1, 10_000)]);
         exceptions.prepare(&mut cluster, flaw);
         for name in VMS {
-            cluster.deploy(name, "a", Spec { live_migration: exceptions == Exceptions::Moves, ..spec(100) });
+            cluster.deploy(
+                name,
+                "a",
+                Definition { live_migration: exceptions == Exceptions::Moves, ..spec(100) },
+            );
         }
         let mut kept = spec(100);
         kept.placement.on_partition = OnPartition::Keep;

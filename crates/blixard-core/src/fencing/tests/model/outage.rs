@@ -1,7 +1,7 @@
 //! Models the exceptions to prompt fencing: pauses of failover, lease extensions, and VMs that outlive their lease.
 
-use blixard_model::Spec;
-use blixard_model::spec::OnPartition;
+use blixard_model::Definition;
+use blixard_model::definition::OnPartition;
 
 use super::Flaw;
 use super::cluster::{MACHINES, Model, SECOND};
@@ -127,7 +127,7 @@ impl Model {
     }
 
     /// Whether a host starts a VM with this spec outside the reach of its lease watchdog.
-    pub(super) fn runs_unfenced(&self, name: &str, spec: &Spec) -> bool {
+    pub(super) fn runs_unfenced(&self, name: &str, spec: &Definition) -> bool {
         spec.keeps_in_partition() || (self.flaw == Some(Flaw::HostInfersKeep) && name == PINNED)
     }
 

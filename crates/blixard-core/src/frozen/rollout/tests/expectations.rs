@@ -1,6 +1,6 @@
 //! What a generation's host must check during a rollout, and how its diagnosis affects the rollout.
 
-use blixard_model::spec::UpdateStrategy;
+use blixard_model::settings::UpdateStrategy;
 
 use super::*;
 use crate::fencing::assignment::Expectations;
@@ -10,8 +10,7 @@ use crate::model::version::StateMachineVersion;
 /// A single VM whose only port has this name, number and published port.
 fn single(runner: &'static str, name: &str, port: u16, publish: u16) -> Attribute {
     let mut attribute = web(runner, |rollout| rollout.replicas = None);
-    attribute.2.ports =
-        [(name.to_owned(), Port { port, publish: Some(publish), protocol: Protocol::Tcp })].into();
+    attribute.2.ports = [(name.to_owned(), Port::new(port, Some(publish), Protocol::Tcp))].into();
     attribute
 }
 

@@ -123,7 +123,7 @@ fn failed_scaling_cannot_raise_use_twice() {
 #[test]
 fn vm_with_a_local_volume_is_not_renamed() {
     let mut single = web("a", |rollout| rollout.replicas = None);
-    single.2.volumes = vec![fixture::volume("data", 10, blixard_model::spec::VolumeKind::Local)];
+    single.2.disks = vec![fixture::volume("data", 10, blixard_model::definition::VolumeKind::Local)];
     let mut world = World::with(&[single]);
     assert!(refusal(&mut world, &[web("a", |_| {})]).contains("local volume"));
 }

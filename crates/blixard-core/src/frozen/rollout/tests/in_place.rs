@@ -4,20 +4,20 @@ use blixard_model::definition::HttpOptions;
 
 use super::*;
 
-fn changed(change: impl FnOnce(&mut Spec)) -> Attribute {
+fn changed(change: impl FnOnce(&mut Definition)) -> Attribute {
     let mut attribute = web("a", |_| {});
     change(&mut attribute.2);
     attribute
 }
 
-fn port(spec: &mut Spec) -> &mut Port {
+fn port(spec: &mut Definition) -> &mut Port {
     spec.ports.get_mut("http").unwrap()
 }
 
 #[test]
 fn unseen_keys_restart_and_withdraw_nothing() {
     let mut world = World::with(&[web("a", |_| {})]);
-    let changes: [fn(&mut Spec); 4] = [
+    let changes: [fn(&mut Definition); 4] = [
         |spec| spec.labels.extend([("app".to_owned(), "shop".to_owned())]),
         |spec| spec.placement.priority = 5,
         |spec| spec.health.deadline_ms = 50_000,

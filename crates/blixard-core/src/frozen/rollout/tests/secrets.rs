@@ -166,6 +166,7 @@ fn staged_values_are_applied_in_one_deployment() {
     let refused = world.cluster.apply(rollback("key", false)).unwrap_err();
     assert!(refused.to_string().contains("already rolled back"), "{refused}");
     world.cluster.ok(rollback("key", true));
+    world.pass(60_000);
     assert_eq!(world.current(), "second");
 }
 

@@ -2,7 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::spec::{UpdateStrategy, VolumeKind};
+use blixard_model::definition::VolumeKind;
+use blixard_model::settings::UpdateStrategy;
 
 use super::*;
 use crate::fixture::{delete, desired, discard, policy, volume};
@@ -181,7 +182,7 @@ fn data_is_kept_and_deleted_under_the_own_name() {
     };
     let mut world = swapped();
     let mut with_volume = web("c", |rollout| rollout.replicas = None);
-    with_volume.2.volumes.push(volume("data", 1, VolumeKind::Local));
+    with_volume.2.disks.push(volume("data", 1, VolumeKind::Local));
     world.deploy(&[with_volume]);
     world.pass(10_000);
     let set = assignments_of(&world.cluster.state, NodeId(world.host("web")));

@@ -6,7 +6,7 @@ use crate::model::notification::TopicKind;
 
 fn switching(runner: &'static str, replicas: Option<u32>) -> Attribute {
     let mut attribute = web(runner, |rollout| rollout.replicas = replicas);
-    attribute.2.labels.insert("blixard/switch".to_owned(), "true".to_owned());
+    attribute.2.update.strategy = blixard_model::definition::UpdateStrategy::Switch;
     attribute
 }
 

@@ -30,6 +30,7 @@ fn wanted(epoch: u64, generation: u64) -> AssignmentSet {
         generation,
         closure: closure("a"),
         spec: spec(100),
+        orders: blixard_model::StartOrders::default(),
         sources,
         volumes: [].into(),
         network: crate::fencing::assignment::Attachment::None,

@@ -1,6 +1,6 @@
 //! When a VM counts as healthy.
 
-use blixard_model::spec::Check;
+use blixard_model::definition::CheckTarget;
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::{active, run, started, unit};
@@ -22,7 +22,7 @@ fn assigned(notify: bool, checks: bool) -> Assignment {
     run.spec.health.active_for_ms = 3000;
     run.spec.health.deadline_ms = 10_000;
     if checks {
-        run.spec.health.checks = vec![Check::Tcp { address: "10.0.0.2:80".to_owned() }];
+        run.spec.health.checks = vec![CheckTarget::Tcp { address: "10.0.0.2:80".to_owned() }.into()];
     }
     Assignment { epoch, intent: Intent::Run(run) }
 }
@@ -143,7 +143,7 @@ fn known_unhealthy(checks: Checks) -> VmMemory {
     told(VmMemory { checks, ..memory(Some(2000)) }, HealthStatus::Unhealthy { reason: "refused".to_owned() })
 }
 
-fn with_spec(change: impl FnOnce(&mut blixard_model::Spec)) -> Assignment {
+fn with_spec(change: impl FnOnce(&mut blixard_model::Definition)) -> Assignment {
     let Assignment { epoch, intent: Intent::Run(mut run) } = assigned(false, true) else { panic!() };
     change(&mut run.spec);
     Assignment { epoch, intent: Intent::Run(run) }
@@ -272,10 +272,10 @@ fn new_daemon_keeps_a_recorded_pause_until_the_guest_runs() {
 fn continued_unit_is_judged_by_the_new_checks_alone() {
     let Assignment { epoch, intent: Intent::Run(mut next) } = assigned(true, true) else { panic!() };
     (next.generation, next.continues) = (GenerationNumber(2), Some(GenerationNumber(1)));
-    let check = |checked: &blixard_model::spec::Health, checks, expected: &str| {
+    let check = |checked: &blixard_model::definition::Health, checks, expected: &str| {
         let memory = VmMemory {
             checks,
-            checked: Some(blixard_model::definition::Health::new(checked, &[].into())),
+            checked: Some(checked.clone()),
             ..told(memory(Some(2000)), HealthStatus::Healthy)
         };
         check_at(
@@ -286,7 +286,7 @@ fn continued_unit_is_judged_by_the_new_checks_alone() {
             expected,
         );
     };
-    let (old, new) = (&blixard_model::spec::Health::default(), &next.spec.health);
+    let (old, new) = (&blixard_model::definition::Health::default(), &next.spec.health);
     check(old, Checks::Passed, "probe 2");
     check(new, Checks::Passed, "report at 1: running 2, healthy");
     check(new, Checks::Failed { reason: "refused".to_owned() }, "report at 1: running 2, unhealthy: refused");

@@ -73,11 +73,9 @@ fn gc_root_is_kept_during_prefetch() {
 
 #[test]
 fn generation_that_awaits_a_snapshot_is_fetched_but_never_started() {
-    use blixard_model::codec::SpecLabels as _;
-
     let mut held = run(1, 2);
     let Intent::Run(intent) = &mut held.intent else { panic!() };
-    intent.spec.set_awaits_snapshot(true);
+    intent.orders.awaits_snapshot = true;
     let ends = "make sure that 0 at 1 has ended: stopped on request";
     check(Some(held.clone()), Some(active(1, 1)), started(1, 1), "root 2 at 1 beside what runs");
     check(Some(held.clone()), Some(active(1, 1)), memory(2, Some(PrefetchOutcome::Ready)), ends);

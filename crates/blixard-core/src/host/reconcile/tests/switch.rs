@@ -1,6 +1,6 @@
 //! The step after each outcome of a switch, as a restarted daemon finds it.
 
-use blixard_model::codec::{SpecLabels, SwitchOrder};
+use blixard_model::SwitchOrder;
 
 use super::*;
 use crate::host::unit::ENV_BOOT_KEY;
@@ -13,11 +13,8 @@ fn after(record: SwitchRecord, wanted: u64, expected: &str) {
     let generation = GenerationNumber(wanted);
     let mut assignment = run(1, wanted);
     let Intent::Run(intent) = &mut assignment.intent else { panic!() };
-    intent.spec.set_switch_order(Some(SwitchOrder {
-        boot_key: "key".to_owned(),
-        may_switch: true,
-        is_proven: wanted == 1,
-    }));
+    intent.orders.switch =
+        Some(SwitchOrder { boot_key: "key".to_owned(), may_switch: true, is_proven: wanted == 1 });
     let unit = ObservedUnit {
         environment: [(ENV_BOOT_KEY.to_owned(), "key".to_owned())].into(),
         ..active(1, record.generation.0)

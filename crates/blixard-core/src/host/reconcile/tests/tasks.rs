@@ -1,6 +1,6 @@
 //! How the end of a task is handled.
 
-use blixard_model::spec::VmKind;
+use blixard_model::definition::VmKind;
 
 use super::*;
 

@@ -7,8 +7,8 @@ use crate::model::rejection::Rejection;
 use crate::model::{Desired, Eligibility, HealthStatus, MOVES_MAX, VmReport};
 use crate::scheduler;
 use crate::time::UnixMillis;
-use blixard_model::Spec;
-use blixard_model::spec::VolumeKind;
+use blixard_model::Definition;
+use blixard_model::definition::VolumeKind;
 use blixard_types::NodeId;
 
 /// Four VMs fill host 1. Host 2 is empty.
@@ -203,7 +203,7 @@ fn stuck_vm_does_not_block_rebalance() {
     cluster.ok(moved("a", 1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     let volumes = vec![volume("data", 1, VolumeKind::Local)];
-    cluster.deploy("a", "a", Spec { volumes, ..spec(100) });
+    cluster.deploy("a", "a", Definition { disks: volumes, ..spec(100) });
     cluster.ok(place("a", 2, 2));
     cluster.ok(report(2, "a", 2, running(2, HealthStatus::Pending)));
     assert_eq!(copied(&cluster), RebalanceStep::Wait);

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use blixard_model::Spec;
-use blixard_model::spec::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind};
+use blixard_model::Definition;
+use blixard_model::definition::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind};
 use proptest::prelude::*;
 
 use super::*;
@@ -15,7 +15,7 @@ use crate::scheduler::rebalance::execute::{RebalanceStep, next};
 use crate::time::UnixMillis;
 
 /// Deploys and places a healthy VM.
-fn runs(cluster: &mut Cluster, name: &str, node: u64, spec: Spec) {
+fn runs(cluster: &mut Cluster, name: &str, node: u64, spec: Definition) {
     cluster.deploy(name, name, spec);
     cluster.ok(place(name, node, 1));
     cluster.ok(report(node, name, 1, running(1, HealthStatus::Healthy)));
@@ -142,10 +142,10 @@ fn preference_outranks_memory_balance() {
 fn packed_pinned_and_unhealthy_vms_stay() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let mut packed = spec(200);
-    packed.placement.strategy = blixard_model::spec::Strategy::Binpack;
+    packed.placement.strategy = blixard_model::definition::Strategy::Binpack;
     runs(&mut cluster, "packed", 1, packed);
     let mut pinned = spec(200);
-    pinned.volumes = vec![volume("data", 1, VolumeKind::Local)];
+    pinned.disks = vec![volume("data", 1, VolumeKind::Local)];
     runs(&mut cluster, "pinned", 1, pinned);
     runs(&mut cluster, "sick", 1, spec(200));
     cluster.ok(report(1, "sick", 1, running(1, HealthStatus::Pending)));

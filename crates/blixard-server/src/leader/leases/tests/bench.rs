@@ -15,7 +15,7 @@ use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatu
 use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};
 use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::UnixMillis;
-use blixard_model::Spec;
+use blixard_model::Definition;
 use blixard_pki::KeyFiles;
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId, Sha256Hash,
@@ -116,19 +116,19 @@ impl Bench {
 
     /// Deploys a VM without placing it.
     pub(crate) fn deployed(&self, name: &str, memory_mib: u64) -> VmId {
-        self.deployed_with(name, Spec::minimal(1, memory_mib))
+        self.deployed_with(name, Definition::minimal(1, memory_mib))
     }
 
     /// Deploys a VM with this spec without placing it.
-    pub(crate) fn deployed_with(&self, name: &str, spec: Spec) -> VmId {
+    pub(crate) fn deployed_with(&self, name: &str, spec: Definition) -> VmId {
         self.deployed_routed(name, spec, [].into())
     }
 
     pub(crate) fn deployed_routed(
         &self,
         name: &str,
-        spec: Spec,
-        routes: blixard_model::spec::Routes,
+        spec: Definition,
+        routes: blixard_model::settings::Routes,
     ) -> VmId {
         let vm: VmId = name.parse().unwrap();
         let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();

@@ -78,9 +78,8 @@ async fn disk_without_a_measurement_has_not_recovered() {
 #[tokio::test]
 async fn only_the_host_of_a_vm_can_report_its_full_volume() {
     let bench = cluster();
-    let mut spec = blixard_model::Spec::minimal(1, 32);
-    spec.volumes =
-        serde_json::from_str(r#"[{"name": "data", "image": "data.img", "sizeMib": 100}]"#).unwrap();
+    let mut spec = blixard_model::Definition::minimal(1, 32);
+    spec.disks = serde_json::from_str(r#"[{"name": "data", "image": "data.img", "sizeMib": 100}]"#).unwrap();
     let vm = bench.deployed_with("db", spec);
     bench.log.append(Command::Place { vm, node: NodeId(2), epoch: Epoch(1) });
     let reported = |host, volume: &str, free_mib: u64| {

@@ -56,10 +56,11 @@ async fn searches_match_labels_ports_and_domains() {
         inputs.search("app=api", "").unwrap().is_empty() && inputs.search("8080", "").unwrap().is_empty()
     );
     // All VMs share one spec.
-    for spec in inputs.state.specs.values_mut() {
+    for (digest, mut spec) in (*inputs.state.specs).clone() {
         spec.labels.insert("app".to_owned(), "api".to_owned());
         spec.ports =
             serde_json::from_value(serde_json::json!({ "http": { "port": 8080, "publish": 443 } })).unwrap();
+        inputs.state.specs.insert(digest, &spec);
     }
     for (search, vms) in [("app=api", 6), ("app=db", 0), ("8080", 6), ("443", 6), ("808", 0)] {
         assert_eq!(inputs.search(search, "").unwrap().len(), vms, "{search}");

@@ -1,7 +1,7 @@
 //! The golden log of tasks, at state machine version 9.
 
 use blixard_core::model::command::TaskCommand;
-use blixard_model::spec::Schedule;
+use blixard_model::definition::Schedule;
 
 use super::*;
 

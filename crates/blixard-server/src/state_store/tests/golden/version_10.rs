@@ -154,14 +154,7 @@ fn version_10_operations_match_golden_digests() {
     let policy =
         Policy::parse(r#"{"backupRepositories": {"default": {"local": {"url": "/srv", "secret": "key"}}}}"#)
             .unwrap();
-    let data = Volume {
-        name: "data".to_owned(),
-        image: "data.img".to_owned(),
-        size_mib: 100,
-        kind: VolumeKind::Local,
-        fs_type: None,
-        label: None,
-    };
+    let data = Volume::new("data", "data.img", 100);
     let backup =
         || begin(OperationRequest::Backup { repository: "local".parse().unwrap(), initializes: false });
     let log = vec![
@@ -169,7 +162,7 @@ fn version_10_operations_match_golden_digests() {
         announce(2),
         Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts },
         Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(policy) }),
-        deploy("db", "db-1", |spec| spec.volumes = vec![data]),
+        deploy("db", "db-1", |spec| spec.disks = vec![data]),
         place("db", 1, 1),
         report(
             1,
@@ -220,8 +213,8 @@ fn version_10_moves_match_golden_digests() {
     };
     let with_volume = |name, kind| {
         let (image, size_mib) = ("data.img".to_owned(), 100);
-        let data = Volume { name: "data".to_owned(), image, size_mib, kind, fs_type: None, label: None };
-        deploy(name, name, |spec| (spec.volumes, spec.live_migration) = (vec![data], true))
+        let data = Volume { kind, ..Volume::new("data", &image, size_mib) };
+        deploy(name, name, |spec| (spec.disks, spec.live_migration) = (vec![data], true))
     };
     let request = OperationRequest::Move(MoveRequest { to: NodeId(2), live: Some(true), is_drain: false });
     let begin = || Command::Data(DataCommand::Begin { vm: "db".parse().unwrap(), request: request.clone() });

@@ -91,7 +91,7 @@ fn version_11_data_matches_golden_digests() {
         })
     };
     let volumes = r#"[{"name": "data", "image": "data.img", "sizeMib": 100}]"#;
-    let with_data = |name| deploy(name, "a", |spec| spec.volumes = serde_json::from_str(volumes).unwrap());
+    let with_data = |name| deploy(name, "a", |spec| spec.disks = serde_json::from_str(volumes).unwrap());
     let Command::Deploy(mut rename) = with_data("pg") else { panic!() };
     let vm = || "pg".parse().unwrap();
     rename.rollout.data.renames.insert(vm(), "db".parse().unwrap());

@@ -1,7 +1,7 @@
 //! The golden log of state machine version 9: replicas, rollouts and rollbacks.
 
 use blixard_core::model::command::{Control, RolloutCommand};
-use blixard_model::spec::{OnFailure, Promote, Rollout};
+use blixard_model::settings::{OnFailure, Promote, Rollout};
 
 use super::*;
 
@@ -15,8 +15,8 @@ pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let mut all = definitions.reduce(|all, one| Deploy { vms: [all.vms, one.vms].concat(), ..one }).unwrap();
     let (replicas, after) = (Some(replicas), vec!["store".parse().unwrap()]);
     let settings = Rollout {
-        strategy: blixard_model::spec::UpdateStrategy::Restart,
-        protection: blixard_model::spec::Protection::default(),
+        strategy: blixard_model::settings::UpdateStrategy::Restart,
+        protection: blixard_model::settings::Protection::default(),
         routes: [].into(),
         replicas,
         max_parallel: 1,

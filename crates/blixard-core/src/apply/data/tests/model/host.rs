@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::codec::SpecLabels as _;
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
 use super::oracle::{self, Content};
@@ -90,7 +89,7 @@ impl World {
         let mut reports = Vec::new();
         for (id, assignment) in &grant.assignments {
             let awaits_snapshot =
-                matches!(&assignment.intent, Intent::Run(run) if run.spec.awaits_snapshot());
+                matches!(&assignment.intent, Intent::Run(run) if run.orders.awaits_snapshot);
             let news = if awaits_snapshot && self.cluster.at.0.is_multiple_of(3) {
                 // The host is still fetching the generation.
                 Vec::new()
@@ -153,13 +152,12 @@ impl World {
                 .volumes
                 .values()
                 .flat_map(BTreeMap::values)
-                .filter(|record| record.image == path)
+                .filter(|record| record.image == path.encode())
                 .count();
             let names = run
                 .spec
-                .volumes
-                .iter()
-                .filter(|declared| declared.image == path && (owners == 1 || self.oracle.has_recovered));
+                .storage()
+                .filter(|declared| declared.backing == path && (owners == 1 || self.oracle.has_recovered));
             self.oracle.announced.extend(names.map(|declared| named(id, &declared.volume_name().unwrap())));
         }
         let protected =

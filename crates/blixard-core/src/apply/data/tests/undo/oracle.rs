@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::Definition;
-use blixard_model::definition::Port;
+use blixard_model::definition::{Egress, PathPrefix, Port};
 use blixard_model::path_set::is_below;
-use blixard_model::spec::{Backup, Egress, PathPrefix};
+use blixard_model::settings::Backup;
 use blixard_types::{DeploymentId, Domain, Subnet, VmId};
 use serde_json::{Value, json};
 

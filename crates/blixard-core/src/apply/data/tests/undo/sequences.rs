@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use blixard_model::spec::OnFailure;
+use blixard_model::settings::OnFailure;
 use blixard_types::VmId;
 use serde_json::{Value, json};
 
