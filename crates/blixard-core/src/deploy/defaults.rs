@@ -109,7 +109,8 @@ pub fn apply(state: &ClusterState, vms: &mut [ValidatedVm]) {
             vm.spec.stop_timeout_ms = Some(STOP_TIMEOUT_MS);
         }
         // Another limit would restart a guest that otherwise keeps running, too.
-        let kept = running;
+        let kept =
+            deployed.or_else(|| running.filter(|spec| spec.runner.boot_parts == vm.spec.runner.boot_parts));
         let drops_network = |spec: &Definition| spec.network.is_some() && vm.spec.network.is_none();
         let was_written = |spec: &Definition| spec.network.is_some() && !has_former_egress(state, &vm.vm);
         if !kept.is_some_and(|spec| spec.egress().is_all() && !drops_network(spec) && !was_written(spec)) {
@@ -201,6 +202,20 @@ mod tests {
         assert_eq!(egress(&cluster, "b", network), Egress::Internet);
         cluster.state.private_egress_since = cluster.state.applied.revision();
         assert_eq!(egress(&cluster, "b", network), Egress::All);
+    }
+
+    #[test]
+    fn switching_guest_keeps_its_access_until_it_reboots() {
+        let keys = |kernel| {
+            let switch = r#","identity":{},"network":{},"agent":{"transport":"serial"},"update":{"strategy":"switch"}"#;
+            format!(r#"{switch},"labels":{{"blixard/boot.kernel":"{kernel}"}}"#)
+        };
+        let mut cluster = cluster();
+        let [open] = evaluated("b", &keys("old"));
+        cluster.deploy("db", "b", open.spec);
+        cluster.state.private_egress_since = cluster.state.applied.revision();
+        assert_eq!(egress(&cluster, "c", &keys("old")), Egress::All);
+        assert_eq!(egress(&cluster, "c", &keys("new")), Egress::Internet);
     }
 
     #[test]
