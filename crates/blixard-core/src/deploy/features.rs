@@ -12,6 +12,11 @@ pub fn check(state: &ClusterState) -> Result<(), NeedsUpgrade> {
     state.require_everywhere(Feature::Changes)
 }
 
+/// Fails unless every server can read these specs. An older one would stop at their log entry.
+pub fn check_keys(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), NeedsUpgrade> {
+    vms.iter().flat_map(|vm| Feature::of_spec(&vm.spec)).try_for_each(|feature| state.require(feature))
+}
+
 #[must_use]
 pub fn ignored_keys(vms: &[ValidatedVm]) -> Vec<Note> {
     let keys = vms.iter().flat_map(|vm| vm.definition.ignored.iter().map(move |key| (&vm.vm, key)));

@@ -6,7 +6,8 @@ use blixard_core::access::redact::redact;
 use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{
-    declaring_host, defaults, dry_run, older_commit, references, refusals, replicas, uncovered_shares,
+    declaring_host, defaults, dry_run, features, older_commit, references, refusals, replicas,
+    uncovered_shares,
 };
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
@@ -94,6 +95,7 @@ impl Resolved {
     pub(super) async fn check_vms(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
         let store = &self.server.state;
 
+        store.read(|state| features::check_keys(state, vms))?;
         refuse_first(self.bad_schedules(flake, vms))?;
         if vms.iter().any(|vm| vm.definition.runner.declared_in.is_some()) {
             // The other guest may just have been deployed through another server.

@@ -36,8 +36,7 @@ pub(crate) fn examples() -> Vec<Example> {
     text.lines().filter(|line| !line.starts_with('#')).map(example).collect()
 }
 
-/// The definition that a builder's command stores.
-fn deployed(written: &Value) -> Value {
+fn admitted(written: &Value) -> Vec<ValidatedVm> {
     let evaluated = EvaluatedVm {
         output: FlakeOutput::Microvms,
         attribute: "web".to_owned(),
@@ -46,7 +45,12 @@ fn deployed(written: &Value) -> Value {
         system: SYSTEM.to_owned(),
         spec: written.clone(),
     };
-    let vms = validate::admit(vec![evaluated]).unwrap();
+    validate::admit(vec![evaluated]).unwrap()
+}
+
+/// The definition that a builder's command stores.
+fn deployed(written: &Value) -> Value {
+    let vms = admitted(written);
     let rollout = replicas::rollout(&vms);
     let ValidatedVm { vm, spec, definition, .. } = &vms[0];
     let mut stored = rollout.settings_of(vm).definition(spec);
@@ -171,4 +175,15 @@ fn deployment_waits_for_an_unsupported_host() {
     check(&cluster.state).unwrap();
     cluster.ok(session(2, 2, NodeFacts { machine_version: StateMachineVersion::V11, ..facts(1024) }));
     assert!(check(&cluster.state).unwrap_err().hint().starts_with("Blixard is too old on n2:"));
+}
+
+#[test]
+fn held_cluster_refuses_a_key_that_the_last_release_cannot_read() {
+    let vms = admitted(&json!({
+        "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "network": { "mode": "none", "egress": "none" },
+        "interfaces": [{ "kind": "user", "id": "usernet", "mac": "02:00:00:00:00:01" }],
+    }));
+    let refusal = check_keys(&Cluster::at_version(StateMachineVersion::V12).state, &vms).unwrap_err();
+    assert!(refusal.to_string().contains("`network.egress`"), "{refusal}");
+    check_keys(&Cluster::at_version(StateMachineVersion::V13).state, &vms).unwrap();
 }
