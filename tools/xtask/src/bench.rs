@@ -24,8 +24,6 @@ mod network;
 mod observability;
 mod on_host;
 mod outcome;
-mod raft_bytes;
-mod raft_vs_etcd;
 mod rollout;
 mod safe_update;
 mod schedule;
@@ -50,7 +48,6 @@ pub(crate) struct Bench {
 
 const ALL: &[Bench] = &[
     deploy_overhead::BENCH,
-    raft_vs_etcd::BENCH,
     vs_nomad::BENCH,
     closure::COPY,
     closure::SMALL,
@@ -63,7 +60,6 @@ const ALL: &[Bench] = &[
     boot::BENCH,
     evaluation::BENCH,
     evaluation::LARGE,
-    raft_bytes::BENCH,
     schedule::BENCH,
     start_storm::BENCH,
     failover::BENCH,

@@ -1,8 +1,7 @@
 //! Helper processes for benchmarks and end-to-end scenarios. Not shipped; `cargo xtask` starts them.
 //!
-//! It provides a node built from the production crates that implements a subset of etcd's API, a load generator for
-//! both that node and etcd, writers that count what a real daemon acknowledges, clients of the API listener, and a
-//! log file reader. xtask decides how many of each to run.
+//! It provides writers that count what a real daemon acknowledges, a leader with simulated hosts, clients of the API
+//! listener, and a log file reader.
 
 #![allow(
     clippy::print_stdout,
@@ -17,29 +16,13 @@ mod attend;
 mod bare_starts;
 mod dashboard;
 mod every_rpc;
-mod failover;
 mod idle;
-mod load;
 mod logged;
 mod network_leader;
 mod network_watch;
-mod node;
-mod table;
 mod writers;
 
 use clap::{Parser, Subcommand};
-
-/// Generated from `proto/`.
-#[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated code")]
-mod etcd {
-    tonic::include_proto!("etcdserverpb");
-}
-
-/// Generated from `proto/`.
-#[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated code")]
-mod control {
-    tonic::include_proto!("blixardbench");
-}
 
 #[derive(Parser)]
 #[command(name = "blixard-bench", about = "Helper processes for benchmarks")]
@@ -50,20 +33,6 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a Raft node
-    Node(node::Arguments),
-    /// Write from many callers, and print the results as JSON
-    Load(load::Arguments),
-    /// Print the index of the leader among these endpoints
-    Leader { endpoints: Vec<String> },
-    /// Wait for a line on standard input, then print the microseconds until a write succeeds
-    Failover { endpoints: Vec<String> },
-    /// Make the node at this endpoint form a cluster
-    Form { endpoint: String },
-    /// Add a member through the leader at this endpoint, and wait until it has caught up
-    Add { endpoint: String, node: u64, address: String },
-    /// Set the voters through the leader at this endpoint
-    Voters { endpoint: String, nodes: Vec<u64> },
     /// Start and stop VMs through a daemon, and count the acknowledged writes
     Writers(writers::Arguments),
     /// Print the index and digest of each entry in a log that no daemon has open
@@ -86,8 +55,6 @@ enum Command {
     EveryRpc(every_rpc::Arguments),
     /// Start this many sandboxed units that run the program, without a daemon
     BareStarts { count: u32, program: Vec<String> },
-    /// Print the Blixard node's counters as JSON
-    Counters { endpoint: String },
 }
 
 fn main() -> anyhow::Result<()> {
@@ -98,13 +65,6 @@ fn main() -> anyhow::Result<()> {
 
 async fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Node(arguments) => Box::pin(node::run(arguments)).await,
-        Command::Load(arguments) => load::run(arguments).await,
-        Command::Leader { endpoints } => load::leader(&endpoints).await,
-        Command::Failover { endpoints } => failover::run(&endpoints).await,
-        Command::Form { endpoint } => node::form(endpoint).await,
-        Command::Add { endpoint, node, address } => node::add(endpoint, node, address).await,
-        Command::Voters { endpoint, nodes } => node::voters(endpoint, nodes).await,
         Command::Writers(arguments) => writers::run(arguments).await,
         Command::Log { file } => logged::print(&file),
         Command::Attended(arguments) => Box::pin(idle::run(arguments)).await,
@@ -116,7 +76,6 @@ async fn run(command: Command) -> anyhow::Result<()> {
         Command::ApiCalls(arguments) => api_calls::run(arguments).await,
         Command::EveryRpc(arguments) => Box::pin(every_rpc::run(arguments)).await,
         Command::BareStarts { count, program } => bare_starts::run(count, &program).await,
-        Command::Counters { endpoint } => node::counters(endpoint).await,
     }
 }
 

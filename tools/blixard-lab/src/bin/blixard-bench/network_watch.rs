@@ -16,7 +16,6 @@ use tokio::task::JoinSet;
 use tonic::{Request, Streaming};
 
 use crate::idle::{FIRST_HOST, NODE};
-use crate::load::endpoint;
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -59,7 +58,11 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let (mut opening, mut following, mut logs) = (JoinSet::new(), JoinSet::new(), Vec::new());
     for node in FIRST_HOST..FIRST_HOST + arguments.hosts {
-        let channel = endpoint(&arguments.endpoint)?.connect().await.context("cannot reach the leader")?;
+        let channel = tonic::transport::Endpoint::from_shared(String::from(&arguments.endpoint))?
+            .tcp_nodelay(true)
+            .connect()
+            .await
+            .context("cannot reach the leader")?;
         let mut request = Request::new(WatchNetworkRequest {});
         request.metadata_mut().insert(NODE, node.to_string().parse()?);
         opening.spawn(async move {

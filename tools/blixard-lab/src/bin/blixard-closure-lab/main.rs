@@ -7,7 +7,6 @@
 
 mod fetch;
 mod lie;
-mod log_bytes;
 mod make;
 mod serve;
 mod store;
@@ -34,12 +33,6 @@ enum Command {
     },
     /// Creates a closure with deterministic contents in the store, and prints its root.
     Make(make::MakeArguments),
-    /// Prints the Raft log size of a deployed VM, excluding its spec.
-    LogBytes {
-        /// Number of paths in the closure.
-        #[arg(long)]
-        paths: u32,
-    },
     /// Serves the closures that are rooted under gcroots/blixard.
     Serve(serve::ServeArguments),
     /// Fetches a closure.
@@ -59,7 +52,6 @@ fn main() -> anyhow::Result<ExitCode> {
         match arguments.command {
             Command::Reference { path } => println!("{}", store::reference(path).await?),
             Command::Make(arguments) => make::run(&arguments)?,
-            Command::LogBytes { paths } => println!("{}", log_bytes::measure(paths)?),
             Command::Serve(arguments) => serve::run(arguments).await?,
             Command::Fetch(arguments) => return fetch::run(arguments).await,
             Command::Import => {}

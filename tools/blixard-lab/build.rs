@@ -1,8 +1,0 @@
-//! Compiles `proto/` with protox: no protoc is needed.
-
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo::rerun-if-changed=proto");
-    let descriptors = protox::compile(["etcd.proto", "bench.proto"], ["proto"])?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
-    Ok(())
-}
