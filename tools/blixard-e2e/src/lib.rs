@@ -18,6 +18,7 @@
 //! | [`conda`] | programs from conda-forge |
 //! | `harness` | systems that real NixOS generates, built with Debian's programs |
 //! | [`package`] | the Debian package |
+//! | [`step`] | the steps and builds of `xtask` and the benchmarks |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
 //!
 //! All calls block. A scenario reads from top to bottom, and waits by polling with a deadline.
@@ -39,6 +40,7 @@ mod process;
 pub mod release;
 pub mod runners;
 pub mod scenario;
+pub mod step;
 pub mod steps;
 pub mod tap_guest;
 pub mod test_cluster;

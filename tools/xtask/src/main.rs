@@ -10,13 +10,11 @@
     reason = "a command-line tool that runs programs and measures real time"
 )]
 
-mod bench;
 mod coverage;
 mod demo;
 mod lanes;
 mod nix;
 mod package;
-mod step;
 mod suite;
 mod testhost;
 mod tidy;
@@ -25,6 +23,7 @@ mod verify;
 use std::process::ExitCode;
 
 use blixard_e2e::scenario::{Area, Shard};
+use blixard_e2e::step;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
@@ -95,12 +94,10 @@ enum Command {
     /// Build the Debian package in target/debian; the last line of the output is its path
     Package(package::Arguments),
     /// Run a benchmark; the last line of the output is a JSON object
+    #[command(disable_help_flag = true)]
     Bench {
-        /// Benchmark name; omit it to list the benchmarks
-        name: Option<String>,
-        /// Print only the JSON object
-        #[arg(long)]
-        json: bool,
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
     },
 }
 
@@ -120,7 +117,7 @@ fn main() -> ExitCode {
         Command::Demo { keep } => demo::demo(keep),
         Command::Nix(arguments) => nix::run(&arguments),
         Command::Package(arguments) => package::run(&arguments),
-        Command::Bench { name, json } => bench::bench(name.as_deref(), json),
+        Command::Bench { arguments } => bench(&arguments),
     };
     match done {
         Ok(code) => code,
@@ -129,4 +126,12 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// The benchmarks are a program of their own, so that no other command waits for them to compile.
+fn bench(arguments: &[String]) -> anyhow::Result<ExitCode> {
+    let mut cargo = step::cargo_command(&blixard_e2e::Workspace::here()?);
+    let status =
+        cargo.args(["run", "--quiet", "--bin", "blixard-benchmarks", "--"]).args(arguments).status()?;
+    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

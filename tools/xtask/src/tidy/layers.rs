@@ -55,6 +55,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("blixard-fakes", Layer::Tooling),
     ("blixard-e2e", Layer::Tooling),
     ("blixard-sim", Layer::Tooling),
+    ("blixard-benchmarks", Layer::Tooling),
     ("blixard-lab", Layer::Tooling),
     ("xtask", Layer::Tooling),
 ];

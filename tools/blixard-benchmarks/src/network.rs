@@ -1,0 +1,63 @@
+//! `network`: throughput between guests, the removal of an unhealthy VM, and the cost of distributing the network map.
+//!
+//! Network namespaces stand in for guests. docs/dev/benchmarks.md describes the method.
+
+mod map;
+mod setup;
+mod throughput;
+mod unhealthy;
+
+use blixard_e2e::Workspace;
+use blixard_e2e::host::Binaries;
+use blixard_e2e::image::Image;
+use blixard_e2e::step;
+use blixard_e2e::test_cluster::{Lifetime, TestCluster};
+
+use super::{Bench, Outcome};
+
+pub(crate) const BENCH: Bench = Bench {
+    name: "network",
+    measures: "guest throughput compared with a bridge and a bare tunnel; DNS and port removal; map updates for 1,000 hosts",
+    run,
+};
+
+/// Selects [`SMOKE`] and the existing debug binaries.
+const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
+
+/// How much is measured.
+struct Size {
+    rounds: u32,
+    /// The number of VMs that become unhealthy, one after the other.
+    failures: u16,
+    /// The size of the simulated cluster.
+    hosts: usize,
+    vms: usize,
+}
+
+const FULL: Size = Size { rounds: 12, failures: 4, hosts: 1000, vms: 10_000 };
+const SMOKE: Size = Size { rounds: 2, failures: 2, hosts: 20, vms: 200 };
+
+fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
+    let (size, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
+        (SMOKE, Binaries::built(workspace)?, "network, smoke test of debug builds")
+    } else {
+        step::build_release(workspace)?;
+        step::build_release_programs(workspace, &["blixard-bench"])?;
+        (FULL, Binaries::released(workspace)?, BENCH.name)
+    };
+    let image = Image::ready(workspace, &mut step::say)?;
+    let mut outcome = Outcome::new(name, size.rounds);
+
+    let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
+    let [n1, n2, n3, n4] = test_cluster.hosts() else { anyhow::bail!("expected four hosts") };
+    let ours = step::step("deploying the VMs", || setup::with_blixard([n1, n2], &binaries, size.failures))?;
+    let plain = setup::without_blixard([n3, n4])?;
+    step::step("measuring throughput", || throughput::measure(&ours, &plain, size.rounds, &mut outcome))?;
+    step::step("failing health checks", || unhealthy::measure(&ours, &mut outcome))?;
+    test_cluster.end()?;
+
+    step::step("moving VMs of a simulated cluster", || {
+        map::measure(workspace, &binaries.writers, &size, &mut outcome)
+    })?;
+    Ok(outcome)
+}
