@@ -5,12 +5,13 @@
 //!                                         ¼ being parsed and written to the importer
 //! ```
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::moves::Pace;
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::store::transfer::RateLimiter;
+use parking_lot::Mutex;
 
 use crate::nar::CHUNK;
 
@@ -35,7 +36,7 @@ impl Throttle {
 
     /// Accounts for `bytes`, and returns how long they must wait, if at all.
     pub(crate) fn delay(&self, bytes: usize) -> Option<Duration> {
-        let mut limiter = self.limiter.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = self.limiter.as_ref()?.lock();
         let wait_ms = limiter.take(bytes as u64, self.clock.boot());
         (wait_ms > 0).then(|| Duration::from_millis(wait_ms))
     }

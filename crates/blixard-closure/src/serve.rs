@@ -9,7 +9,7 @@ mod relay;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use blixard_api::v1::block_service_server::BlockServiceServer;
@@ -22,6 +22,7 @@ use blixard_core::store::relay::RelayChains;
 use blixard_core::store::transfer::may_serve;
 use blixard_types::{ClosureRef, Manifest, NodeId};
 use futures_util::Stream;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
@@ -114,7 +115,7 @@ impl ClosureServer {
                 closure.root
             )));
         }
-        let mut kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.manifests.lock();
         kept.push_front((closure.clone(), Arc::clone(&manifest)));
         kept.truncate(MANIFESTS_KEPT);
         Ok(manifest)
@@ -122,7 +123,7 @@ impl ClosureServer {
 
     /// The root must match too, because the GC root was checked for it.
     fn cached_manifest(&self, closure: &ClosureRef) -> Option<Arc<Manifest>> {
-        let kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.manifests.lock();
         kept.iter().find(|(of, _)| of == closure).map(|(_, manifest)| Arc::clone(manifest))
     }
 
@@ -130,7 +131,7 @@ impl ClosureServer {
     async fn turn(&self, caller: Option<NodeId>) -> Result<UploadSlot, Status> {
         let over = |_| Status::unavailable("this node is shutting down");
         let node_slots = caller.map(|node| {
-            let mut nodes = self.of_nodes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut nodes = self.of_nodes.lock();
             let room = || Arc::new(Semaphore::new(self.limits.uploads_per_node.max(1)));
             Arc::clone(nodes.entry(node).or_insert_with(room))
         });

@@ -14,8 +14,8 @@ mod usage;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use blixard_core::host::unit::{ENV_RUNTIME_DIR, ENV_STATE_DIR, ENV_VOLUMES};
@@ -29,6 +29,7 @@ use blixard_types::VmId;
 use blixard_types::text::one_line;
 use journal::Journals;
 use link::AgentLink;
+use parking_lot::{Mutex, MutexGuard};
 pub use service::{GuestApi, service};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -86,7 +87,7 @@ struct Handle {
 impl Guests {
     /// Records under which VM's name the figures of each instance are shown.
     pub(crate) fn set_names(&self, names: &BTreeMap<VmId, VmId>) {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner).clone_from(names);
+        self.names.lock().clone_from(names);
     }
 
     /// `state_dir` is the setting `host.state_dir`, below which the guests' journals are stored.
@@ -96,7 +97,7 @@ impl Guests {
 
     /// Connects to the agent of every running unit that has one, and disconnects from all others.
     pub fn sync(&self, units: &BTreeMap<VmId, ObservedUnit>) {
-        *self.runtime_directories.lock().unwrap_or_else(PoisonError::into_inner) = units
+        *self.runtime_directories.lock() = units
             .iter()
             .filter(|(_, unit)| unit.main_pid.is_some())
             .filter_map(|(vm, unit)| Some((vm.clone(), unit.environment.get(ENV_RUNTIME_DIR)?.into())))
@@ -174,7 +175,7 @@ impl Guests {
     }
 
     fn runtime_directory(&self, vm: &VmId) -> Option<PathBuf> {
-        self.runtime_directories.lock().unwrap_or_else(PoisonError::into_inner).get(vm).cloned()
+        self.runtime_directories.lock().get(vm).cloned()
     }
 
     fn handle(&self, vm: &VmId) -> Option<Handle> {
@@ -182,13 +183,13 @@ impl Guests {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<VmId, Guest>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 
 impl GuestMeter for Guests {
     fn names(&self) -> BTreeMap<VmId, VmId> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.names.lock().clone()
     }
 
     fn read(&self) -> BTreeMap<VmId, GuestReading> {

@@ -9,7 +9,7 @@ use std::io;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
@@ -17,6 +17,7 @@ use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::pause::Pauses;
 use blixard_core::ports::sandbox::{Input, Sandbox};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -108,7 +109,7 @@ impl Pauses for ApiPauses {
         let guest = Guest { root: self.root.clone(), guest };
         let sandbox = Arc::clone(&self.sandbox);
         let (sender, done) = oneshot::channel();
-        let mut pauses = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pauses = self.pauses.lock();
         while pauses.try_join_next().is_some() {}
         pauses.spawn(async move { drop(sender.send(guest.pause_for(work, &*sandbox).await)) });
         Box::pin(async {

@@ -1,13 +1,14 @@
 //! Records the lease deadlines that the watchdog confirms.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::lease_watchdog::{LeaseName, Until};
+use parking_lot::Mutex;
 
-use crate::{SampleSource, Samples, lock};
+use crate::{SampleSource, Samples};
 
 /// Wraps a lease watchdog. A deadline is recorded only after the watchdog has it, so a scrape cannot delay it.
 pub struct MeteredWatchdog {
@@ -33,7 +34,7 @@ impl LeaseWatchdog for MeteredWatchdog {
     fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
         Box::pin(async move {
             let name = self.inner.hold(until).await?;
-            let mut held = lock(&self.held);
+            let mut held = self.held.lock();
             *held = Some(match held.take() {
                 Some(same) if same.name == name => Held { until: same.until.and_then(until), ..same },
                 old => Held {
@@ -54,7 +55,7 @@ impl LeaseWatchdog for MeteredWatchdog {
 impl SampleSource for MeteredWatchdog {
     fn collect(&self) -> BoxFuture<'_, Samples> {
         let now = self.clock.boot().0;
-        let held = lock(&self.held).clone();
+        let held = self.held.lock().clone();
         let remaining = held.as_ref().and_then(|held| match held.until {
             Until::At(deadline) => Some(Duration::from_millis(deadline.saturating_sub(now))),
             Until::Endless => None,

@@ -22,8 +22,6 @@ mod transfers;
 mod units;
 mod usage;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use api::ApiMetrics;
 pub use endpoint::{Endpoint, Sources};
 pub use ingress::ProxySource;
@@ -35,8 +33,3 @@ pub use token::{Token, TokenError};
 pub use transfers::MeteredFetcher;
 pub use units::MeteredUnits;
 pub use usage::UsageMonitor;
-
-/// Ignores poisoning: a wrong measurement is better than a panic in the host agent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -2,7 +2,7 @@
 //! calls systemd.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use blixard_core::model::{first_name, second_name};
 use blixard_core::ports::meter::GuestMeter;
@@ -13,9 +13,10 @@ use blixard_core::ports::{BoxFuture, BoxStream, Clock};
 use blixard_core::time::BootMillis;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, VmId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::samples::vm_labels;
-use crate::{SampleSource, Samples, lock};
+use crate::{SampleSource, Samples};
 
 /// How long the restart counter outlives a VM's unit. A VM in a crash loop has no unit during its backoff.
 const KEPT_MS: u64 = 10 * 60_000;
@@ -58,7 +59,7 @@ impl MeteredUnits {
     fn vms(&self) -> MutexGuard<'_, BTreeMap<VmId, Restarts>> {
         let now = self.clock.boot();
         let names = self.guests.get().map_or_default(|guests| guests.names());
-        let mut vms = lock(&self.vms);
+        let mut vms = self.vms.lock();
         for instance in names.keys() {
             if let Some(counted) = vms.get_mut(instance) {
                 counted.owner = first_name(instance);

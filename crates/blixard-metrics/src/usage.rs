@@ -7,7 +7,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blixard_api::v1::RefusedConnection;
@@ -20,9 +20,10 @@ use blixard_core::ports::meter::{GuestMeter, Meter, Space};
 use blixard_core::ports::places::{self, Places};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::VmId;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use crate::{MeteredUnits, SampleSource, Samples, lock, node};
+use crate::{MeteredUnits, SampleSource, Samples, node};
 use history::History;
 use rates::{Interval, Measurement};
 
@@ -147,7 +148,7 @@ impl UsageMonitor {
         loop {
             tokio::time::sleep(history::INTERVAL).await;
             let to = self.measure().await;
-            lock(&self.history).record(to.at, Interval { from: &from, to: &to }.vms());
+            self.history.lock().record(to.at, Interval { from: &from, to: &to }.vms());
             from = to;
         }
     }
@@ -220,7 +221,7 @@ impl HostMonitoringService for UsageMonitor {
     async fn history(&self, request: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
         let vm = request.get_ref().vm.parse::<VmId>();
         let vm = vm.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let samples = lock(&self.history).of(&vm, self.clock.boot(), self.clock.wall());
+        let samples = self.history.lock().of(&vm, self.clock.boot(), self.clock.wall());
         Ok(Response::new(UsageHistory { samples }))
     }
 }

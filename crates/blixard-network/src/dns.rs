@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::network::map::NetworkMap;
@@ -23,6 +23,7 @@ use blixard_types::VmId;
 use blixard_types::network::DNS_PORT;
 use futures_util::{StreamExt as _, stream};
 use hickory_proto::op::ResponseCode;
+use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -193,8 +194,8 @@ async fn listen(address: Ipv4Addr, resolver: Arc<Mutex<Resolver>>) -> io::Result
     }
 }
 
-fn lock(resolver: &Mutex<Resolver>) -> std::sync::MutexGuard<'_, Resolver> {
-    resolver.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(resolver: &Mutex<Resolver>) -> parking_lot::MutexGuard<'_, Resolver> {
+    resolver.lock()
 }
 
 /// The gateway's address exists only while a VM runs on this host, hence `IP_FREEBIND`.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blixard_core::network::hypervisor;
 use blixard_core::network::map::NetworkMap;
@@ -11,6 +10,7 @@ use blixard_core::ports::host_network::Refusals;
 use blixard_types::VmId;
 use blixard_types::network::AddressRange;
 use netlink_packet_netfilter::NetfilterProtoFamily;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::netlink::NETFILTER;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ pub(crate) struct RefusalLog(Mutex<Attempts>);
 
 impl RefusalLog {
     fn recent(&self) -> MutexGuard<'_, Attempts> {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.0.lock();
         attempts.retain(|_, destinations| {
             destinations.retain(|_, at| at.elapsed().as_secs() < SHOWN_SECONDS);
             !destinations.is_empty()

@@ -10,13 +10,14 @@ mod tree;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::reuse::{Printed, Results, Tree};
 use blixard_core::model::EvaluationKey;
 use blixard_core::ports::nix::{LockedSource, Miss, NixProgress, ProgressSink};
 use blixard_types::{Sha256Hash, StorePath};
+use parking_lot::Mutex;
 
 pub(crate) use self::check::Checker;
 use self::files::Files;
@@ -166,7 +167,7 @@ impl Messages {
         let (kept, source, progress) = (self.clone(), source.clone(), Arc::clone(progress));
         Arc::new(move |event| {
             if let NixProgress::Message { text } = &event {
-                let (mut kept, text) = (lock(&kept.0), text.replace(source.as_str(), SOURCE_MARK));
+                let (mut kept, text) = (kept.0.lock(), text.replace(source.as_str(), SOURCE_MARK));
                 let bytes: usize = kept.iter().map(String::len).sum();
                 if bytes + text.len() <= MESSAGES_MAX && !kept.contains(&text) {
                     kept.push(text);
@@ -177,7 +178,7 @@ impl Messages {
     }
 
     pub(crate) fn with_result(&self, json: String) -> Printed {
-        Printed { json, messages: lock(&self.0).clone() }
+        Printed { json, messages: self.0.lock().clone() }
     }
 }
 
@@ -195,27 +196,23 @@ struct Verdict {
 
 impl Verdicts {
     pub(crate) fn add(&self, wanted: &Wanted, miss: Option<Miss>) {
-        lock(&self.0).entry(wanted.clone()).or_insert(Verdict { miss, is_host: false });
+        self.0.lock().entry(wanted.clone()).or_insert(Verdict { miss, is_host: false });
     }
 
     pub(crate) fn mark_host(&self, wanted: &Wanted) {
-        lock(&self.0).entry(wanted.clone()).and_modify(|verdict| verdict.is_host = true);
+        self.0.lock().entry(wanted.clone()).and_modify(|verdict| verdict.is_host = true);
     }
 
     pub(crate) fn wanted(&self) -> Vec<Wanted> {
-        lock(&self.0).keys().cloned().collect()
+        self.0.lock().keys().cloned().collect()
     }
 
     pub(crate) fn summary(&self) -> NixProgress {
-        let all = lock(&self.0);
+        let all = self.0.lock();
         let vms = || all.iter().filter(|(_, verdict)| !verdict.is_host);
         NixProgress::Evaluated {
             reused: vms().filter(|(_, verdict)| verdict.miss.is_none()).count() as u64,
             misses: vms().filter_map(|(vm, verdict)| Some((vm.attribute(), verdict.miss.clone()?))).collect(),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::deploy::batches::{BatchHistory, BatchSizer};
 use blixard_core::ports::BoxFuture;
@@ -16,6 +16,7 @@ use blixard_core::ports::sandbox::{Access, Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, STORE_DIR, Sha256Hash, StorePath};
+use parking_lot::Mutex;
 
 use crate::build::Client;
 use crate::cache::{Cache, CacheOptions, Checker, Verdicts};
@@ -282,7 +283,7 @@ impl FlakeEvaluator for NixCli {
         partial: PartialSink<'a>,
     ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
         Box::pin(async move {
-            let history = || self.batch_history.lock().unwrap_or_else(PoisonError::into_inner);
+            let history = || self.batch_history.lock();
             let fresh =
                 BatchSizer::new(evaluate::jobs(&self.evaluation_limits), self.evaluation.limits.time_ms);
             let sizer = history().recall(&flake_id, fresh);

@@ -13,8 +13,8 @@ mod process;
 mod recall;
 mod reuse;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blixard_core::deploy::batches::BatchSizer;
@@ -22,6 +22,7 @@ use blixard_core::ports::nix::{
     EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, NixCommandError, NixProgress, PartialResult,
     PartialSink, ProgressSink, Selection,
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cache::{Messages, SourceCache, Verdicts};

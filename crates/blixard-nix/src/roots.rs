@@ -8,11 +8,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::nix::{RootError, Sharing};
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::StorePath;
+use parking_lot::Mutex;
 
 use crate::released::ReleasedPaths;
 use crate::root_name::{DEPTH_MAX, RootFile, is_component};
@@ -34,7 +35,7 @@ impl RootsDir {
     pub(crate) async fn add(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
         let Self { dir, changing } = self.clone();
         let added = blocking(move || {
-            let _one_at_a_time = changing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one_at_a_time = changing.lock();
             Ok(add_all(&dir, &roots))
         });
         let added = added.await.unwrap_or_else(|cause| Err((String::new(), cause)));
@@ -88,7 +89,7 @@ impl RootsDir {
         let Self { dir, changing } = self.clone();
         let root = RootFile::parse(&name);
         let changed = blocking(move || {
-            let _one_at_a_time = changing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one_at_a_time = changing.lock();
             step(&dir, &root?)
         });
         changed.await.map_err(|cause| self.error(action, &name.0, cause))

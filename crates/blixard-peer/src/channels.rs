@@ -5,11 +5,12 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::peer::{PeerAddress, PeerError};
 use blixard_types::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -75,7 +76,7 @@ impl Channels {
     /// Fails immediately during the backoff after a failure, or if the address is invalid.
     pub fn link(&self, peer: &PeerAddress, kind: ChannelKind) -> Result<PeerLink, PeerError> {
         let state = self.state(peer, kind)?;
-        let backoff = lock(&state.backoff);
+        let backoff = state.backoff.lock();
         if let Some(until) = backoff.until
             && Instant::now() < until
         {
@@ -88,11 +89,11 @@ impl Channels {
 
     /// Drops all channels to a node, for example after its removal.
     pub fn forget(&self, node: NodeId) {
-        lock(&self.links).retain(|(known, _), _| *known != node);
+        self.links.lock().retain(|(known, _), _| *known != node);
     }
 
     fn state(&self, peer: &PeerAddress, kind: ChannelKind) -> Result<Arc<State>, PeerError> {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         let known = links.get(&(peer.node, kind)).filter(|known| known.address == peer.address);
         if let Some(known) = known {
             return Ok(Arc::clone(known));
@@ -120,7 +121,7 @@ impl PeerLink {
 
     /// Records that the peer responded, which ends the reconnection backoff.
     pub fn worked(&self) {
-        let mut backoff = lock(&self.state.backoff);
+        let mut backoff = self.state.backoff.lock();
         if backoff.failures > 0 {
             tracing::info!(node = %self.peer, "connection to peer restored");
             *backoff = Backoff::default();
@@ -129,7 +130,7 @@ impl PeerLink {
 
     /// Records a failure to reach the peer, which starts or extends the reconnection backoff.
     pub fn failed(&self, reason: &str) {
-        let mut backoff = lock(&self.state.backoff);
+        let mut backoff = self.state.backoff.lock();
         if backoff.failures == 0 {
             tracing::info!(node = %self.peer, reason, "connection to peer failed");
         }
@@ -138,11 +139,6 @@ impl PeerLink {
         backoff.until = Some(Instant::now() + delay);
         reason.clone_into(&mut backoff.reason);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics in the middle of an update, so a poisoned lock is safe to use.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@ mod rotation;
 use std::assert_matches;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use blixard_model::time::UnixMillis;
 use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
 use super::*;
@@ -31,7 +32,7 @@ struct Gate(Mutex<BTreeSet<CertificateSerial>>);
 
 impl PeerGate for Gate {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        let revoked = self.0.lock().unwrap().contains(&peer.serial);
+        let revoked = self.0.lock().contains(&peer.serial);
         if revoked { Err(PeerRefusal::Removed(peer.node)) } else { Ok(()) }
     }
 
@@ -140,7 +141,7 @@ async fn removed_node_is_rejected_as_revoked() {
     let (one, two) = (node(&authority, 1), with_gate(&authority, 2, Arc::clone(&gate)));
     handshake(&one, &two, 2).await.unwrap();
     // An earlier session must not be resumed past the gate.
-    gate.0.lock().unwrap().insert(CertificateSerial(201));
+    gate.0.lock().insert(CertificateSerial(201));
     let error = handshake(&one, &two, 2).await.unwrap_err();
     assert!(error.contains("CertificateRevoked"), "{error}");
     let error = handshake(&two, &one, 1).await.unwrap_err();

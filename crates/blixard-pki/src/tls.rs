@@ -9,9 +9,10 @@ pub(crate) mod signatures;
 mod verify;
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use blixard_types::{ClusterId, NodeId, Sha256Hash};
+use parking_lot::RwLock;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
@@ -156,7 +157,7 @@ impl MutualTls {
     /// Uses this certificate for all later TLS handshakes.
     pub fn replace(&self, credentials: &Credentials) {
         let fresh = Arc::clone(&credentials.certified);
-        *self.shown.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.shown.0.write() = fresh;
     }
 
     /// Accepts a connection. A peer without a certificate has no identity, and may only join.
@@ -288,7 +289,7 @@ struct CurrentCertificate(RwLock<Arc<CertifiedKey>>);
 
 impl CurrentCertificate {
     fn now(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 }
 

@@ -7,7 +7,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine};
 use blixard_types::chain;
@@ -15,6 +15,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 
 use crate::alive::Alive;
 use crate::checkpoint::{CheckpointBody, CheckpointStore};
@@ -165,7 +166,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     type SnapshotData = CheckpointBody;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, CheckpointBody>, io::Error> {
-        let captured = self.captured.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let captured = self.captured.get_mut().take();
         let Some(encode) = captured else {
             return Err(io::Error::other("the checkpoint was already built"));
         };

@@ -9,7 +9,7 @@
 //! ```
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError};
@@ -21,6 +21,7 @@ use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError
 use openraft::metrics::WaitError;
 use openraft::raft::WriteResult;
 use openraft::{LinearizerOption, Raft, ReadPolicy};
+use parking_lot::Mutex;
 
 use crate::alive::Gone;
 use crate::batch::Batcher;
@@ -169,7 +170,7 @@ impl RaftNode {
         if let Err(error) = self.0.raft.try_shutdown().await {
             tracing::error!(%error, "the Raft task did not stop cleanly");
         }
-        let teardown = self.0.teardown.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let teardown = self.0.teardown.lock().take();
         if let Some(teardown) = teardown {
             teardown.wait().await;
         }

@@ -2,7 +2,7 @@
 //!
 //! A malformed message, or one addressed to another node, is rejected without side effects.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::peer::{PeerCall, PeerEndpoint, PeerRefusal, ReceivedMessages};
 use blixard_core::ports::{BoxFuture, BoxStream};
@@ -11,6 +11,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::Snapshot;
+use parking_lot::Mutex;
 
 use crate::node::RaftNode;
 use crate::types::{TypeConfig, Vote};
@@ -32,7 +33,7 @@ impl PeerEndpoint for RaftNode {
                 let taken = match request {
                     Ok(request) => Some(request),
                     Err(refused) => {
-                        *refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refused);
+                        *refusal.lock() = Some(refused);
                         None
                     }
                 };
@@ -43,10 +44,7 @@ impl PeerEndpoint for RaftNode {
             Ok(answer) => Ok(wire::answer(&answer)?),
             Err(fatal) => Err(node.refuse(&fatal)),
         });
-        let end =
-            stream::once(
-                async move { refusal.lock().unwrap_or_else(PoisonError::into_inner).take().map(Err) },
-            );
+        let end = stream::once(async move { refusal.lock().take().map(Err) });
         answers.chain(end.filter_map(std::future::ready)).boxed()
     }
 

@@ -3,7 +3,7 @@
 //! openraft publishes its metrics after every message, including heartbeats. One task on its runtime filters them, so
 //! that subscribers on other threads wake only when the status changes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::consensus::RaftStatus;
@@ -12,6 +12,7 @@ use futures_util::stream::{self, BoxStream};
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 
 use crate::log::Tail;
 use crate::stop::StopCause;
@@ -52,7 +53,7 @@ impl StatusSource {
 
     async fn notify(mut self, notifier: ChangeNotifier) {
         while self.metrics.changed().await.is_ok() {
-            let mut notified = self.notified.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut notified = self.notified.lock();
             let now = Some(self.now());
             if *notified != now {
                 *notified = now;
@@ -99,7 +100,7 @@ impl StatusSource {
 
     /// A subscriber can read a brief status that the notifying task misses. It must still be woken when that status ends.
     fn read_as_subscriber(&self) -> RaftStatus {
-        let mut notified = self.notified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notified = self.notified.lock();
         let now = self.now();
         notified.take_if(|notified| *notified != now);
         now
@@ -107,7 +108,7 @@ impl StatusSource {
 
     /// The members, ordered by node ID.
     pub(crate) fn members(&self, metrics: &Metrics) -> Arc<[Member]> {
-        let mut known = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.members.lock();
         if let Known(Some((membership, members))) = &*known
             && Arc::ptr_eq(membership, &metrics.membership_config)
         {

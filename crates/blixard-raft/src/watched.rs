@@ -3,10 +3,11 @@
 //! tokio's channel spreads waiters randomly over eight lists to scale. There are few waiters here, and a simulation
 //! needs the same order for the same seed.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
+use parking_lot::{RwLock, RwLockReadGuard};
 
 /// The marker type that selects this watch channel implementation for openraft.
 #[derive(Debug)]
@@ -38,10 +39,6 @@ impl<T> Clone for Receiver<T> {
     }
 }
 
-fn read<T>(value: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    value.read().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Watch for Watched {
     type Sender<T: Send + Sync> = Sender<T>;
     type Receiver<T: Send + Sync> = Receiver<T>;
@@ -68,7 +65,7 @@ impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.0.value.write();
         let modified = modify(&mut value);
         if modified {
             self.0.notifier.notify_and_release(value);
@@ -77,7 +74,7 @@ impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        read(&self.0.value)
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
@@ -91,11 +88,11 @@ impl<T: Send + Sync> WatchReceiver<Watched, T> for Receiver<T> {
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        read(&self.value)
+        self.value.read()
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = read(&self.value);
+        let value = self.value.read();
         self.changes.mark_unchanged();
         value
     }

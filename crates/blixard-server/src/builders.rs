@@ -1,6 +1,6 @@
 //! Finds a builder for a server that is none.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::hint::with_hint;
@@ -8,6 +8,7 @@ use blixard_api::v1::LeaderRequest;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::{ClusterState, Departure, Node, Role};
 use blixard_types::{NodeId, NodeName};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -27,8 +28,7 @@ pub(crate) struct LastBuilder(Arc<Mutex<Option<NodeId>>>);
 
 impl LastBuilder {
     fn last(&self) -> MutexGuard<'_, Option<NodeId>> {
-        // A poisoned lock is safe to use, because no code panics in the middle of updating the stored node ID.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the first builder node that responds. Prefers the builder that was used last, so that an upload and its

@@ -1,9 +1,10 @@
 //! Remembers which of the leader's duties keep failing, so that `status` can report them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// With the duties' backoff, these take at least 15 seconds.
@@ -24,7 +25,7 @@ struct Streak {
 
 impl DutyFailures {
     fn streaks(&self) -> MutexGuard<'_, BTreeMap<&'static str, Streak>> {
-        let mut streaks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streaks = self.0.lock();
         let now = Instant::now();
         streaks.retain(|_, streak| streak.ends_at > now);
         streaks

@@ -11,7 +11,7 @@ pub(crate) mod reissue;
 mod rotation;
 mod secrets;
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::AuthorityRequest;
@@ -24,6 +24,7 @@ use blixard_pki::{
     Authority, Credentials, FileError, KeyFiles, MutualTls, PeerIdentity, Root, SigningRequest,
 };
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -79,7 +80,7 @@ impl Keyring {
     /// The cluster's certificate authority, if this server has its private key.
     #[must_use]
     pub fn authority(&self) -> Option<Arc<Authority>> {
-        self.authority.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.authority.read().clone()
     }
 
     /// Subscribes to changes of this node's TLS key and certificate.
@@ -92,7 +93,7 @@ impl Keyring {
     pub fn save_authority(&self, authority: Authority) -> Result<Arc<Authority>, FileError> {
         self.files.save_authority(&authority)?;
         let authority = Arc::new(authority);
-        *self.authority.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&authority));
+        *self.authority.write() = Some(Arc::clone(&authority));
         Ok(authority)
     }
 

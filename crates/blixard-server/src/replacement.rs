@@ -4,7 +4,7 @@
 //! would start every VM a second time. So a server asks its peers when it starts, and later the peers that are silent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::join_service_client::JoinServiceClient;
@@ -17,6 +17,7 @@ use blixard_pki::{FileError, KeyFiles, RecoveryNotice};
 use blixard_types::{Incarnation, NodeId, NodeName, chain};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 
@@ -200,16 +201,13 @@ impl OldServers {
             && !notices.is_empty()
             && state.read(|state| state.is_former_node(&name))
         {
-            self.0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(name, (Instant::now(), request.is_replaced));
+            self.0.lock().insert(name, (Instant::now(), request.is_replaced));
         }
         Ok(RecoveriesResponse { notices })
     }
 
     pub(crate) fn running(&self) -> BTreeMap<String, bool> {
-        let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.0.lock();
         asked.retain(|_, (at, _)| at.elapsed() < REPORTED_FOR);
         asked.iter().map(|(name, (_, is_replaced))| (name.to_string(), *is_replaced)).collect()
     }

@@ -4,7 +4,7 @@
 //! that could be collected.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::Vm;
@@ -12,6 +12,7 @@ use blixard_core::ports::consensus::{Consensus, SharedConsensus};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::{RootName, build_of, upload_of};
 use blixard_types::{DeploymentId, UploadId, VmId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
@@ -80,7 +81,7 @@ impl BuildsInFlight {
         work: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, outcome) = oneshot::channel();
-        let mut tasks = self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.0.tasks.lock();
         while let Some(ended) = tasks.try_join_next() {
             if let Err(error) = ended {
                 tracing::error!(%error, "a deployment task panicked");
@@ -94,7 +95,7 @@ impl BuildsInFlight {
     }
 
     fn work(&self) -> MutexGuard<'_, Work> {
-        self.0.work.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.work.lock()
     }
 }
 

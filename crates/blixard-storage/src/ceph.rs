@@ -58,7 +58,7 @@ pub struct Ceph {
     services: Arc<dyn Services>,
     /// Where new images are formatted.
     scratch: PathBuf,
-    attaching: std::sync::Mutex<BTreeMap<VmId, Weak<tokio::sync::Mutex<()>>>>,
+    attaching: parking_lot::Mutex<BTreeMap<VmId, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 fn unusable(image: &str, reason: impl Into<String>) -> CopyError {
@@ -91,7 +91,7 @@ impl Ceph {
             programs,
             services,
             scratch: state_dir.join("rbd"),
-            attaching: std::sync::Mutex::default(),
+            attaching: parking_lot::Mutex::default(),
         }
     }
 

@@ -32,7 +32,7 @@ mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::host::shares::share_name;
@@ -70,7 +70,7 @@ pub struct DiskVolumes {
     locks: VmLocks,
     /// Held while a VM's [deferred](copies::deferred) copies are made, which does not keep it from starting.
     settling: VmLocks,
-    started: Arc<std::sync::Mutex<BTreeSet<VmId>>>,
+    started: Arc<parking_lot::Mutex<BTreeSet<VmId>>>,
     script: places::Script,
     listed: Arc<ListedPaths>,
     /// Held from the check of an absolute path until it is registered.
@@ -80,12 +80,11 @@ pub struct DiskVolumes {
 
 /// One lock for each VM that has running or queued work.
 #[derive(Debug, Clone, Default)]
-struct VmLocks(Arc<std::sync::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>);
+struct VmLocks(Arc<parking_lot::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>);
 
 impl VmLocks {
     fn of(&self, vm: &VmId) -> Arc<Mutex<()>> {
-        // A poisoned lock is safe to use, because a panic cannot leave the map of per-VM locks inconsistent.
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(vm.clone()).or_default())
     }

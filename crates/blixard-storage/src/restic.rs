@@ -59,7 +59,7 @@ pub struct Restic {
     /// The command, with its arguments, that gives restic its host name.
     wrapper: Vec<String>,
     left_locked: Vec<RepositoryAccess>,
-    unlocking: Arc<std::sync::Mutex<JoinSet<()>>>,
+    unlocking: Arc<parking_lot::Mutex<JoinSet<()>>>,
 }
 
 impl Restic {

@@ -14,13 +14,14 @@ use std::fs::{self, Permissions};
 use std::io::{Error, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::accounts::{AccountError, Accounts};
 use blixard_model::definition::{Account, OwnNumber};
 use blixard_types::{Sha256Hash, VmId};
 use nix::unistd::User;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::directory;
@@ -70,8 +71,7 @@ impl UserRecords {
     ) -> Result<T, AccountError> {
         let accounts = self.clone();
         let done = tokio::task::spawn_blocking(move || {
-            // The lock guards no data, so poisoning is harmless.
-            let _guard = accounts.alone.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = accounts.alone.lock();
             work(&accounts)
         });
         done.await.unwrap_or_else(|panic| Err(refused("update", &self.records)(Error::other(panic))))

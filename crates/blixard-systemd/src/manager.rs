@@ -1,7 +1,7 @@
 //! Implements [`UnitManager`] with D-Bus calls to systemd. Connection failures are reported as `Unreachable`.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
@@ -10,6 +10,7 @@ use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::bus::Bus;
@@ -52,8 +53,7 @@ impl Systemd {
     }
 
     fn is_new(&self, unit_name: &str) -> bool {
-        // A poisoned lock is safe to use, because a panic cannot leave the set of logged unit names inconsistent.
-        self.foreign_units.lock().unwrap_or_else(PoisonError::into_inner).insert(unit_name.to_owned())
+        self.foreign_units.lock().insert(unit_name.to_owned())
     }
 
     async fn observe_units(&self) -> Result<Vec<ObservedUnit>, UnitError> {

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Maximum lifetime of a connection whose caller has presented neither a certificate nor a valid token.
@@ -50,7 +51,7 @@ impl ConnectionLimit {
     /// returns its address.
     pub fn enter(&self, from: IpAddr) -> (Slot, Option<IpAddr>) {
         let from = address_group(from);
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         let oldest = taken.oldest(from, self.limits);
         let eviction = oldest.and_then(|oldest| taken.slots.remove(&oldest)).map(|(address, _)| address);
         let number = taken.next;
@@ -90,13 +91,8 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.taken).slots.remove(&self.number);
+        self.taken.lock().slots.remove(&self.number);
     }
-}
-
-fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
-    // A poisoned lock is safe to use, because no code panics in the middle of updating the list of connections.
-    taken.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The address that a connection counts against in the per-address limit. An IPv6 /64 counts as one address, because

@@ -4,7 +4,7 @@
 mod refusals;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -14,6 +14,7 @@ use blixard_peer::{Channels, DialError, Dialer, GrpcPeers, Keepalive};
 use blixard_pki::{MutualTls, connected_peer, unverified_client};
 use blixard_types::{NodeAddress, NodeId};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
@@ -136,7 +137,7 @@ impl Mesh {
     /// The gRPC channel to `node` that all of this node's own calls share. Sharing is safe because their responses are
     /// always read promptly.
     pub fn channel_to(&self, node: NodeId) -> Channel {
-        let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.0.channels.lock();
         channels.entry(node).or_insert_with(|| self.dial(node, None)).clone()
     }
 }

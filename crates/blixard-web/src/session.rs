@@ -1,11 +1,11 @@
 //! Browser sessions. They are kept in memory, and the browser holds only a random ID.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Form, FromRequest as _, Request};
 use axum::http::header::COOKIE;
 use axum::http::{HeaderMap, Method};
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::Deserialize;
@@ -95,7 +95,7 @@ pub(crate) struct Sessions(Mutex<Vec<Entry>>);
 
 impl Sessions {
     fn current(&self) -> MutexGuard<'_, Vec<Entry>> {
-        let (mut entries, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut entries, now) = (self.0.lock(), Instant::now());
         entries.retain(|entry| entry.session.expires > now);
         entries
     }

@@ -7,12 +7,13 @@ mod pages;
 mod security;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::http::{HeaderMap, Request, Response, StatusCode};
 use blixard_api::v1::WhoAmIResponse;
 use http_body_util::{BodyExt as _, Full};
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -34,8 +35,8 @@ impl FakeApi {
         let (head, body) = request.into_parts();
         let method = head.uri.path().trim_start_matches("/blixard.v1.").to_owned();
         let message = body.collect().await.unwrap().to_bytes().slice(5..);
-        self.requests.lock().unwrap().insert(method.clone(), (head.headers, message));
-        let response = self.responses.lock().unwrap().get(&method).cloned().unwrap_or(Ok(Vec::new()));
+        self.requests.lock().insert(method.clone(), (head.headers, message));
+        let response = self.responses.lock().get(&method).cloned().unwrap_or(Ok(Vec::new()));
         Ok(response.map_or_else(Status::into_http, |message| {
             let frame = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
             let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, 0.into())]);
@@ -46,15 +47,15 @@ impl FakeApi {
     }
 
     fn returns(&self, method: &str, message: &impl Message) {
-        self.responses.lock().unwrap().insert(method.to_owned(), Ok(message.encode_to_vec()));
+        self.responses.lock().insert(method.to_owned(), Ok(message.encode_to_vec()));
     }
 
     fn fails(&self, method: &str, status: Status) {
-        self.responses.lock().unwrap().insert(method.to_owned(), Err(status));
+        self.responses.lock().insert(method.to_owned(), Err(status));
     }
 
     fn received<T: Message + Default>(&self, method: &str) -> Option<T> {
-        Some(T::decode(self.requests.lock().unwrap().remove(method)?.1).unwrap())
+        Some(T::decode(self.requests.lock().remove(method)?.1).unwrap())
     }
 }
 

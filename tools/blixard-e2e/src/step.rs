@@ -1,6 +1,6 @@
 //! Steps of a command: print the name, run the work, print the duration.
 
-#![allow(clippy::print_stdout, reason = "the output of a developer's command")]
+#![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "prints how long each step takes")]
 
 use std::process::{Command, Stdio};
 use std::time::Instant;

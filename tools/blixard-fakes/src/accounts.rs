@@ -3,12 +3,13 @@
 pub mod contract;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::accounts::{AccountError, Accounts};
 use blixard_model::definition::{Account, OwnNumber};
 use blixard_types::VmId;
+use parking_lot::Mutex;
 
 /// Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -16,7 +17,7 @@ pub struct FakeAccounts(Arc<Mutex<BTreeMap<VmId, OwnNumber>>>);
 
 impl Accounts for FakeAccounts {
     fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let next = known.values().max().map_or(OwnNumber::after(0), |last| last.next());
         let account = known.entry(vm).or_insert(next).account();
         Box::pin(std::future::ready(Ok(account)))

@@ -3,12 +3,13 @@
 pub mod contract;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_model::definition::Account;
 use blixard_types::VmId;
+use parking_lot::Mutex;
 
 /// A device in its initial state.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +42,7 @@ impl FakeDevices {
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 }
 

@@ -1,10 +1,9 @@
 //! A garbage collector that records its collections, and cannot measure garbage.
 
-use std::sync::{Mutex, PoisonError};
-
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError};
 use blixard_core::store::gc_roots::RootName;
+use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 pub struct FakeCollector {
@@ -19,11 +18,11 @@ impl FakeCollector {
 
     /// The scope of each collection so far: `whole`, `own` or `stale`.
     pub fn collections(&self) -> Vec<&'static str> {
-        self.collections.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.collections.lock().clone()
     }
 
     fn record<T: Default>(&self, scope: &'static str) -> BoxFuture<'_, Result<T, NixCommandError>> {
-        self.collections.lock().unwrap_or_else(PoisonError::into_inner).push(scope);
+        self.collections.lock().push(scope);
         Box::pin(async { Ok(T::default()) })
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blixard_core::model::gitops::{CommitId, Obstacle};
 use blixard_core::ports::BoxFuture;
@@ -11,10 +10,7 @@ use blixard_core::ports::build_logs::BuildLogs;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::LockedSource;
 use blixard_types::DeploymentId;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use parking_lot::Mutex;
 
 /// One branch, which every URL leads to.
 #[derive(Debug, Default)]
@@ -23,7 +19,7 @@ pub struct FakeGit(Mutex<Vec<(CommitId, LockedSource)>>);
 impl FakeGit {
     /// Adds a commit whose hash repeats `digit`. With `is_forced`, it replaces the history.
     pub fn push(&self, digit: char, source: LockedSource, is_forced: bool) {
-        let mut history = lock(&self.0);
+        let mut history = self.0.lock();
         history.retain(|_| !is_forced);
         let rev = digit.to_string().repeat(40);
         let source = LockedSource { rev: Some(rev.clone()), ..source };
@@ -31,7 +27,7 @@ impl FakeGit {
     }
 
     fn newest(&self, order: &FetchOrder) -> Result<Fetched, Obstacle> {
-        let history = lock(&self.0);
+        let history = self.0.lock();
         let obstacle =
             |commit, reason: &str| Obstacle { commit, reason: reason.to_owned(), hint: "push".to_owned() };
         let (commit, source) =
@@ -71,12 +67,12 @@ pub struct FakeLogs(Mutex<BTreeMap<DeploymentId, String>>);
 
 impl BuildLogs for FakeLogs {
     fn write(&self, id: DeploymentId, text: String) -> BoxFuture<'_, io::Result<()>> {
-        lock(&self.0).insert(id, text);
+        self.0.lock().insert(id, text);
         Box::pin(ready(Ok(())))
     }
 
     fn read(&self, id: DeploymentId) -> BoxFuture<'_, io::Result<String>> {
-        Box::pin(ready(lock(&self.0).get(&id).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())))
+        Box::pin(ready(self.0.lock().get(&id).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())))
     }
 }
 

@@ -3,11 +3,12 @@
 pub mod contract;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
 use blixard_types::VmId;
+use parking_lot::Mutex;
 
 /// Clones share state. A VM has no control socket until [`Self::set_disk_full`] names it.
 #[derive(Debug, Clone, Default)]
@@ -32,13 +33,13 @@ impl FakeHypervisor {
     }
 
     fn set_fault(&self, vm: &VmId, fault: Option<Pause>) {
-        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guests = self.0.lock();
         let guest = guests.entry(vm.clone()).or_default();
         (guest.fault, guest.pause) = (fault, fault.or(guest.pause));
     }
 
     fn with<T>(&self, vm: &VmId, work: impl FnOnce(&mut Guest) -> T) -> Result<T, HypervisorError> {
-        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guests = self.0.lock();
         guests.get_mut(vm).map(work).ok_or(HypervisorError::NoSocket)
     }
 }

@@ -1,7 +1,6 @@
 //! A fake proxy, and a fake ACME client.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use blixard_core::model::ingress::OrderFailure;
 use blixard_core::model::{PROXY_PORTS, ProxyReport};
@@ -11,6 +10,7 @@ use blixard_core::ports::ingress::{
     AcmeClient, AcmeClientMissing, Bundle, CertificateOrder, Proxy, Responses,
 };
 use blixard_types::Domain;
+use parking_lot::Mutex;
 
 /// A proxy that listens on both ports, and never has a certificate.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub struct HungAcmeClient(Mutex<Vec<Domain>>);
 impl HungAcmeClient {
     /// The names of the orders so far.
     pub fn ordered(&self) -> Vec<Domain> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -47,7 +47,7 @@ impl AcmeClient for HungAcmeClient {
     }
 
     fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(order.name);
+        self.0.lock().push(order.name);
         Box::pin(std::future::pending())
     }
 }

@@ -1,13 +1,14 @@
 //! In-memory VM consoles. Tests supply each line and its timestamp.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogLines, LogQuery};
 use blixard_core::time::UnixMillis;
 use blixard_types::unit::RunUnitName;
 use futures_util::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 /// Clones share state.
@@ -85,9 +86,8 @@ impl FakeJournal {
         Ok(Box::pin(printed.chain(coming)))
     }
 
-    /// Ignores poisoning: the panicking test has already failed.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

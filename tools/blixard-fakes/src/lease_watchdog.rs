@@ -4,12 +4,13 @@
 
 pub mod contract;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::lease_watchdog::{LeaseName, Until};
 use blixard_types::unit::LEASE_UNIT;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Clones share state.
 #[derive(Clone)]
@@ -61,7 +62,7 @@ impl FakeWatchdog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn take(&self, order: Until) -> Result<LeaseName, WatchdogError> {
@@ -148,7 +149,7 @@ mod tests {
                 if !until.holds_at(self.clock.boot().0) {
                     return Err(WatchdogError::Unheard { until });
                 }
-                *self.until.lock().unwrap() = Some(until);
+                *self.until.lock() = Some(until);
                 Ok(LeaseName("always".to_owned()))
             })
         }

@@ -1,11 +1,12 @@
 //! A fake meter that returns the readings a test has set, and the contract of all meters.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::meter::{Meter, Readings, Space};
 use blixard_types::VmId;
+use parking_lot::Mutex;
 
 /// Clones share their readings. The only directory is `/`.
 #[derive(Debug, Clone, Default)]
@@ -14,13 +15,13 @@ pub struct FakeMeter(Arc<Mutex<Readings>>);
 impl FakeMeter {
     /// Changes the readings that later measurements return.
     pub fn update(&self, change: impl FnOnce(&mut Readings)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.lock());
     }
 }
 
 impl Meter for FakeMeter {
     fn read(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Readings> {
-        let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut readings = self.0.lock().clone();
         readings.vms.retain(|vm, _| vms.contains(vm));
         Box::pin(std::future::ready(readings))
     }

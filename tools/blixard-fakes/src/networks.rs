@@ -3,11 +3,12 @@
 pub mod contract;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_types::VmId;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -38,7 +39,7 @@ impl FakeNetworks {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,7 +6,7 @@ mod upload_spool;
 pub mod upload_spool_contract;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
@@ -16,6 +16,7 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::{Manifest, PathRecord, Sha256Hash, StorePath};
+use parking_lot::{Mutex, MutexGuard};
 
 use store::{Recipe, Store};
 pub use store::{fake_hash, fake_store_path};
@@ -157,7 +158,7 @@ impl FakeNix {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -7,7 +7,7 @@ pub mod contract;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
@@ -18,6 +18,7 @@ use blixard_core::ports::peer::{
 use blixard_types::NodeId;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// Carries bytes between nodes. Clones share the same hub.
@@ -127,7 +128,7 @@ impl PeerHub {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -13,7 +13,7 @@
 pub mod contract;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::units::{
@@ -24,6 +24,7 @@ use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -148,9 +149,8 @@ impl FakeUnits {
         let _ = self.changes.send(change);
     }
 
-    /// Ignores poisoning: a test that panicked elsewhere has already failed.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn start_unit(&self, unit: &TransientUnit) -> Result<(), UnitError> {

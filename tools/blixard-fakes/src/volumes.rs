@@ -6,13 +6,14 @@ pub mod contract;
 mod import;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_model::definition::Account;
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
+use parking_lot::{Mutex, MutexGuard};
 
 use contract::{Content, Fixture};
 
@@ -38,7 +39,7 @@ impl FakeVolumes {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

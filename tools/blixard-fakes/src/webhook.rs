@@ -1,10 +1,9 @@
 //! A fake receiver of notifications.
 
-use std::sync::{Mutex, PoisonError};
-
 use blixard_core::notify::message::Message;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::webhook::{Webhook, WebhookError};
+use parking_lot::Mutex;
 
 /// Accepts every request, unless its URL ends in `/down`.
 #[derive(Debug, Default)]
@@ -13,7 +12,7 @@ pub struct FakeWebhook(Mutex<Vec<String>>);
 impl FakeWebhook {
     /// The bodies of the accepted messages since the last call.
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -27,7 +26,7 @@ impl Webhook for FakeWebhook {
             if url.ends_with("/down") {
                 return Err(WebhookError::Unreachable);
             }
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(message.map(|one| one.body.clone()));
+            self.0.lock().extend(message.map(|one| one.body.clone()));
             Ok(())
         })
     }

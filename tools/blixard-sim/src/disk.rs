@@ -9,9 +9,10 @@ mod files;
 mod tests;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_raft::{DiskFile, SharedFiles};
+use parking_lot::{Mutex, MutexGuard};
 
 use contents::DiskContents;
 pub use contents::Keep;
@@ -101,7 +102,7 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Locks the disk, or fails if it lost power since the handle was opened.

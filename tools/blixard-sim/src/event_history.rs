@@ -5,13 +5,14 @@
 //! separately.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_api::v1::Event;
 use blixard_convert::event_view;
 use blixard_core::model::{Run, Vm};
 use blixard_server::StateStore;
 use blixard_types::{Epoch, NodeId, Revision, VmId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::budget::BudgetCheck;
 use crate::invariants::InvariantChecker;
@@ -128,7 +129,7 @@ impl EventHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

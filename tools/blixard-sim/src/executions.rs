@@ -4,9 +4,10 @@
 //! The checks run outside the nodes, on simulation time, and inspect the units of all machines.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_types::{Epoch, NodeId, VmId};
+use parking_lot::Mutex;
 
 use crate::invariants::Violation;
 use crate::machine::Executed;
@@ -40,7 +41,7 @@ impl Executions {
                 shared.invariants.violate(Violation::RunsTwice { vm: vm.clone(), on });
             }
         }
-        let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.0.lock();
         inner.count += 1;
         let before = *inner.placements.entry((run.vm.clone(), run.epoch)).or_insert(node);
         if before != node {
@@ -50,6 +51,6 @@ impl Executions {
 
     /// Returns the number of executions so far.
     pub(crate) fn count(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).count
+        self.0.lock().count
     }
 }

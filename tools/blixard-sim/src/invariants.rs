@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_types::{LogPosition, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::linear::NotLinearizable;
 
@@ -225,7 +226,7 @@ impl InvariantChecker {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -12,8 +12,8 @@ mod systemd;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use blixard_core::host::unit::{ENV_KEPT, HostLayout};
@@ -30,6 +30,7 @@ use blixard_types::lease_watchdog::ENV_LEASE;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use crate::profile::BrokenRule;
@@ -292,6 +293,6 @@ impl SimMachine {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }

@@ -9,7 +9,7 @@ mod serve;
 mod stream;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
@@ -19,6 +19,7 @@ use blixard_core::ports::peer::{
 use blixard_types::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::rng::SeededRng;
@@ -112,7 +113,7 @@ impl Net {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Stamps a message with its arrival time. Returns `None` if it is lost.

@@ -1,7 +1,7 @@
 //! Planned outages: daemons that are stopped on purpose, and VMs whose partition policy is not `stop`.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::lease_watchdog::LeaseWatchdog as _;
@@ -9,6 +9,7 @@ use blixard_host::RestartLease;
 use blixard_server::{Server, pause_before_shutdown, resume_after_restart};
 use blixard_types::lease_watchdog::Until;
 use blixard_types::{NodeId, VmId};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::machine::{SimMachine, Watchdog};
@@ -29,11 +30,11 @@ pub(crate) struct StopSignals(Arc<Mutex<BTreeSet<NodeId>>>);
 
 impl StopSignals {
     pub(crate) fn send(&self, node: NodeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+        self.0.lock().insert(node);
     }
 
     async fn received(&self, node: NodeId) {
-        while !self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node) {
+        while !self.0.lock().remove(&node) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

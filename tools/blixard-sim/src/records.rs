@@ -1,10 +1,11 @@
 //! Checks that a guest always finds the last record that it has written, on whichever host it runs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_fakes::volumes::contract::Fixture as _;
 use blixard_types::VmId;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::invariants::Violation;
@@ -29,7 +30,7 @@ pub(crate) struct Records(Arc<Mutex<BTreeMap<VmId, u64>>>);
 impl Records {
     /// Lets every executing guest write its next record.
     pub(crate) fn write(&self, shared: &Shared) {
-        let mut records = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = self.0.lock();
         for (&node, machine) in shared.sim_machines.iter().filter(|_| shared.profile.has_moves) {
             for vm in machine.running().into_iter().map(|run| run.vm) {
                 let Some(image) = machine.volumes().read(&vm, IMAGE) else { continue };

@@ -7,7 +7,7 @@
 mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -21,6 +21,7 @@ use blixard_pki::{Authority, KeyFiles};
 use blixard_raft::RaftNode;
 use blixard_server::StateStore;
 use blixard_types::{ClusterId, NodeId, RequestId};
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 use turmoil::Sim;
 
@@ -62,7 +63,7 @@ struct Progress {
 
 impl World {
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     fn files(&self, node: NodeId) -> KeyFiles {

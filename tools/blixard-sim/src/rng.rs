@@ -1,7 +1,9 @@
 //! Seeded random numbers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// SplitMix64 (Steele, Lea, Flood 2014). Clones draw from the same sequence.
 #[derive(Debug, Clone)]
@@ -19,7 +21,7 @@ impl SeededRng {
     }
 
     pub fn number(&self) -> u64 {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed(*state)
     }

@@ -1,9 +1,10 @@
 //! The errors of the servers' wall clocks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_types::NodeId;
+use parking_lot::Mutex;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 /// The errors that a fault chooses from. 0 corrects a clock.
@@ -15,10 +16,10 @@ pub(crate) struct WallClocks(Arc<Mutex<BTreeMap<NodeId, i64>>>);
 
 impl WallClocks {
     pub(crate) fn set(&self, node: NodeId, ahead_ms: i64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, ahead_ms);
+        self.0.lock().insert(node, ahead_ms);
     }
 
     pub(crate) fn ahead_ms(&self, node: NodeId) -> i64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied().unwrap_or_default()
+        self.0.lock().get(&node).copied().unwrap_or_default()
     }
 }

@@ -3,8 +3,8 @@
 //! At the end it requests that every VM runs. An unanswered call is retried with the same request ID on a random
 //! server.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
@@ -22,6 +22,7 @@ use blixard_fakes::nix::{FakeFlake, FakeVm};
 use blixard_pki::JoinToken;
 use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::budget;
@@ -74,7 +75,7 @@ impl Progress {
 
     /// Returns the join token, once it exists.
     pub(crate) fn token(&self) -> Option<JoinToken> {
-        self.0.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.token.lock().clone()
     }
 
     /// Returns the number of accepted requests.
@@ -84,7 +85,7 @@ impl Progress {
 
     /// Returns the most recent error.
     pub(crate) fn last_refusal(&self) -> String {
-        self.0.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.last.lock().clone()
     }
 }
 
@@ -278,7 +279,7 @@ impl Workload {
     }
 
     fn record_error(&self, action: &UserRequest, what: &str) {
-        let mut last = self.shared.workload.0.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.shared.workload.0.last.lock();
         *last = format!("{action:?}: {what}");
     }
 
@@ -441,7 +442,7 @@ impl Workload {
         let body = CreateTokenRequest { request_id, ttl_ms: TOKEN_MS, ..CreateTokenRequest::default() };
         let token = first.create_token(body).await?.into_inner().token;
         let token = token.parse().map_err(|error| Status::internal(format!("{error}")))?;
-        *self.shared.workload.0.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.shared.workload.0.token.lock() = Some(token);
         Ok(())
     }
 

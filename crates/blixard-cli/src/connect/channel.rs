@@ -9,7 +9,7 @@
 use std::error::Error;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::{Request, Response};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::body::Body;
@@ -168,7 +169,7 @@ struct Recording {
 
 /// Hands the body to the next attempt. Returns false if its start is no longer available.
 fn rewind(recording: &Mutex<Recording>, attempt: u32) -> bool {
-    let mut recording = recording.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recording = recording.lock();
     recording.attempt = attempt;
     recording.sent.is_some()
 }
@@ -185,7 +186,7 @@ impl Stream for Replay {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Self { recording, attempt, position } = self.get_mut();
-        let mut recording = recording.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recording = recording.lock();
         if recording.attempt != *attempt {
             return Poll::Ready(None);
         }

@@ -10,7 +10,7 @@ use blixard_api::v1::local_service_server::{LocalService, LocalServiceServer};
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_api::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use blixard_api::v1::deploy_service_server::{DeployService, DeployServiceServer};
@@ -41,6 +41,7 @@ use blixard_api::v1::{
 use blixard_api::v1::{ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Volume};
 use blixard_api::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
@@ -137,7 +138,7 @@ impl Daemon {
 
     /// The calls so far, one per line.
     pub(super) fn calls(&self) -> String {
-        self.calls.lock().unwrap().join("\n")
+        self.calls.lock().join("\n")
     }
 }
 
@@ -151,7 +152,7 @@ struct Services {
 
 impl Services {
     fn record(&self, call: String) {
-        self.calls.lock().unwrap().push(call);
+        self.calls.lock().push(call);
     }
 
     fn vms(&self) -> &[Vm] {

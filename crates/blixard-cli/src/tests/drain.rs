@@ -163,7 +163,7 @@ async fn drain_of_an_empty_node_waits_for_copies_of_its_closures() {
     script.admitted.vms = 0;
     let sole_copies = vec![StayingVm { vm: "shop/db".to_owned(), reason: "b is copying it".to_owned() }];
     let copying = SetAdmissionResponse { copying: true, sole_copies, ..script.admitted.clone() };
-    script.admitted_first.get_mut().unwrap().extend([copying.clone(), copying]);
+    script.admitted_first.get_mut().extend([copying.clone(), copying]);
     let daemon = Daemon::start(script);
     insta::assert_snapshot!(daemon.polling("node drain a").await, @"
     a: drained, 0 VMs

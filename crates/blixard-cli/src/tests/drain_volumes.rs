@@ -27,7 +27,7 @@ fn replicas<T>(indices: Range<u64>, first_id: u64, make: fn(u64, &str) -> T) -> 
 fn moves(polls: Vec<Vec<RemainingVm>>, operations: Vec<Operation>) -> Moves {
     let moves = Moves { operations, ..Moves::default() };
     let responses = polls.into_iter().map(|vms| MoveVolumesResponse { draining: true, vms });
-    moves.drain.lock().unwrap().extend(responses.map(Ok));
+    moves.drain.lock().extend(responses.map(Ok));
     moves
 }
 
@@ -58,7 +58,7 @@ async fn small_drain_prints_each_move_once() {
     shop/mail: moved from a to b, with a restart
     --- exit 0
     ");
-    assert_eq!(*moves.dry_runs.lock().unwrap(), [false, true, true, true]);
+    assert_eq!(*moves.dry_runs.lock(), [false, true, true, true]);
 }
 
 /// Each of 14 replicas fails to move once, and then moves.
@@ -105,7 +105,7 @@ async fn dry_run_has_one_entry_for_equal_replicas() {
       shop/mail would stay: no host has room
     --- exit 0
     ");
-    assert_eq!(*moves.dry_runs.lock().unwrap(), [true]);
+    assert_eq!(*moves.dry_runs.lock(), [true]);
     let planned = drain(&moves, "--dry-run --json").await.json();
     assert_eq!(
         planned["moves"][13],
@@ -151,7 +151,7 @@ async fn drain_stops_after_three_failed_moves_of_a_vm() {
 async fn drain_outlasts_an_election_but_not_its_cancellation() {
     let moves = moves(vec![vec![blocked("shop/db")]], Vec::new());
     let cancelled = MoveVolumesResponse { draining: false, vms: vec![blocked("shop/db")] };
-    moves.drain.lock().unwrap().extend([Err(Status::unavailable("no leader")), Ok(cancelled)]);
+    moves.drain.lock().extend([Err(Status::unavailable("no leader")), Ok(cancelled)]);
     let ran = drain(&moves, "").await;
     assert!(ran.code == 8 && ran.err.ends_with("the drain of a was cancelled\n"), "{ran}");
 }

@@ -1,10 +1,11 @@
 //! `blixard vm move`, and the fake service for moves.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_api::v1::operation_service_server::OperationService;
 use blixard_api::v1::{self, MoveMethod, Operation, OperationKind, OperationPhase, OperationStatus};
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::daemon::{Daemon, Script};
@@ -59,8 +60,8 @@ impl OperationService for Moves {
     }
 
     async fn move_volumes(&self, request: Request<v1::MoveVolumesRequest>) -> Reply<v1::MoveVolumesResponse> {
-        self.dry_runs.lock().unwrap().push(request.get_ref().dry_run);
-        let mut drain = self.drain.lock().unwrap();
+        self.dry_runs.lock().push(request.get_ref().dry_run);
+        let mut drain = self.drain.lock();
         let response = if drain.len() > 1 { drain.pop_front() } else { drain.front().cloned() };
         response.unwrap().map(Response::new)
     }

@@ -1,11 +1,12 @@
 //! One closure fetch: starts a task for each peer, and handles the importer's responses.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
 use blixard_core::store::transfer::{PeerIndex, Transfer, check_capacity};
 use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord, VmId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -32,7 +33,7 @@ pub(super) struct FetchSession {
 
 impl FetchSession {
     pub(super) fn transfer(&self) -> MutexGuard<'_, Transfer> {
-        self.transfer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transfer.lock()
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
@@ -44,7 +45,7 @@ impl FetchSession {
     }
 
     pub(super) fn refusal(&self, peer: PeerIndex) -> Option<String> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer)
+        self.refusals.lock().remove(&peer)
     }
 
     pub(super) fn record(&self, path: u32) -> Option<&PathRecord> {
@@ -52,7 +53,7 @@ impl FetchSession {
     }
 
     fn refuse(&self, peer: PeerIndex, reason: String) {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, reason);
+        self.refusals.lock().insert(peer, reason);
         self.changed();
     }
 }

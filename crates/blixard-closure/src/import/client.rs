@@ -5,9 +5,10 @@
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_types::{ClosureRef, Manifest};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::root::closure_line;
@@ -124,7 +125,7 @@ impl FrameWriter {
     }
 
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        let mut stdin = self.pipe.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stdin = self.pipe.0.lock();
         stdin.write_all(&self.waiting)?;
         self.waiting.clear();
         Ok(())

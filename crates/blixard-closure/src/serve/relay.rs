@@ -2,12 +2,13 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::store::delta::BLOCK_BYTES;
 use blixard_core::store::relay::{FileKey, RelayChains};
 use blixard_types::NodeId;
+use parking_lot::Mutex;
 
 use crate::block_file::BlockFile;
 use crate::import::{BLOCKS_STREAM, unfinished_suffix};
@@ -29,7 +30,7 @@ impl Membership {
 
     /// Returns the host that the caller should fetch from.
     pub(super) fn join(&mut self, file: FileKey, caller: NodeId) -> Option<NodeId> {
-        let (ticket, relay) = self.chains.lock().unwrap_or_else(PoisonError::into_inner).join(file, caller);
+        let (ticket, relay) = self.chains.lock().join(file, caller);
         self.ticket = Some(ticket);
         relay
     }
@@ -38,7 +39,7 @@ impl Membership {
 impl Drop for Membership {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            self.chains.lock().unwrap_or_else(PoisonError::into_inner).leave(ticket);
+            self.chains.lock().leave(ticket);
         }
     }
 }

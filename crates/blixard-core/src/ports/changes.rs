@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 /// The sending side. Dropping it ends all subscriptions.
 #[derive(Debug, Default)]
@@ -32,11 +34,6 @@ pub struct Changes {
 #[error("this server has stopped")]
 pub struct NoMoreChanges;
 
-fn locked(subscribers: &Mutex<Subscribers>) -> MutexGuard<'_, Subscribers> {
-    // The lock cannot be poisoned, because nothing panics while the list of subscribers is locked.
-    subscribers.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ChangeNotifier {
     pub fn notify(&self) {
         self.wake(|subscribers| subscribers.version += 1);
@@ -58,7 +55,7 @@ impl ChangeNotifier {
 
     fn wake(&self, change: impl FnOnce(&mut Subscribers)) {
         let waiting = {
-            let mut subscribers = locked(&self.0);
+            let mut subscribers = self.0.lock();
             change(&mut subscribers);
             std::mem::take(&mut subscribers.waiting)
         };
@@ -80,7 +77,7 @@ impl Clone for Changes {
 
 impl Changes {
     fn subscribe(shared: &Arc<Mutex<Subscribers>>, seen: Option<u64>) -> Self {
-        let mut subscribers = locked(shared);
+        let mut subscribers = shared.lock();
         subscribers.listeners += 1;
         Self {
             subscribers: Arc::clone(shared),
@@ -96,11 +93,11 @@ impl Changes {
 
     /// Marks all changes so far as seen by this subscriber.
     pub fn mark_unchanged(&mut self) {
-        self.seen = locked(&self.subscribers).version;
+        self.seen = self.subscribers.lock().version;
     }
 
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<(), NoMoreChanges>> {
-        let mut subscribers = locked(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         if subscribers.version != self.seen {
             self.seen = subscribers.version;
             return Poll::Ready(Ok(()));
@@ -115,7 +112,7 @@ impl Changes {
 
 impl Drop for Changes {
     fn drop(&mut self) {
-        locked(&self.subscribers).waiting.remove(&self.id);
+        self.subscribers.lock().waiting.remove(&self.id);
     }
 }
 
@@ -133,7 +130,7 @@ mod tests {
 
     impl Wake for Named {
         fn wake(self: Arc<Self>) {
-            self.1.lock().unwrap().push(self.0);
+            self.1.lock().push(self.0);
         }
     }
 
@@ -146,7 +143,7 @@ mod tests {
             assert!(changes.poll(&Context::from_waker(&waker)).is_pending());
         }
         notifier.notify();
-        assert_eq!(*woken.lock().unwrap(), (0..20).collect::<Vec<_>>());
+        assert_eq!(*woken.lock(), (0..20).collect::<Vec<_>>());
         assert!(listeners.iter_mut().all(|(_, changes)| poll(changes) == Poll::Ready(Ok(()))));
     }
 

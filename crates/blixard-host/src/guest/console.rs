@@ -116,7 +116,7 @@ mod tests {
         let vm: VmId = "web".parse().unwrap();
         let _other = tokio::net::UnixListener::bind(dir.path().join("other.sock")).unwrap();
         std::os::unix::fs::symlink("other.sock", dir.path().join(SOCKET)).unwrap();
-        guests.runtime_directories.lock().unwrap().insert(vm.clone(), dir.path().to_owned());
+        guests.runtime_directories.lock().insert(vm.clone(), dir.path().to_owned());
         let error = connect(&guests, &vm).await.unwrap_err();
         assert!(error.message().ends_with("is not a socket"), "{error}");
     }

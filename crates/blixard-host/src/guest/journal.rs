@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_guest::wire::{JOURNAL_TEXT_MAX, JournalEntry};
 use blixard_types::VmId;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
@@ -67,7 +68,7 @@ impl Journals {
 
     /// Receives the records that are appended from now on.
     pub(super) fn follow(&self, vm: &VmId) -> broadcast::Receiver<Arc<Record>> {
-        let mut followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followers = self.followers.lock();
         followers.retain(|_, sender| sender.receiver_count() > 0);
         followers.entry(vm.clone()).or_insert_with(|| broadcast::Sender::new(FOLLOWER_LAG_MAX)).subscribe()
     }
@@ -152,9 +153,7 @@ impl Writer<'_> {
         self.file = Some(file);
         self.size += line.len() as u64;
         let record = self.last.insert(Arc::new(record));
-        if let Some(followers) =
-            self.journals.followers.lock().unwrap_or_else(PoisonError::into_inner).get(self.vm)
-        {
+        if let Some(followers) = self.journals.followers.lock().get(self.vm) {
             let _ = followers.send(Arc::clone(record));
         }
         Ok(())

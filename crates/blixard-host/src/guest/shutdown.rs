@@ -54,7 +54,7 @@ mod tests {
     async fn answered_request_is_not_repeated() {
         let agent = FakeAgent::connect(vec![Control::Exit(1)]).await;
         agent.guests.request_shutdown(&agent.vm).await;
-        let requests = agent.requests.lock().unwrap();
+        let requests = agent.requests.lock();
         assert_matches!(requests.as_slice(), [Request::Exec { terminal: None, .. }], "{requests:?}");
     }
 

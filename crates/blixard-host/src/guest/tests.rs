@@ -60,8 +60,8 @@ impl FakeAgent {
                 let (mut sender, mut receiver) = (Sender(stream), Receiver::new(request.into_body()));
                 let reply = match receiver.receive().await.unwrap() {
                     Frame::Control(Control::Request(request)) if request != (Request::Usage {}) => {
-                        requests.lock().unwrap().push(request);
-                        replies.lock().unwrap().next().unwrap()
+                        requests.lock().push(request);
+                        replies.lock().next().unwrap()
                     }
                     _ => Control::Error("received an unknown or invalid message".to_owned()),
                 };

@@ -3,7 +3,6 @@
 //! The guest chooses the numbers, but neither the names nor the number of volumes.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::deploy::unkept_files;
@@ -13,6 +12,7 @@ use blixard_guest::stream;
 use blixard_guest::wire::{Control, Disk, Frame, Request, RootUsage, UsageReport};
 use blixard_types::VolumeName;
 use blixard_types::text::one_line;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -82,12 +82,12 @@ impl Usage {
     }
 
     pub(super) fn latest(&self) -> Option<GuestReading> {
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.latest.lock();
         latest.as_ref().filter(|(at, _)| at.elapsed() < AGE_MAX).map(|(_, reading)| reading.clone())
     }
 
     pub(super) fn root(&self) -> Option<RootState> {
-        self.root.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.root.lock().clone()
     }
 
     /// Runs until it is dropped. It has no timeout, so that requests cannot pile up in a guest whose disk hangs.
@@ -109,7 +109,7 @@ impl Usage {
 
     fn record(&self, report: &UsageReport) {
         if let Some(root) = &report.root {
-            self.root.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().update(root);
+            self.root.lock().get_or_insert_default().update(root);
         }
         let volumes = self.volumes.iter().enumerate().filter_map(|(position, (name, label))| {
             let space = self.disk_of(position, label, &report.disks)?.space?;
@@ -123,7 +123,7 @@ impl Usage {
             load_hundredths: report.load_hundredths.min(LOAD_MAX),
             volumes: volumes.collect(),
         };
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), reading));
+        *self.latest.lock() = Some((Instant::now(), reading));
     }
 
     /// Finds a volume's disk as the guest mounts it: by its label, or else by its position.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use blixard_api::v1::move_target_service_client::MoveTargetServiceClient;
@@ -16,6 +16,7 @@ use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Pace};
 use blixard_types::{NodeId, OperationId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
@@ -144,7 +145,7 @@ fn if_offered(stream: &MoveStream, pace: &Arc<dyn Pace>) -> Option<Arc<dyn Pace>
 }
 
 fn spawn(relays: &Mutex<JoinSet<()>>, relay: impl Future<Output = io::Result<()>> + Send + 'static) {
-    relays.lock().unwrap_or_else(PoisonError::into_inner).spawn(async {
+    relays.lock().spawn(async {
         if let Err(error) = relay.await {
             tracing::debug!(error = chain(&error), "a connection of a move has ended");
         }

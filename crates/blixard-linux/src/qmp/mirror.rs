@@ -6,8 +6,8 @@ mod disks;
 
 use std::io;
 use std::os::fd::AsFd as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
@@ -15,6 +15,7 @@ use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors, NO_DISK};
 use blixard_core::ports::sandbox::{Input, Sandbox};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -92,7 +93,7 @@ impl Mirrors for QmpMirrors {
     ) -> BoxFuture<'_, Result<(), HypervisorError>> {
         let (qmp, sandbox, (sender, sealed)) =
             (self.qmp.clone(), Arc::clone(&self.sandbox), oneshot::channel());
-        let mut seals = self.seals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seals = self.seals.lock();
         while seals.try_join_next().is_some() {}
         seals.spawn(async move {
             let may_be_paused = Arc::new(AtomicBool::new(false));

@@ -131,10 +131,10 @@ async fn foreign_socket_receives_nothing() {
 
 /// Seals two mirrors whose jobs end with `end`, and returns the result and the commands that change something.
 async fn seal(end: &'static str, resumes_early: bool) -> (Result<(), HypervisorError>, String) {
-    let commands = Arc::new(std::sync::Mutex::new(Vec::<String>::new()));
+    let commands = Arc::new(parking_lot::Mutex::new(Vec::<String>::new()));
     let seen = Arc::clone(&commands);
     let machine = Machine::serving(move |command| {
-        let mut seen = seen.lock().unwrap();
+        let mut seen = seen.lock();
         let has = |name: &str| seen.iter().any(|earlier| earlier == name);
         let status = if has("block-job-cancel") { end } else { r#""status": "ready""# };
         let job =
@@ -155,7 +155,7 @@ async fn seal(end: &'static str, resumes_early: bool) -> (Result<(), HypervisorE
     });
     let mirrors = QmpMirrors::new(machine.qmp.clone(), Arc::new(blixard_fakes::sandbox::ChildProcesses));
     let result = blixard_core::ports::mirror::Mirrors::seal(&mirrors, machine.guest.clone(), 2, None).await;
-    (result, commands.lock().unwrap()[1..].join(" "))
+    (result, commands.lock()[1..].join(" "))
 }
 
 #[tokio::test]

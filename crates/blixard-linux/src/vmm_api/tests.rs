@@ -23,10 +23,10 @@ async fn serve(mut stream: UnixStream, api: Api, state: Arc<Mutex<&'static str>>
     let length = stream.read(&mut request).await.unwrap();
     for (call, next) in [(Call::Pause, "Paused"), (Call::Resume, "Running")] {
         if request[..length] == *api.request(call).as_bytes() {
-            *state.lock().unwrap() = next;
+            *state.lock() = next;
         }
     }
-    let body = format!(r#"{{"state":"{}"}}"#, state.lock().unwrap());
+    let body = format!(r#"{{"state":"{}"}}"#, state.lock());
     drop(
         stream
             .write_all(format!("HTTP/1.1 200 \r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())
@@ -66,7 +66,7 @@ impl Machine {
     async fn pause(&self, left: &'static str) -> Result<(), HypervisorError> {
         let state = Arc::clone(&self.state);
         let work = async move {
-            assert_eq!(std::mem::replace(&mut *state.lock().unwrap(), left), "Paused");
+            assert_eq!(std::mem::replace(&mut *state.lock(), left), "Paused");
             Ok(())
         };
         self.pauses.while_paused(self.guest.clone(), Box::pin(work)).await
@@ -82,9 +82,9 @@ async fn guest_is_paused_only_for_the_work() {
         let machine = machine(api, arguments);
         assert!(machine.pauses.controls(machine.guest.clone()).await);
         for state in ["Running", "Paused"] {
-            *machine.state.lock().unwrap() = state;
+            *machine.state.lock() = state;
             machine.pause("Paused").await.unwrap();
-            assert_eq!(*machine.state.lock().unwrap(), state);
+            assert_eq!(*machine.state.lock(), state);
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fs, io};
 
 use blixard_core::deploy::reuse::{Reads, Tree, in_other_git_state};
@@ -16,11 +16,12 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sandbox::{Mount, MountMode};
 use blixard_types::{Sha256Hash, StorePath};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::opens::Opens;
 use super::queue::Job;
-use super::{Cache, Messages, SourceCache, lock, tree};
+use super::{Cache, Messages, SourceCache, tree};
 use crate::NixCli;
 use crate::command::SandboxProfile;
 use crate::evaluate::{FlakeCall, Process, USES_TRACE, Wanted, silent};
@@ -173,7 +174,7 @@ impl Run<'_> {
                 return Ok(());
             }
         };
-        let reads = Reads::new(source, self.tree, &opened.unwrap_or_default(), &lock(&used));
+        let reads = Reads::new(source, self.tree, &opened.unwrap_or_default(), &used.lock());
         cache.update(&subject, |results| results.add_traced(cache.key, reads, result));
         Ok(())
     }
@@ -181,7 +182,7 @@ impl Run<'_> {
     async fn prepare(&self) -> io::Result<StandIn> {
         let (scratch, marker) = (&self.checker.cache.scratch, "source");
         let copied = self.cache.blocking(move |cache| {
-            let (_copying, scratch) = (lock(&COPYING), &cache.cache.scratch);
+            let (_copying, scratch) = (COPYING.lock(), &cache.cache.scratch);
             drop(fs::remove_dir_all(scratch));
             fs::DirBuilder::new().recursive(true).mode(0o700).create(scratch.join(marker))?;
             fs::write(scratch.join(marker).join("blixard-stand-in"), "")?;
@@ -201,7 +202,7 @@ fn noting_attributes(used: Arc<Mutex<BTreeSet<String>>>, progress: ProgressSink)
         if let NixProgress::Message { text } = &event
             && let Some(name) = text.strip_prefix("trace: ").and_then(|text| text.strip_prefix(USES_TRACE))
         {
-            lock(&used).insert(name.to_owned());
+            used.lock().insert(name.to_owned());
         } else {
             progress(event);
         }

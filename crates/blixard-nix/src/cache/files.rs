@@ -4,12 +4,10 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use blixard_core::deploy::reuse::Results;
 use blixard_types::Sha256Hash;
-
-use super::lock;
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub(super) struct Files {
@@ -34,7 +32,7 @@ impl Files {
 
     /// If the write fails, the old file is removed, because the change may have withdrawn one of its results.
     pub(super) fn update(&self, name: Sha256Hash, change: impl FnOnce(&mut Results)) {
-        let mut has_grown = lock(&self.has_grown);
+        let mut has_grown = self.has_grown.lock();
         let mut results = self.read(name);
         change(&mut results);
         let (path, staged) = (self.path(name), self.dir.join("new"));
@@ -52,7 +50,7 @@ impl Files {
 
     /// Removes the files that were written longest ago, until the others fit the limit.
     pub(super) fn trim(&self) {
-        if !std::mem::take(&mut *lock(&self.has_grown)) {
+        if !std::mem::take(&mut *self.has_grown.lock()) {
             return;
         }
         let describe = |entry: io::Result<fs::DirEntry>| {

@@ -3,10 +3,11 @@
 //! Each process repeats the warnings and traces of the one before it. The caller should see them once.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::ports::nix::{NixProgress, ProgressSink};
 use blixard_types::Sha256Hash;
+use parking_lot::Mutex;
 
 use super::call::SUBSTITUTERS_TRACE;
 use crate::caches::Caches;
@@ -20,7 +21,7 @@ pub(crate) fn filtered(progress: ProgressSink, caches: Caches) -> ProgressSink {
     let seen = Mutex::new(BTreeSet::new());
     let is_new = move |text: &String| {
         let hash = Sha256Hash::of(text.as_bytes());
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = seen.lock();
         if seen.len() < REMEMBERED_MAX { seen.insert(hash) } else { !seen.contains(&hash) }
     };
     Arc::new(move |event| match event {
@@ -49,11 +50,11 @@ mod tests {
     fn repeated_message_is_forwarded_once() {
         let received = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&received);
-        let sink = filtered(Arc::new(move |event| log.lock().unwrap().push(event)), Caches::default());
+        let sink = filtered(Arc::new(move |event| log.lock().push(event)), Caches::default());
         let message = |text: &str| NixProgress::Message { text: text.to_owned() };
         for text in ["trace: a", "trace: b", "trace: a"] {
             sink(message(text));
         }
-        assert_eq!(*received.lock().unwrap(), [message("trace: a"), message("trace: b")]);
+        assert_eq!(*received.lock(), [message("trace: a"), message("trace: b")]);
     }
 }

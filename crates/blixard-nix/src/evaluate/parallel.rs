@@ -1,12 +1,12 @@
 //! Runs the batches of an evaluation concurrently. `blixard_core::deploy::batches` chooses their sizes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
 
 use blixard_core::deploy::batches::{BatchSizer, default_jobs};
 use blixard_core::ports::nix::{EvaluateError, EvaluatedVm, NixProgress, PartialResult, ProgressSink};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::MutexGuard;
 
 use super::expression::Wanted;
 use super::{Evaluation, Stopped};
@@ -24,7 +24,7 @@ pub(crate) fn jobs(limits: &EvaluationLimits) -> usize {
 
 impl Evaluation<'_> {
     pub(crate) fn sizer(&self) -> MutexGuard<'_, BatchSizer> {
-        self.sizer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sizer.lock()
     }
 
     /// Evaluates the VMs that the cache lacks. The first failure stops the other processes.

@@ -116,7 +116,7 @@ impl Workshop {
             self.nix.evaluate_in_batches(options, self.source(), Selection::All, progress, &drop).await;
         let mut evaluation =
             Evaluation { vms: evaluated.unwrap().vms, misses: Vec::new(), messages: Vec::new() };
-        for event in events.lock().unwrap().drain(..) {
+        for event in events.lock().drain(..) {
             match event {
                 NixProgress::Evaluated { misses, .. } => evaluation.misses = misses,
                 NixProgress::Message { text } => evaluation.messages.push(text),

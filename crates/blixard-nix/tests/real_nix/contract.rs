@@ -37,7 +37,7 @@ async fn evaluation_returns_specs_and_warnings() {
     let specs: Vec<_> = evaluated.vms.iter().map(|vm| (vm.attribute.as_str(), vm.spec.clone())).collect();
     assert_eq!(specs, [("plain", json!(null)), ("web", json!({ "schema": 1, "memory": 128 }))]);
     let warning = NixProgress::Message { text: "evaluation warning: careful".to_owned() };
-    let events = events.lock().unwrap();
+    let events = events.lock();
     assert_matches!(
         &events[..],
         [only, NixProgress::Evaluated { reused: 0, .. }] if *only == warning,
@@ -89,7 +89,7 @@ async fn build_reports_progress_and_logs() {
     let vm = fixture.one(r#"runner "web""#).await;
     let (sink, events) = recording_sink();
     fixture.nix.build(vec![vm.drv.clone()], sink).await.unwrap();
-    let events = events.lock().unwrap();
+    let events = events.lock();
     let line =
         NixProgress::BuildLog { drv: "kernel-of-web".to_owned(), line: "making the kernel".to_owned() };
     assert!(events.contains(&line), "{events:?}");

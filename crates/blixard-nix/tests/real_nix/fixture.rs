@@ -1,7 +1,7 @@
 //! Creates flakes without inputs in a temporary directory and adds them to the store.
 
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_core::ports::nix::{
     EvaluateError, EvaluatedVm, FlakeEvaluator as _, LockedSource, NixProgress, ProgressSink, Selection,
@@ -10,6 +10,7 @@ use blixard_core::ports::sandbox::Sandbox;
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;
+use parking_lot::Mutex;
 
 /// Shared definitions of every fixture flake. `salt` makes the outputs unique to one run.
 const PRELUDE: &str = r#"
@@ -97,7 +98,7 @@ pub(crate) fn silent() -> ProgressSink {
 pub(crate) fn recording_sink() -> (ProgressSink, Arc<Mutex<Vec<NixProgress>>>) {
     let events = Arc::new(Mutex::new(Vec::new()));
     let taken = Arc::clone(&events);
-    (Arc::new(move |event| taken.lock().unwrap().push(event)), events)
+    (Arc::new(move |event| taken.lock().push(event)), events)
 }
 
 /// Runs a program, asserts that it succeeds, and returns its output.

@@ -39,7 +39,7 @@ async fn evaluate(
         NixProgress::Message { text } => text.strip_prefix("trace: ").map(str::to_owned),
         _ => None,
     };
-    let messages = events.lock().unwrap().iter().filter_map(text).collect();
+    let messages = events.lock().iter().filter_map(text).collect();
     (vms.into_iter().map(|vm| vm.attribute).collect(), messages)
 }
 

@@ -1,7 +1,7 @@
 //! A loopback listener, and a proxy that can stall.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::Result;
 use blixard_core::ports::BoxFuture;
@@ -9,6 +9,7 @@ use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTrans
 use blixard_fakes::peers::contract::Fixture;
 use blixard_peer::{Channels, GrpcPeers, PlainDialer, configure_server, service};
 use blixard_types::NodeId;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -35,7 +36,7 @@ impl OnLoopback {
 
     pub(crate) fn serve_on(&self, listener: TcpListener, endpoint: SharedPeerEndpoint) {
         let server = configure_server(Server::builder()).add_service(service(endpoint));
-        self.0.lock().unwrap().spawn(async move {
+        self.0.lock().spawn(async move {
             // Only a server with a shutdown signal closes its connections when it is dropped.
             server
                 .serve_with_incoming_shutdown(TcpListenerStream::new(listener), std::future::pending())

@@ -1,7 +1,7 @@
 //! Three Raft nodes over gRPC on loopback.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::consensus::{
@@ -12,6 +12,7 @@ use blixard_peer::{Channels, GrpcPeers, PlainDialer};
 use blixard_raft::{Peer, RaftNode, RaftOptions};
 use blixard_types::{LogPosition, NodeId};
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
@@ -23,12 +24,12 @@ struct Counter(Mutex<Vec<Vec<u8>>>);
 
 impl ReplicatedMachine for Counter {
     fn apply(&self, _: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
-        self.0.lock().unwrap().push(command.to_vec());
+        self.0.lock().push(command.to_vec());
         Ok(Vec::new())
     }
 
     fn checkpoint(&self) -> Checkpoint {
-        let state = self.0.lock().unwrap().clone();
+        let state = self.0.lock().clone();
         Box::new(move || {
             state
                 .iter()
@@ -44,7 +45,7 @@ impl ReplicatedMachine for Counter {
             commands.push(command.to_vec());
             state = rest;
         }
-        *self.0.lock().unwrap() = commands;
+        *self.0.lock() = commands;
         Ok(())
     }
 }
@@ -132,7 +133,7 @@ async fn stopped_leader_is_replaced_and_catches_up() {
     // Compare sets, because retried proposals may be applied twice.
     let expected: BTreeSet<Vec<u8>> = (0..150).map(|n| format!("{n}").into_bytes()).collect();
     for running in nodes.values() {
-        let applied: BTreeSet<_> = running.machine.0.lock().unwrap().iter().cloned().collect();
+        let applied: BTreeSet<_> = running.machine.0.lock().iter().cloned().collect();
         assert_eq!(applied, expected);
         running.node.shutdown().await;
     }

@@ -7,10 +7,11 @@
 use std::cmp;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::Snapshot;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::body::CheckpointBody;
@@ -183,13 +184,11 @@ impl CheckpointStore {
     }
 
     fn begin_writing(&self) -> MutexGuard<'_, ()> {
-        // A panicking writer leaves only a temporary file, so a poisoned lock is safe to use.
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Current>> {
-        // The current checkpoint's record is replaced atomically, so a poisoned lock is safe to use.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }
 

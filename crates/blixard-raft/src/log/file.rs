@@ -12,9 +12,10 @@ mod layout;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::engine::{EngineError, LogEngine, Slot, Write};
 use super::table::{Change, LogTable, NOTES, key_of};
@@ -41,7 +42,8 @@ type Records = BTreeMap<u64, Bytes>;
 #[derive(Debug)]
 pub(crate) struct LogFile {
     /// The write-ahead log. Its lock is held for the duration of a commit.
-    wal: Mutex<Wal>,
+    /// A panic in a commit poisons it, so that no later commit follows a partial one.
+    wal: std::sync::Mutex<Wal>,
     /// The records that are in the write-ahead log. The lock is never held during disk I/O.
     recent: Mutex<Records>,
     table: LogTable,
@@ -81,11 +83,11 @@ impl LogFile {
         for frame in frames {
             decode_frame(&mut recent, frame.into())?;
         }
-        Ok(Self { wal: Mutex::new(wal), recent: Mutex::new(recent), table })
+        Ok(Self { wal: wal.into(), recent: Mutex::new(recent), table })
     }
 
     fn recent(&self) -> MutexGuard<'_, Records> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 }
 

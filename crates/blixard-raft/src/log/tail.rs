@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::EntryPayload;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::{Entry, LogId, Vote};
 
@@ -187,8 +187,7 @@ impl Tail {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No code panics while it updates the cached log entries, so a poisoned lock is safe to use.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
 use blixard_types::NodeId;
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -403,7 +404,7 @@ impl LogEngine for Slow {
         self.engine.commit(writes)?;
         if writes.iter().any(|write| matches!(write, Write::TruncateFrom(_))) {
             self.truncated.send(()).unwrap();
-            self.go.lock().unwrap().recv().unwrap();
+            self.go.lock().recv().unwrap();
         }
         Ok(())
     }

@@ -3,13 +3,14 @@
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_core::ports::consensus::{ReplicatedMachine, RestoreError};
 use futures_util::TryFutureExt as _;
 use openraft::Raft;
 use openraft::errors::RaftError;
 use openraft::raft::WriteOption;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::{Inner, NodeStopped, Proposals, RaftNode, Teardown};

@@ -1,7 +1,9 @@
 //! An in-memory disk that loses unsynced writes, counts syncs, and can fail.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::DiskFile;
 
@@ -118,7 +120,7 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskContents> {
-        self.0.0.lock().unwrap()
+        self.0.0.lock()
     }
 }
 
@@ -149,7 +151,8 @@ impl DiskFile for Disk {
     }
 
     fn sync(&self) -> Result<(), io::Error> {
-        let mut contents = self.0.1.wait_while(self.lock(), |contents| contents.held).unwrap();
+        let mut contents = self.lock();
+        self.0.1.wait_while(&mut contents, |contents| contents.held);
         if contents.broken {
             // As on Linux, after a failed sync the writes stay readable, but no later sync persists them.
             contents.unsynced.clear();

@@ -3,8 +3,10 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+
+use parking_lot::Mutex;
 
 use crate::{DiskFile, NewFile, RealFiles};
 
@@ -35,7 +37,7 @@ pub(crate) enum Full {
 impl Files {
     /// Runs `hook` during the next file sync.
     pub(crate) fn at_the_next_sync(&self, hook: impl FnOnce() + Send + 'static) {
-        *self.0.at_the_next_sync.lock().unwrap() = Some(Box::new(hook));
+        *self.0.at_the_next_sync.lock() = Some(Box::new(hook));
     }
 
     /// Makes the disk full.
@@ -127,7 +129,7 @@ impl Write for Slow {
 
 impl NewFile for Slow {
     fn sync(&mut self) -> io::Result<()> {
-        let hook = self.disk.0.at_the_next_sync.lock().unwrap().take();
+        let hook = self.disk.0.at_the_next_sync.lock().take();
         if let Some(hook) = hook {
             hook();
         }

@@ -1,9 +1,10 @@
 //! A state machine that records every command.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
 use blixard_types::LogPosition;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A command that this state machine cannot apply.
 pub(crate) const UNKNOWN: &[u8] = b"from a newer version";
@@ -26,7 +27,7 @@ impl Recorder {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Records a failed evaluation or build: a line in the state, and the log on this builder's disk.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::command::{AutomationCommand, Command, Outcome};
@@ -9,6 +8,7 @@ use blixard_core::model::{ClusterState, EventKind, FailedBuild};
 use blixard_core::ports::nix::{EvaluateError, NixProgress};
 use blixard_types::text::one_line;
 use blixard_types::{DeploymentId, chain};
+use parking_lot::Mutex;
 
 use super::{DeployError, DeployProgress, Resolved};
 
@@ -40,7 +40,7 @@ impl Log {
     }
 
     fn push(&self, text: &str) {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         for line in text.lines() {
             let line: String = line.chars().take(LINE_MAX_CHARS).chain(['\n']).collect();
             lines.bytes += line.len();
@@ -53,7 +53,7 @@ impl Log {
     }
 
     fn text(&self) -> String {
-        let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = self.0.lock();
         let note = (lines.dropped > 0).then(|| format!("({} earlier lines are not kept)\n", lines.dropped));
         note.iter().chain(&lines.kept).map(String::as_str).collect()
     }

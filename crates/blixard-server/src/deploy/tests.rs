@@ -1,5 +1,3 @@
-use std::sync::Mutex;
-
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::Role;
 use blixard_core::model::StaleEvaluation;
@@ -15,6 +13,7 @@ use blixard_model::Definition;
 use blixard_types::ClusterId;
 use ed25519_dalek::{Signer as _, SigningKey};
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -41,7 +40,7 @@ struct Steps(Mutex<Vec<&'static str>>);
 
 impl Observer for Steps {
     fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
-        self.0.lock().unwrap().push(match progress {
+        self.0.lock().push(match progress {
             DeployProgress::Evaluating => "evaluating",
             DeployProgress::Cached => "cached",
             DeployProgress::Building { .. } => "building",
@@ -159,10 +158,7 @@ async fn pipeline_deploys_without_a_grpc_call() {
     let deployed = scene.deploy(order(source.clone())).await.unwrap();
     assert!(scene.server.state.read(|state| state.vms.contains_key(&deployed[0].vm)));
     scene.deploy(DeployOrder { request: RequestId([2; 16]), ..order(source) }).await.unwrap();
-    assert_eq!(
-        *scene.steps.0.lock().unwrap(),
-        ["evaluating", "building", "committed", "cached", "committed"]
-    );
+    assert_eq!(*scene.steps.0.lock(), ["evaluating", "building", "committed", "cached", "committed"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -239,7 +235,7 @@ async fn cache_is_bypassed_on_request_and_a_deployment_clears_its_wrong_reuse() 
         scene.bench.elsewhere.append(Command::StaleEvaluation { stale, is_resolved: false });
     }
     scene.deploy(again(3)).await.unwrap();
-    let steps = scene.steps.0.lock().unwrap().join(" ").replace(" committed", "");
+    let steps = scene.steps.0.lock().join(" ").replace(" committed", "");
     assert_eq!(steps, "evaluating building evaluating cached");
     let left = scene
         .server

@@ -1,9 +1,9 @@
 //! Tests retries and timeouts against a scripted log, with paused time.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 
 use blixard_core::ports::members::Change;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
@@ -23,13 +23,13 @@ impl Log {
     }
 
     fn left(&self) -> usize {
-        self.answers.lock().unwrap().len()
+        self.answers.lock().len()
     }
 }
 
 impl Consensus for Log {
     fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        let next = self.answers.lock().unwrap().pop_front();
+        let next = self.answers.lock().pop_front();
         Box::pin(async move {
             match next {
                 Some(answer) => answer,

@@ -4,13 +4,14 @@
 //! arrives after its request was dropped counts as unread permanently, so refusals would add up on a long-lived connection.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::body::Body;
@@ -65,7 +66,7 @@ impl Drop for Drained {
         {
             let mut rest = Limited::new(std::mem::take(&mut self.body), BYTES_MAX);
             let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
-            let mut tasks = self.drains.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tasks = self.drains.0.lock();
             while tasks.try_join_next().is_some() {}
             tasks.spawn_on(async { tokio::time::timeout(TIMEOUT, discard).await.unwrap_or(()) }, &runtime);
         }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blixard_core::model::access::{RateLimit, UserName};
 use blixard_types::NodeId;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 
 /// The gRPC metadata key for the time until a rate-limited call may be repeated.
@@ -69,7 +69,7 @@ impl Bucket {
 
 impl Limits {
     fn buckets(&self) -> MutexGuard<'_, BTreeMap<Account, Bucket>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts one call. Fails with `RESOURCE_EXHAUSTED` and a retry time if it exceeds `limit`.

@@ -1,12 +1,13 @@
 //! The audit entry of a call in progress.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::access::methods::Method;
 use blixard_core::model::Principal;
 use blixard_core::model::access::UserName;
 use blixard_types::Sha256Hash;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::token_id;
 use crate::Server;
@@ -58,7 +59,7 @@ impl Record {
     }
 
     fn draft(&self) -> MutexGuard<'_, Option<Draft>> {
-        self.draft.lock().unwrap_or_else(PoisonError::into_inner)
+        self.draft.lock()
     }
 
     fn edit(&self, change: impl FnOnce(&mut Draft)) {

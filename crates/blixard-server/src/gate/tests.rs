@@ -251,19 +251,19 @@ async fn texts_name_only_the_callers_tenants() {
 }
 
 #[derive(Default)]
-struct Observations(std::sync::Mutex<Vec<String>>);
+struct Observations(parking_lot::Mutex<Vec<String>>);
 
 impl CallObserver for Observations {
     fn responded(&self, method: &'static Method, _: Duration) {
-        self.0.lock().unwrap().push(format!("{} responded", method.action));
+        self.0.lock().push(format!("{} responded", method.action));
     }
 
     fn finished(&self, method: &'static Method, code: Code) {
-        self.0.lock().unwrap().push(format!("{} {code:?}", method.action));
+        self.0.lock().push(format!("{} {code:?}", method.action));
     }
 
     fn rate_limited(&self) {
-        self.0.lock().unwrap().push("rate limited".to_owned());
+        self.0.lock().push("rate limited".to_owned());
     }
 }
 
@@ -271,7 +271,7 @@ impl CallObserver for Observations {
 async fn observer_gets_one_result_per_call() {
     let (bench, token) = cluster();
     let observations = Arc::new(Observations::default());
-    let seen = || std::mem::take(&mut *observations.0.lock().unwrap());
+    let seen = || std::mem::take(&mut *observations.0.lock());
     let mut guarded = guarded(&bench, Listener::Api);
     guarded.gate = guarded.gate.with_observer(observations.clone());
     let mut client = VmServiceClient::new(guarded.clone());

@@ -5,11 +5,11 @@
 //! [`API_TOKEN_USE_INTERVAL_MS`]: blixard_core::model::access::API_TOKEN_USE_INTERVAL_MS
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_types::Sha256Hash;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -30,7 +30,7 @@ struct Proposals {
 impl TokenUses {
     /// Proposes the use of a valid token in the background. After a failure, a later call of the token tries again.
     pub(super) fn record(&self, server: &Server, hash: Sha256Hash) {
-        let mut proposals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut proposals = self.0.lock();
         let is_recent = |started: &Instant| started.elapsed() < RETRY_DELAY;
         if proposals.started.get(&hash).is_some_and(is_recent) {
             return;

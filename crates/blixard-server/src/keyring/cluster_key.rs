@@ -4,7 +4,7 @@
 //! server that has it. If two servers race to create the first key, the first fingerprint in the log wins.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blixard_api::hint::with_hint;
@@ -16,6 +16,7 @@ use blixard_pki::ClusterKey;
 use blixard_types::{NodeId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::status::internal;
@@ -56,7 +57,7 @@ impl Server {
 
     /// The key with this fingerprint, if this server has an intact copy.
     pub(crate) fn stored_key(&self, fingerprint: Sha256Hash) -> Option<Arc<ClusterKey>> {
-        let mut stored = self.keyring.cluster_key.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.keyring.cluster_key.stored.lock();
         if let Some(key) = stored.get(&fingerprint) {
             return Some(Arc::clone(key));
         }

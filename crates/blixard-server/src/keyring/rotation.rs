@@ -3,7 +3,7 @@
 //! Each step reads the phase from a server, changes the files, and then reports. Steps are idempotent and keep nothing
 //! in memory, so a rotation continues after a crash of any node.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::peer_service_client::PeerServiceClient;
@@ -52,12 +52,12 @@ pub enum TrustError {
 impl Keyring {
     /// Makes `tls` trust the stored CAs, now and whenever they change.
     pub fn manage_trust(&self, tls: MutualTls) -> Result<(), TrustError> {
-        *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = Some(tls);
+        *self.tls.lock() = Some(tls);
         self.apply_trust()
     }
 
     fn apply_trust(&self) -> Result<(), TrustError> {
-        if let Some(tls) = &*self.tls.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(tls) = &*self.tls.lock() {
             tls.set_roots(self.files.trusted_roots()?)?;
         }
         Ok(())
@@ -76,8 +76,7 @@ impl Keyring {
             tracing::info!(authority = %root.fingerprint(), "retiring the previous CA");
         }
         self.files.retire_all_but(root)?;
-        *self.authority.write().unwrap_or_else(PoisonError::into_inner) =
-            self.files.authority()?.map(Arc::new);
+        *self.authority.write() = self.files.authority()?.map(Arc::new);
         self.apply_trust()
     }
 }

@@ -13,7 +13,7 @@
 mod duties;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::AssignmentSet;
@@ -28,6 +28,7 @@ use blixard_types::{Incarnation, NodeId, Revision};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -96,13 +97,13 @@ impl LeaseManagerHandle {
 
     /// When this server last received a heartbeat from a host.
     pub(crate) fn last_heartbeat(&self, node: NodeId) -> Option<BootMillis> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
+        self.received.lock().get(&node).copied()
     }
 
     /// Requests a lease renewal for a heartbeat that arrived at `received`.
     pub(crate) async fn ask(&self, heartbeat: Heartbeat, received: BootMillis) -> Answer {
         let (reply, answer) = oneshot::channel();
-        self.received.lock().unwrap_or_else(PoisonError::into_inner).insert(heartbeat.node, received);
+        self.received.lock().insert(heartbeat.node, received);
         let request = GrantRequest { heartbeat, received, reply };
         self.requests.send(request).await.map_err(|_| NotGranted::Stopped)?;
         answer.await.unwrap_or(Err(NotGranted::Stopped))

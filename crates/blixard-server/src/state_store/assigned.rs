@@ -5,12 +5,13 @@
 //! placed, which is when hosts can least afford it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::fencing::assignment::{AffectedHosts, AssignmentSet, Index};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::Command;
 use blixard_types::{NodeId, Revision};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// The cached VM assignments of each host, and the subscribers to their changes.
@@ -69,8 +70,7 @@ impl Assigned {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        // A poisoned lock is safe to use: the cached assignments are recomputed from the cluster state.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, Envelope};
 use blixard_core::model::version::{StateMachineVersion, SupportedVersions};
 use blixard_types::{LogPosition, Revision, Sha256Hash};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Number of Raft log entries between two hashes of the cluster state. At this interval, copying and hashing the state
@@ -76,7 +77,7 @@ impl Digests {
         let work = move || {
             let (revision, machine_version) = (state.applied.revision(), state.machine_version);
             let taken = StateDigest { revision, machine_version, digest: of(&state) };
-            let mut recent = this.recent.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut recent = this.recent.lock();
             recent.push_back(taken);
             if recent.len() > DIGESTS_KEPT {
                 recent.pop_front();
@@ -95,7 +96,7 @@ impl Digests {
         let &Command::CheckDigest { revision, digest, machine_version } = &envelope.command else {
             return Ok(());
         };
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent.lock();
         let Some(entry) = recent.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
         let local = entry.digest;
         if local == digest {

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use blixard_core::model::Creation;
@@ -34,7 +34,7 @@ const DAEMON: Program = Program { name: "qemu-storage-daemon", package: "qemu-ut
 impl Ceph {
     pub(super) async fn attach_all(&self, order: &RbdOrder) -> Result<(), CopyError> {
         let turn = {
-            let mut all = self.attaching.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.attaching.lock();
             all.retain(|_, turn| turn.strong_count() > 0);
             let turn = all.get(&order.vm).and_then(Weak::upgrade).unwrap_or_default();
             all.insert(order.vm.clone(), Arc::downgrade(&turn));

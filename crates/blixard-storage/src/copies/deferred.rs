@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use blixard_core::model::data::{Image, SnapshotKey};
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
@@ -266,8 +266,8 @@ impl DiskVolumes {
     }
 
     /// The VMs whose hypervisor runs, or is about to.
-    pub(crate) fn started(&self) -> std::sync::MutexGuard<'_, BTreeSet<VmId>> {
-        self.started.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn started(&self) -> parking_lot::MutexGuard<'_, BTreeSet<VmId>> {
+        self.started.lock()
     }
 }
 

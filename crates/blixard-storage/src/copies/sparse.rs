@@ -5,8 +5,8 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
@@ -25,7 +25,7 @@ impl DataRanges {
         size: u64,
         max: u64,
     ) -> io::Result<Option<Range<u64>>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if !known.contains(&offset) {
             let data = match seek(file, SeekFrom::Data(offset)) {
                 Err(Errno::NXIO) => return Ok(None),

@@ -8,7 +8,6 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::mem::DropGuard;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use blixard_core::ports::copies::{CopyError, RepositoryAccess};
@@ -61,7 +60,7 @@ impl Restic {
         let dir = self.new_secrets_dir().and_then(|dir| mark(&dir, &access).map(|()| dir));
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let restic = Self { unlocking: std::sync::Arc::default(), ..self.clone() };
-        let mut tasks = self.unlocking.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.unlocking.lock();
         while tasks.try_join_next().is_some() {}
         let unlock = async move {
             for delay in UNLOCK_DELAYS {

@@ -7,8 +7,7 @@
 //! expect(unit) ──call──▶ path known ──▶ Ended(result) │ SignalsLost (query the job) │ Closed
 //! ```
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 /// An event for a task that waits for a systemd job.
@@ -102,7 +101,7 @@ impl Jobs {
     /// Locks the list of tasks that wait for systemd jobs. A panic cannot leave it half changed: each change is one
     /// push, retain or assignment.
     fn waiters(&self) -> MutexGuard<'_, Option<Vec<Waiter>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use blixard_pki::is_certificate_revoked;
 use blixard_types::NodeId;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ pub(super) struct Refusals {
 
 impl Refusals {
     fn note(&self, by: NodeId) {
-        self.by.lock().unwrap_or_else(PoisonError::into_inner).insert(by, Instant::now());
+        self.by.lock().insert(by, Instant::now());
         if !self.logged.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 %by,
@@ -59,16 +60,12 @@ impl Refusals {
 
     /// Whether any other node recently rejected this node's certificate.
     pub(super) fn recently(&self) -> bool {
-        self.by
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .any(|at| at.elapsed() < REJECTION_RETRY_DELAY)
+        self.by.lock().values().any(|at| at.elapsed() < REJECTION_RETRY_DELAY)
     }
 
     /// Fails if `node` recently rejected this node's certificate.
     pub(super) fn check(&self, node: NodeId) -> io::Result<()> {
-        let by = self.by.lock().unwrap_or_else(PoisonError::into_inner);
+        let by = self.by.lock();
         match by.get(&node) {
             Some(at) if at.elapsed() < REJECTION_RETRY_DELAY => Err(io::Error::other(REFUSED)),
             _ => Ok(()),

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Minimum interval between identical log messages.
@@ -21,7 +21,7 @@ impl LogLimiter {
     pub(super) fn is_due(&self, of: impl Display, what: impl Display) -> bool {
         let key = (of.to_string(), what.to_string());
         let now = Instant::now();
-        let mut emitted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut emitted = self.0.lock();
         emitted.retain(|_, at| now.duration_since(*at) < REPEAT_INTERVAL);
         if emitted.contains_key(&key) || emitted.len() >= KEPT {
             return false;

@@ -1,10 +1,9 @@
 //! Tests with real sockets that unauthenticated peers cannot lock members out.
 
-use std::sync::Mutex;
-
 use blixard_core::time::UnixMillis;
 use blixard_pki::{Authority, Credentials, NodeKey, PeerRefusal, Subject, joining_client};
 use blixard_types::{CertificateSerial, ClusterId, NodeId};
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 
 use super::*;
@@ -17,7 +16,7 @@ struct Gate(Mutex<Vec<NodeId>>);
 
 impl PeerGate for Gate {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        let removed = self.0.lock().unwrap().contains(&peer.node);
+        let removed = self.0.lock().contains(&peer.node);
         if removed { Err(PeerRefusal::Removed(peer.node)) } else { Ok(()) }
     }
 

@@ -15,7 +15,7 @@ async fn request_without_session_makes_no_call() {
     for (method, path) in [("GET", "/"), ("GET", "/vms/a/b/socket"), ("POST", "/actions/stop/a/b")] {
         assert_eq!(client.send(method, path, "").await.status(), 401);
     }
-    assert!(client.api.requests.lock().unwrap().is_empty());
+    assert!(client.api.requests.lock().is_empty());
 }
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn calls_carry_the_token_and_the_browser_does_not() {
     let mut client = Client::signed_in().await;
     let page = client.get("/vms").await;
     assert!(!page.body().contains("secret") && !client.headers["cookie"].contains("secret"));
-    let requests = client.api.requests.lock().unwrap();
+    let requests = client.api.requests.lock();
     assert_eq!(requests["MonitoringService/SearchVms"].0["authorization"], "Bearer blx1.secret");
 }
 

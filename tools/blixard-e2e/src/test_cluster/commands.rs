@@ -4,9 +4,9 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ChildStdin;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 
 use crate::process;
 
@@ -39,9 +39,7 @@ impl Orders {
     pub(crate) fn send(&self, order: &str) -> anyhow::Result<()> {
         let line = format!("{order}\n");
         match self {
-            Self::Pipe(stdin) => {
-                stdin.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes())
-            }
+            Self::Pipe(stdin) => stdin.lock().write_all(line.as_bytes()),
             // Also opened for reading, because opening a FIFO without a reader would block.
             Self::Fifo(path) => OpenOptions::new()
                 .read(true)

@@ -62,11 +62,11 @@ struct Scripted {
     /// Rejects every request.
     refuses: bool,
     /// Receives each appended message, then `None` at the end of the stream.
-    appended: std::sync::Mutex<Option<Appended>>,
+    appended: parking_lot::Mutex<Option<Appended>>,
     /// Awaited before the second chunk of a snapshot is read.
-    gate: std::sync::Mutex<Option<oneshot::Receiver<()>>>,
+    gate: parking_lot::Mutex<Option<oneshot::Receiver<()>>>,
     /// Receives whether the snapshot arrived complete.
-    ended: std::sync::Mutex<Option<oneshot::Sender<bool>>>,
+    ended: parking_lot::Mutex<Option<oneshot::Sender<bool>>>,
 }
 
 fn rejection() -> PeerRefusal {
@@ -78,7 +78,7 @@ impl PeerEndpoint for Scripted {
         if self.refuses {
             return stream::iter([Ok(Bytes::from_static(b"one")), Err(rejection())]).boxed();
         }
-        let appended = self.appended.lock().ok().and_then(|mut appended| appended.take());
+        let appended = self.appended.lock().take();
         let after = self.answers_after;
         let start = (messages.fuse(), Vec::new(), appended);
         stream::unfold(start, move |(mut messages, mut held, appended)| async move {
@@ -114,8 +114,8 @@ impl PeerEndpoint for Scripted {
         &self,
         mut chunks: ReceivedMessages,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
-        let gate = self.gate.lock().ok().and_then(|mut gate| gate.take());
-        let ended = self.ended.lock().ok().and_then(|mut ended| ended.take());
+        let gate = self.gate.lock().take();
+        let ended = self.ended.lock().take();
         let refuses = self.refuses;
         async move {
             if refuses {
@@ -211,7 +211,7 @@ async fn stream_is_ordered_and_pipelined(fixture: &impl Fixture) -> Result<()> {
 async fn dropped_stream_ends_at_peer(fixture: &impl Fixture) -> Result<()> {
     let (appended, mut seen) = mpsc::unbounded_channel();
     let (transport, peer) = fixture
-        .plug(Arc::new(Scripted { appended: std::sync::Mutex::new(Some(appended)), ..Scripted::default() }))
+        .plug(Arc::new(Scripted { appended: parking_lot::Mutex::new(Some(appended)), ..Scripted::default() }))
         .await?;
     let (held, messages) = mpsc::unbounded_channel();
     let messages = stream::unfold(messages, |mut messages: mpsc::UnboundedReceiver<Bytes>| async move {
@@ -258,7 +258,7 @@ async fn snapshot_arrives_complete(fixture: &impl Fixture) -> Result<()> {
 
 async fn snapshot_applies_back_pressure(fixture: &impl Fixture) -> Result<()> {
     let (open, gate) = oneshot::channel();
-    let gate = std::sync::Mutex::new(Some(gate));
+    let gate = parking_lot::Mutex::new(Some(gate));
     let (transport, peer) = fixture.plug(Arc::new(Scripted { gate, ..Scripted::default() })).await?;
     let (chunks, taken) = snapshot(400);
     let mut sent = transport.send_snapshot(&peer, chunks);
@@ -276,7 +276,7 @@ async fn snapshot_applies_back_pressure(fixture: &impl Fixture) -> Result<()> {
 
 async fn aborted_snapshot_is_incomplete(fixture: &impl Fixture) -> Result<()> {
     let (end, ended) = oneshot::channel();
-    let scripted = Scripted { ended: std::sync::Mutex::new(Some(end)), ..Scripted::default() };
+    let scripted = Scripted { ended: parking_lot::Mutex::new(Some(end)), ..Scripted::default() };
     let (transport, peer) = fixture.plug(Arc::new(scripted)).await?;
     let (chunks, _) = snapshot(2);
     let mut sent = transport.send_snapshot(&peer, chunks.chain(stream::pending()).boxed());

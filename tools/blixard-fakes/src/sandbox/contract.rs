@@ -3,12 +3,13 @@
 //! Requires `/bin/sh`, and `cat`, `head`, `tail` and `sleep` in the caller's `PATH`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::sandbox::{
     LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram,
 };
+use parking_lot::Mutex;
 
 /// Returns a shell program with limits that are high enough for every well-behaved script here.
 #[must_use]
@@ -129,7 +130,7 @@ async fn dropped_run_leaves_no_process(sandbox: &dyn Sandbox) -> Result<()> {
     let notifier = Arc::clone(&captured);
     let mut capture = move |bytes: &[u8]| {
         let (text, written) = &*notifier;
-        *text.lock().unwrap_or_else(PoisonError::into_inner) += &String::from_utf8_lossy(bytes);
+        *text.lock() += &String::from_utf8_lossy(bytes);
         written.notify_one();
     };
     let running = sandbox.run(shell("echo $$ >&2; exec sleep 1000"), &mut capture);
@@ -137,7 +138,7 @@ async fn dropped_run_leaves_no_process(sandbox: &dyn Sandbox) -> Result<()> {
         ended = running => anyhow::bail!("{ended:?}"),
         () = captured.1.notified() => {}
     }
-    let pid = captured.0.lock().unwrap_or_else(PoisonError::into_inner).trim().to_owned();
+    let pid = captured.0.lock().trim().to_owned();
     let status = format!("/proc/{pid}/status");
     // The process is killed immediately. Wait until it is a zombie or gone.
     while std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("State:\tZ")) {

@@ -72,7 +72,7 @@ impl DiskFiles {
         Part { disk: self.disk.clone(), powered: self.powered, which: Which::File(file) }
     }
 
-    fn lock(&self) -> Result<std::sync::MutexGuard<'_, Inner>, io::Error> {
+    fn lock(&self) -> Result<parking_lot::MutexGuard<'_, Inner>, io::Error> {
         self.disk.as_of(self.powered)
     }
 }

@@ -1,13 +1,13 @@
 //! gRPC channels between simulated nodes, over connections of the simulated network.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_server::PeerChannels;
 use blixard_types::NodeId;
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -31,7 +31,7 @@ impl Channels {
 
     /// Returns a shared channel that connects lazily.
     pub(crate) fn to(&self, node: NodeId) -> Channel {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         made.entry(node).or_insert_with(|| self.make(node)).clone()
     }
 

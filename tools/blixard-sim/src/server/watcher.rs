@@ -5,12 +5,13 @@
 //! A watcher that has fallen too far behind restarts from a list, which must match the history at that revision.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Event, ListNodesRequest, WatchRequest};
 use blixard_types::{NodeId, Revision};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::transport::Channel;
 
 use super::Channels;
@@ -80,7 +81,7 @@ impl WatchLog {
 
 impl WatcherLogs {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, WatchLog>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn log<T>(&self, watcher: NodeId, look: impl FnOnce(&mut WatchLog) -> T) -> T {

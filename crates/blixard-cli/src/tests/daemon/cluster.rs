@@ -83,7 +83,7 @@ impl ClusterService for Services {
         let admission = request.get_ref().admission();
         let how = format!("{max_parallel} at a time, until {deadline_in_ms:?} ms, wait {wait_ms} ms");
         self.record(format!("{node} {admission:?}, {how}"));
-        let first = self.script.admitted_first.lock().unwrap().pop_front();
+        let first = self.script.admitted_first.lock().pop_front();
         Ok(Response::new(first.unwrap_or_else(|| self.script.admitted.clone())))
     }
 

@@ -1,12 +1,11 @@
 //! Requests a file's blocks from a host that is fetching it too, and from its sources if that host fails or is slow.
 
-use std::sync::{Mutex, PoisonError};
-
 use blixard_api::v1::block_request::{Blocks, Request};
 use blixard_core::store::relay::{RelayMonitor, Route};
 use blixard_core::store::transfer::PathIndex;
 use blixard_types::NodeId;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{DeltaError, Pool};
@@ -31,7 +30,7 @@ impl<'a> Sources<'a> {
 
     pub(super) async fn blocks(&self, path: PathIndex, numbers: Vec<u32>) -> Result<Bytes, DeltaError> {
         let request = Request::Blocks(Blocks { numbers, compress: false });
-        let monitor = || self.monitor.lock().unwrap_or_else(PoisonError::into_inner);
+        let monitor = || self.monitor.lock();
         let sent = self.begun.elapsed();
         let route = monitor().route(sent);
         if let Some(relay) = self.relay.as_ref().filter(|_| route == Route::Relay)

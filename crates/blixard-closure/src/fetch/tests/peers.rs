@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blixard_api::v1::closure_service_server::{ClosureService, ClosureServiceServer};
@@ -13,6 +13,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_types::{Manifest, NodeId};
 use futures_util::{Stream, StreamExt as _, stream};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint, Server};
@@ -147,7 +148,7 @@ impl PeerAccess for Peers {
         // Keep the server running after its only connection is accepted.
         let incoming = incoming.chain(stream::pending());
         let server = Server::builder().add_service(ClosureServiceServer::new(peer));
-        self.serving.lock().unwrap().spawn(server.serve_with_incoming(incoming));
+        self.serving.lock().spawn(server.serve_with_incoming(incoming));
         let mut ours = Some(ours);
         let connect = tower::service_fn(move |_| {
             let ours = ours.take().map(TokioIo::new).ok_or(std::io::ErrorKind::NotConnected);

@@ -4,12 +4,13 @@
 //! the start itself. The caller whose turn it is works for all that wait. If it fails or is cancelled, each of the
 //! others continues alone, so that no VM fails because of another.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::RootName;
 use blixard_types::{ClosureRef, VmId};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Rooted, report_differences};
@@ -41,7 +42,7 @@ impl RootQueue {
     /// Adds the root, if its closure is in the store.
     pub(super) async fn add(&self, store: &dyn NixStore, wanted: WantedRoot) -> Result<Rooted, HostFailure> {
         let (reply, mut answer) = oneshot::channel();
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push((wanted.clone(), reply));
+        self.waiting.lock().push((wanted.clone(), reply));
         loop {
             tokio::select! {
                 biased;
@@ -58,7 +59,7 @@ impl RootQueue {
     async fn add_waiting(&self, store: &dyn NixStore) {
         tokio::time::sleep(COLLECT_TIME).await;
         let (batch, mut replies): (Vec<_>, Vec<_>) = {
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             waiting.retain(|(_, reply)| !reply.is_closed());
             let count = waiting.len().min(BATCH_MAX);
             waiting.drain(..count).unzip()

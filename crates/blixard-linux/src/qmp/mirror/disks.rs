@@ -1,7 +1,6 @@
 //! Grows a running guest's disks, and merges their overlays.
 
 use std::io;
-use std::sync::PoisonError;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
@@ -52,7 +51,7 @@ impl LiveDisks for QmpMirrors {
         let qmp = self.qmp.clone();
         let directory = guest.directory.clone();
         let (sender, ended) = oneshot::channel();
-        let mut seals = self.seals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seals = self.seals.lock();
         while seals.try_join_next().is_some() {}
         seals.spawn(async move {
             let end = async move |session: &mut QmpSession| {

@@ -1,10 +1,11 @@
 //! Fetches and lock checks, in a sandbox that starts no program.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_core::ports::sandbox::{
     LimitReached, Network, Sandbox, SandboxOutput, SandboxedProgram, StderrSink,
 };
+use parking_lot::Mutex;
 
 use super::*;
 use crate::{NixCli, NixCliOptions};
@@ -29,7 +30,7 @@ impl Sandbox for ScriptedSandbox {
         program: SandboxedProgram,
         stderr: StderrSink<'a>,
     ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
-        self.programs.lock().unwrap().push(program);
+        self.programs.lock().push(program);
         stderr(self.stderr.as_bytes());
         let output = self.end.map(|end| SandboxOutput { end, stdout: self.stdout.clone().into_bytes() });
         Box::pin(std::future::ready(output.map_err(SandboxError::Limit)))
@@ -70,7 +71,7 @@ async fn known_commit_needs_no_tree() {
     let order = FetchOrder { known: vec![commit.clone()], ..public_order() };
     let sandbox = exiting(0, &format!("commit {COMMIT}\n"), "");
     assert_eq!(git(&sandbox).fetch(order).await.unwrap(), Fetched::Known(commit));
-    let programs = sandbox.programs.lock().unwrap();
+    let programs = sandbox.programs.lock();
     let expected = ["/opt/nix", "https://a.test/infra", "main", ANCESTOR, "2097152", COMMIT, "probes"];
     assert_eq!(programs[0].argv[4..], expected);
 }
@@ -79,7 +80,7 @@ async fn known_commit_needs_no_tree() {
 async fn git_has_a_network_but_only_ssh_and_https_and_no_prompt() {
     let sandbox = exiting(11, "", "");
     git(&sandbox).fetch(public_order()).await.unwrap_err();
-    let programs = sandbox.programs.lock().unwrap();
+    let programs = sandbox.programs.lock();
     assert_eq!(programs[0].network, Network::Host);
     assert_eq!(programs[0].environment["GIT_ALLOW_PROTOCOL"], "ssh:https");
     assert_eq!(programs[0].environment["GIT_TERMINAL_PROMPT"], "0");
@@ -170,7 +171,7 @@ fn source(subdir: &str) -> LockedSource {
 async fn lock_file_is_checked_in_the_flakes_directory_without_a_network() {
     let sandbox = exiting(0, "{}", "");
     git(&sandbox).check_lock(&source("vms")).await.unwrap();
-    let programs = sandbox.programs.lock().unwrap();
+    let programs = sandbox.programs.lock();
     assert_eq!(programs[0].network, Network::None);
     assert!(programs[0].argv.contains(&format!("path:{SOURCE}?dir=vms")), "{programs:?}");
 }

@@ -4,7 +4,9 @@ mod disk_full;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::super::engine::{LogEngine as _, Slot, Write};
 use super::LogFile;
@@ -146,7 +148,7 @@ struct Failing {
 
 impl Failing {
     fn step(&self) -> io::Result<()> {
-        let mut left = self.left.lock().unwrap();
+        let mut left = self.left.lock();
         *left = left.checked_sub(1).ok_or_else(|| io::Error::other("power loss"))?;
         Ok(())
     }
@@ -185,7 +187,7 @@ fn entries_recovered_after_kill_are_durable() {
         let left = Arc::new(Mutex::new(u64::MAX));
         let log = open(&Failing { disk: disk.clone(), left: left.clone() }).unwrap();
         log.commit(&[put(0, 100)]).unwrap();
-        *left.lock().unwrap() = steps;
+        *left.lock() = steps;
         let killed = log.commit(&[put(1, 100)]).is_err();
         drop(log);
         let found = open(&disk).unwrap();

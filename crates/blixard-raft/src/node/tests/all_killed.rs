@@ -1,9 +1,10 @@
 //! Kills all nodes at once under load, on disks that lose unsynced writes, and restarts them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus as _;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::log::{LogEngine as _, LogFile, WAL_SECTORS};
@@ -27,7 +28,7 @@ fn write_on(cluster: &Cluster, round: u32) -> (JoinSet<()>, Answered) {
                 for node in &nodes {
                     let command = format!("{round}/{writer}/{n}").into_bytes();
                     if node.propose(command.clone()).await.is_ok() {
-                        answered.lock().unwrap().push(command);
+                        answered.lock().push(command);
                         break;
                     }
                 }
@@ -62,10 +63,10 @@ async fn killing_all_nodes_loses_no_acknowledged_write() {
     let mut acknowledged = BTreeSet::new();
     for round in 0..5 {
         let (mut writers, answered) = write_on(&cluster, round);
-        while answered.lock().unwrap().len() < ANSWERS {
+        while answered.lock().len() < ANSWERS {
             tokio::task::yield_now().await;
         }
-        let before_the_kill = answered.lock().unwrap().clone();
+        let before_the_kill = answered.lock().clone();
         let keep = if round == 0 { Keep::Nothing } else { Keep::Some(u64::from(round) * 0x9e37_79b9) };
         let killed = cluster.kill_all(keep).await;
         writers.shutdown().await;

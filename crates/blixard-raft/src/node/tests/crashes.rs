@@ -1,8 +1,9 @@
 //! Tests that crashes lose only unacknowledged writes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::leader_on;
@@ -24,14 +25,14 @@ async fn crash_under_load(keep: Keep) -> (Disk, Vec<Vec<u8>>) {
                 if node.propose(command.clone()).await.is_err() {
                     break;
                 }
-                answered.lock().unwrap().push(command);
+                answered.lock().push(command);
             }
         });
     }
-    while answered.lock().unwrap().len() < 200 {
+    while answered.lock().len() < 200 {
         tokio::task::yield_now().await;
     }
-    let acknowledged = answered.lock().unwrap().clone();
+    let acknowledged = answered.lock().clone();
     let found = disk.after_a_crash(keep);
     proposers.shutdown().await;
     node.shutdown().await;

@@ -5,7 +5,6 @@
 //! stops waiting for such a host after a timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use blixard_api::v1::LeaderRequest;
@@ -17,6 +16,7 @@ use blixard_core::model::{ClusterState, Fence, Presence};
 use blixard_core::time::BootMillis;
 use blixard_types::{NodeId, VmId};
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use super::events::{Events, emit};
@@ -40,8 +40,7 @@ pub(super) type StageSince = BTreeMap<VmId, (Stage, BootMillis)>;
 
 impl UnresponsiveHosts {
     fn since(&self) -> MutexGuard<'_, BTreeMap<NodeId, BootMillis>> {
-        // A poisoned lock is safe to use, because no code panics in the middle of updating the list of hosts.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Probes the hosts of these VMs periodically until the caller disconnects.

@@ -1,7 +1,6 @@
 //! Tests reports against a log that is full or rejects them. Time is paused.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Mutex;
 
 use blixard_convert::{decode_envelope, encode_outcome};
 use blixard_core::model::command::Outcome;
@@ -12,6 +11,7 @@ use blixard_core::ports::{BoxFuture, BoxStream, Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::leader::leases::tests::bench::{Bench, HOST, ProposalResult, daemon};
@@ -24,8 +24,8 @@ struct Log {
 
 impl Consensus for Log {
     fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        self.asked.lock().unwrap().push(decode_envelope(&command).unwrap().request);
-        let outcome = self.outcomes.lock().unwrap().pop_front();
+        self.asked.lock().push(decode_envelope(&command).unwrap().request);
+        let outcome = self.outcomes.lock().pop_front();
         let position = LogPosition { term: 1, index: 1 };
         let applied = outcome.map(|outcome| Applied { outcome: encode_outcome(&outcome).unwrap(), position });
         Box::pin(std::future::ready(applied.ok_or(ProposeError::NoQuorum)))
@@ -70,7 +70,7 @@ impl Clock for FixedClock {
 
 impl Entropy for Counter {
     fn id(&self) -> [u8; 16] {
-        let mut next = self.0.lock().unwrap();
+        let mut next = self.0.lock();
         *next += 1;
         [*next - 1; 16]
     }
@@ -108,7 +108,7 @@ async fn reported(
     let report =
         HostReport { sequence: 5, vm: "web".parse().unwrap(), epoch: Epoch(3), report: VmReport::Stopped };
     let answer = propose_report(&proposer, &hello, report).await.map_err(|status| status.code());
-    let asked = log.asked.lock().unwrap().clone();
+    let asked = log.asked.lock().clone();
     (answer, asked)
 }
 

@@ -4,7 +4,7 @@
 //! number of hosts. The streams own that task, and it stops when the last one is dropped.
 
 use std::cell::LazyCell;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use blixard_api::v1::NetworkMapChange;
@@ -12,6 +12,7 @@ use blixard_convert::encode_map_change;
 use blixard_core::network::map::MapTracker;
 use blixard_core::ports::changes::Changes;
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{self};
 use tokio::task::JoinSet;
@@ -58,10 +59,6 @@ struct Subscriber {
     changes: Option<broadcast::Receiver<Message>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl MapFeed {
     /// Opens a stream, which ends with an error when this server no longer leads.
     pub(in crate::service) fn watch(&self, server: &Server) -> ResponseStream<NetworkMapChange> {
@@ -75,8 +72,8 @@ impl MapFeed {
     }
 
     fn publisher(&self, server: &Server) -> Arc<Publisher> {
-        let mut current = locked(&self.0);
-        let running = current.upgrade().filter(|publisher| locked(&publisher.map).changes.is_some());
+        let mut current = self.0.lock();
+        let running = current.upgrade().filter(|publisher| publisher.map.lock().changes.is_some());
         let publisher = running.unwrap_or_else(|| Arc::new(Publisher::start(server)));
         *current = Arc::downgrade(&publisher);
         publisher
@@ -84,7 +81,7 @@ impl MapFeed {
 
     #[cfg(test)]
     pub(super) fn is_running(&self) -> bool {
-        locked(&self.0).strong_count() > 0
+        self.0.lock().strong_count() > 0
     }
 }
 
@@ -106,7 +103,7 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
         while state_changes.changed().await.is_ok() && server.log.raft_status().leads() {
             tokio::time::sleep(COALESCE).await;
             state_changes.mark_unchanged();
-            let sends = locked(&map).update(&server.state);
+            let sends = map.lock().update(&server.state);
             let hosts: usize = sends.iter().map(|(group, _)| group.receiver_count()).sum();
             for (at, (group, change)) in sends.into_iter().enumerate() {
                 if at > 0 {
@@ -128,7 +125,7 @@ async fn publish(server: Server, mut state_changes: Changes, map: Arc<Mutex<Shar
         _ = deposed => {}
         () = follow => {}
     }
-    locked(&map).changes = None;
+    map.lock().changes = None;
 }
 
 impl SharedMap {
@@ -167,7 +164,7 @@ impl Subscriber {
                 Err(RecvError::Lagged(_)) => {}
             }
         }
-        let (whole, changes) = locked(&self.publisher.map).subscribe()?;
+        let (whole, changes) = self.publisher.map.lock().subscribe()?;
         self.changes = Some(changes);
         Some(whole)
     }

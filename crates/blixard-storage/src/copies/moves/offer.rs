@@ -7,12 +7,12 @@ use std::io::{self, BufReader, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, ImageReader as _, Job};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
 use blixard_types::Sha256Hash;
+use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::task::JoinSet;
 
@@ -49,7 +49,7 @@ impl MoveTarget for Offer {
             let dir = self.copies.exported_dir(&self.job).await?;
             let image = Reader::new(file::open(&dir, name)?, image_in(&dir, name))?;
             let (sender_end, other) = tokio::net::UnixStream::pair().map_err(failed("send", &dir))?;
-            self.senders.lock().unwrap_or_else(PoisonError::into_inner).spawn(async {
+            self.senders.lock().spawn(async {
                 if let Err(error) = send(image, BufWriter::new(sender_end)).await {
                     tracing::warn!(%error, "cannot send an image");
                 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::data::MoveMethod;
@@ -13,6 +13,7 @@ use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
 use blixard_types::{Sha256Hash, VolumeName, chain};
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use rustix::fs::Advice;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -152,7 +153,7 @@ impl Target {
         let (sender, mut ended) = tokio::sync::oneshot::channel();
         let (served, vm) = (qemu::Served::new(&image.file, &image.path, dir)?, self.job.vm.clone());
         let server = served.server(programs)?;
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner).spawn(async move {
+        self.servers.lock().spawn(async move {
             let result = server
                 .await
                 .inspect_err(|error| tracing::warn!(%vm, error = chain(error), "cannot receive a volume"));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_api::http2::SESSION_WINDOW_BYTES;
@@ -24,6 +23,7 @@ use blixard_transport::mesh::Mesh;
 use blixard_types::NodeId;
 use futures_util::TryFutureExt as _;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::Status;
@@ -146,7 +146,7 @@ impl ClosureAccess {
     }
 
     fn channel_to(&self, node: NodeId) -> Channel {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         let dial = || self.mesh.dial_transfer(node, None, |endpoint| windowed(endpoint, self.window));
         channels.entry(node).or_insert_with(dial).clone()
     }

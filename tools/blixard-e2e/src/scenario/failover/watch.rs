@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
 
 use crate::host::Host;
 
@@ -72,7 +74,7 @@ impl Watch {
 
     /// Returns all spans, oldest first.
     pub(super) fn spans(&self) -> Vec<Span> {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.spans.lock().clone()
     }
 }
 
@@ -132,7 +134,7 @@ fn look(begun: Instant, places: &[Place], over: &AtomicBool, spans: &Mutex<Vec<S
         for place in places {
             let (host, populated) = (&place.host, place.populated());
             let at = now().duration_since(begun);
-            let mut spans = spans.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut spans = spans.lock();
             running.retain(|(of, vm), &mut index| {
                 let goes_on = of != host || populated.contains(vm);
                 if let Some(span) = spans.get_mut(index).filter(|_| !goes_on) {

@@ -3,12 +3,13 @@
 //! The program prints `ready` once every host has the whole map. For each line on standard input it then prints, as
 //! JSON, the messages that each host has received since the previous such line.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::{NetworkMapChange, WatchNetworkRequest};
 use clap::Args;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
@@ -80,7 +81,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     println!("ready");
     while crate::next_request().await? {
         ensure!(following.try_join_next().is_none(), "a stream of the network map has ended");
-        let take = |log: &Log| std::mem::take(&mut *log.lock().unwrap_or_else(PoisonError::into_inner));
+        let take = |log: &Log| std::mem::take(&mut *log.lock());
         println!("{}", serde_json::to_string(&logs.iter().map(take).collect::<Vec<_>>())?);
     }
     Ok(())
@@ -88,6 +89,6 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 async fn follow(mut stream: Streaming<NetworkMapChange>, log: Log) {
     while let Ok(Some(change)) = stream.message().await {
-        log.lock().unwrap_or_else(PoisonError::into_inner).push(Received::of(&change));
+        log.lock().push(Received::of(&change));
     }
 }

@@ -3,7 +3,6 @@
 mod clock;
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_convert::{decode_envelope, encode_envelope, encode_outcome};
@@ -22,6 +21,7 @@ use blixard_types::{
     StorePath, VmId,
 };
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -300,7 +300,7 @@ impl Log {
     }
 
     fn inner<T>(&self, with: impl FnOnce(&mut Inner) -> T) -> T {
-        with(&mut self.inner.lock().unwrap())
+        with(&mut self.inner.lock())
     }
 
     /// Commits and applies a command as if another node had proposed it.
@@ -419,7 +419,7 @@ pub(crate) struct Members(Mutex<Vec<NodeId>>);
 
 impl Members {
     pub(crate) fn handed_to(&self) -> Vec<NodeId> {
-        self.0.lock().unwrap().clone()
+        self.0.lock().clone()
     }
 }
 
@@ -451,7 +451,7 @@ impl Membership for Members {
     }
 
     fn transfer_leadership(&self, to: NodeId) -> Changed<'_> {
-        self.0.lock().unwrap().push(to);
+        self.0.lock().push(to);
         done()
     }
 
