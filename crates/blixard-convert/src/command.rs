@@ -1,106 +1,37 @@
-//! Encodes and decodes Raft log entries.
+//! The protobuf form of the commands of state machine versions up to 12. Later versions store their serde form.
 
 mod access;
-pub(crate) mod compress;
 mod flake_name;
 mod rollout;
 
 use blixard_core::model::command::{
-    CacheEvaluation, Command, Deploy, Envelope, NetworkCommand, SecretCommand, TakeOver, TaskCommand,
-    VmDefinition,
+    CacheEvaluation, Command, Deploy, NetworkCommand, SecretCommand, TakeOver, TaskCommand, VmDefinition,
 };
 use blixard_core::model::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::version::StateMachineVersion;
-use blixard_core::model::{CachedVm, EvaluationKey, Files, Principal};
-use blixard_core::time::UnixMillis;
+use blixard_core::model::{CachedVm, EvaluationKey, Files};
 use blixard_model::settings::OnFailure;
-use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
-use prost::Message;
+use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision};
 
 use super::data::{decode_json, encode_json};
 use super::fence::{fence_from, fence_to};
 use super::membership::{membership_from, membership_to};
 use super::placement::{placement_from, placement_to};
 use super::secret::{self, adopt_key_from, delete_secret_from, secret_to, set_secret_from};
-use super::spec::{EncodedSpec, SpecForm};
 use super::task::{fire_from, run_from, task_to};
 use super::vm::{desired, desired_to};
 use super::volume::{volume_from, volume_to};
 use super::{
-    ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, random_id, report_from,
-    report_to, role_to, roles_from, store_path, vm_id,
+    ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, legacy_spec_from,
+    random_id, report_from, report_to, role_to, roles_from, store_path, vm_id,
 };
-use crate::v1::{self, envelope};
+use crate::v1::envelope;
 
-/// The newest format version of Raft log entries that this build can read. It is written only for entries that record
-/// their caller, because older builds do not know that field.
-pub const ENVELOPE_VERSION: u32 = 2;
-/// The format version of Raft log entries that record no caller, which includes all entries from older builds.
-const VERSION_WITHOUT_PRINCIPAL: u32 = 1;
-
-fn id(bytes: [u8; 16]) -> bytes::Bytes {
+pub(crate) fn id(bytes: [u8; 16]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&bytes)
 }
 
-/// Encodes a log entry for a cluster of any version.
-pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
-    encode_envelope_as(envelope, SpecForm::Legacy)
-}
-
-/// Encodes a log entry, with its specs in this form.
-pub fn encode_envelope_as(envelope: &Envelope, form: SpecForm) -> Result<Vec<u8>, ConvertError> {
-    let message = v1::Envelope {
-        version: if envelope.by.is_some() { ENVELOPE_VERSION } else { VERSION_WITHOUT_PRINCIPAL },
-        request_id: id(envelope.request.0),
-        at_ms: envelope.at.0,
-        by: envelope.by.map(principal_to),
-        command: Some(command_to(&envelope.command, form)?),
-        compressed: bytes::Bytes::new(),
-    };
-    Ok(message.encode_to_vec())
-}
-
-/// Decodes a log entry.
-/// Fails if the version or the command is unknown, or if the bytes are malformed. The server must then stop.
-pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope, ConvertError> {
-    let message = compress::decode(bytes)?;
-    if !(VERSION_WITHOUT_PRINCIPAL..=ENVELOPE_VERSION).contains(&message.version) {
-        let read = format!("{VERSION_WITHOUT_PRINCIPAL} to {ENVELOPE_VERSION}");
-        let problem = format!("unsupported version {}; this server reads versions {read}", message.version);
-        return Err(ConvertError { field: "envelope", problem });
-    }
-    let unknown = || ConvertError::of("command", "unknown to this server");
-    Ok(Envelope {
-        request: RequestId(random_id("request_id", &message.request_id)?),
-        at: UnixMillis(message.at_ms),
-        by: message.by.map(principal_from).transpose()?,
-        command: command_from(message.command.ok_or_else(unknown)?)?,
-    })
-}
-
-fn principal_to(principal: Principal) -> envelope::Principal {
-    use envelope::principal::Who;
-    let who = match principal {
-        Principal::User { node, uid } => Who::User(envelope::User { node: node.0, uid }),
-        Principal::Node { node } => Who::Node(node.0),
-        Principal::TokenHolder => Who::TokenHolder(envelope::TokenHolder {}),
-        Principal::Named { user } => Who::Named(user.to_string()),
-    };
-    envelope::Principal { who: Some(who) }
-}
-
-fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertError> {
-    use envelope::principal::Who;
-    match principal.who {
-        Some(Who::User(user)) => Ok(Principal::User { node: NodeId(user.node), uid: user.uid }),
-        Some(Who::Node(node)) => Ok(Principal::Node { node: NodeId(node) }),
-        Some(Who::TokenHolder(_)) => Ok(Principal::TokenHolder),
-        Some(Who::Named(user)) => Ok(Principal::Named { user: access::user_name(&user)? }),
-        None => Err(ConvertError::of("by", "unknown to this server")),
-    }
-}
-
-fn command_to(command: &Command, form: SpecForm) -> Result<envelope::Command, ConvertError> {
+pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     Ok(match command {
         Command::InitCluster { cluster, machine_version } => {
@@ -121,7 +52,7 @@ fn command_to(command: &Command, form: SpecForm) -> Result<envelope::Command, Co
             let key = bytes::Bytes::copy_from_slice(&key.0);
             To::SetNodeKey(envelope::SetNodeKey { node: node.0, key })
         }
-        Command::Deploy(deploy) => To::Deploy(deploy_to(deploy, form)?),
+        Command::Deploy(deploy) => To::Deploy(deploy_to(deploy)?),
         Command::Place { vm, node, epoch } => {
             To::Place(envelope::Place { vm: vm.to_string(), node: node.0, epoch: epoch.0 })
         }
@@ -169,7 +100,7 @@ fn command_to(command: &Command, form: SpecForm) -> Result<envelope::Command, Co
         Command::StaleEvaluation { stale, is_resolved } => {
             To::StaleEvaluation(encode_json("stale_evaluation", &(stale, is_resolved))?)
         }
-        Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy, form)?),
+        Command::Rehearse(deploy) => To::Rehearse(deploy_to(deploy)?),
         Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
@@ -181,7 +112,7 @@ fn command_to(command: &Command, form: SpecForm) -> Result<envelope::Command, Co
     })
 }
 
-fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
+pub(crate) fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
     use envelope::Command as From;
     Ok(match command {
         From::InitCluster(init) => Command::InitCluster {
@@ -310,16 +241,14 @@ fn tunnel_from(tunnel: envelope::AnnounceTunnel) -> Result<Command, ConvertError
     Ok(Command::Network(NetworkCommand::AnnounceTunnel { node: NodeId(tunnel.node), key: tunnel.key, port }))
 }
 
-fn deploy_to(deploy: &Deploy, form: SpecForm) -> Result<envelope::Deploy, ConvertError> {
+fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
     let definition = |vm: &VmDefinition| {
-        let EncodedSpec { legacy, definition } = EncodedSpec::new(&vm.spec, form)?;
         Ok(envelope::VmDefinition {
             vm: vm.vm.to_string(),
             drv: vm.drv.to_string(),
             system: vm.system.clone(),
             closure: Some(closure_to(&vm.closure)),
-            spec: legacy,
-            definition,
+            spec: vm.spec.to_legacy().to_json(),
         })
     };
     Ok(envelope::Deploy {
@@ -340,14 +269,13 @@ fn deploy_to(deploy: &Deploy, form: SpecForm) -> Result<envelope::Deploy, Conver
 
 fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
     // The replicas of a group are adjacent, so their spec is parsed once.
-    let mut previous: Option<(EncodedSpec, blixard_model::Definition)> = None;
+    let mut previous: Option<(String, blixard_model::Definition)> = None;
     let definition = |vm: envelope::VmDefinition| {
-        let encoded = EncodedSpec { legacy: vm.spec, definition: vm.definition };
         let spec = match &previous {
-            Some((same, spec)) if *same == encoded => spec.clone(),
-            _ => encoded.decode()?,
+            Some((json, spec)) if *json == vm.spec => spec.clone(),
+            _ => legacy_spec_from(&vm.spec)?,
         };
-        previous = Some((encoded, spec.clone()));
+        previous = Some((vm.spec, spec.clone()));
         Ok(VmDefinition {
             vm: vm_id(&vm.vm)?,
             drv: store_path("drv", &vm.drv)?,

@@ -9,15 +9,15 @@ use blixard_core::fencing::assignment::{
 };
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings, RunningVm};
 use blixard_core::model::{Creation, NodeFacts, VmReport};
+use blixard_model::{StoredDefinition, legacy};
 use blixard_types::{
     DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName,
 };
 
 use super::diagnosis::{expectations_from, expectations_to};
-use super::spec::{EncodedSpec, SpecForm};
 use super::{
-    ConvertError, closure_from, closure_to, facts_from, facts_to, random_id, report_from, report_to, vm_id,
-    volume_name,
+    ConvertError, Encoding, closure_from, closure_to, decode_json, encode_json, facts_from, facts_to,
+    legacy_spec_from, random_id, report_from, report_to, vm_id, volume_name,
 };
 use crate::v1::{self, assignment, grant};
 
@@ -114,9 +114,9 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
 }
 
 /// Encodes a grant, the leader's reply to a host's heartbeat.
-pub fn encode_grant(grant: &Grant, form: SpecForm) -> Result<v1::Grant, ConvertError> {
+pub fn encode_grant(grant: &Grant, encoding: Encoding) -> Result<v1::Grant, ConvertError> {
     let content = match &grant.content {
-        GrantContent::Whole(set) => grant::Content::Whole(set_to(set, form)?),
+        GrantContent::Whole(set) => grant::Content::Whole(set_to(set, encoding)?),
         GrantContent::Unchanged => grant::Content::Unchanged(grant::Unchanged {}),
     };
     Ok(v1::Grant {
@@ -156,7 +156,7 @@ pub fn decode_grant(grant: v1::Grant) -> Result<Grant, ConvertError> {
     })
 }
 
-fn set_to(set: &AssignmentSet, form: SpecForm) -> Result<v1::AssignmentSet, ConvertError> {
+fn set_to(set: &AssignmentSet, encoding: Encoding) -> Result<v1::AssignmentSet, ConvertError> {
     let retained = |(vm, generations): (&VmId, &BTreeSet<GenerationNumber>)| v1::Retained {
         vm: vm.to_string(),
         generations: generations.iter().map(|generation| generation.0).collect(),
@@ -177,7 +177,7 @@ fn set_to(set: &AssignmentSet, form: SpecForm) -> Result<v1::AssignmentSet, Conv
     };
     let named = |entry: (&VmId, &Assignment)| {
         let instance_of = set.names.get(entry.0).map_or_default(ToString::to_string);
-        assignment_to(entry, form).map(|assignment| v1::Assignment { instance_of, ..assignment })
+        assignment_to(entry, encoding).map(|assignment| v1::Assignment { instance_of, ..assignment })
     };
     Ok(v1::AssignmentSet {
         assignments: set.assignments.iter().map(named).collect::<Result<_, _>>()?,
@@ -192,11 +192,11 @@ fn set_to(set: &AssignmentSet, form: SpecForm) -> Result<v1::AssignmentSet, Conv
 
 fn assignment_to(
     (vm, assignment): (&VmId, &Assignment),
-    form: SpecForm,
+    encoding: Encoding,
 ) -> Result<v1::Assignment, ConvertError> {
     let intent = match &assignment.intent {
-        Intent::Run(run) => Some(assignment::Intent::Run(run_to(run, form)?)),
-        Intent::Receive(run) => Some(assignment::Intent::Receive(run_to(run, form)?)),
+        Intent::Run(run) => Some(assignment::Intent::Run(run_to(run, encoding)?)),
+        Intent::Receive(run) => Some(assignment::Intent::Receive(run_to(run, encoding)?)),
         Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop { force: false })),
         Intent::Kill => Some(assignment::Intent::Stop(assignment::Stop { force: true })),
         Intent::Unreadable(_) => None,
@@ -204,21 +204,25 @@ fn assignment_to(
     Ok(v1::Assignment { instance_of: String::new(), vm: vm.to_string(), epoch: assignment.epoch.0, intent })
 }
 
-fn run_to(run: &RunIntent, form: SpecForm) -> Result<assignment::Run, ConvertError> {
-    let (EncodedSpec { legacy, definition }, orders) =
-        EncodedSpec::with_orders(&run.spec, &run.orders, form)?;
-    Ok(assignment::Run {
+fn run_to(run: &RunIntent, encoding: Encoding) -> Result<assignment::Run, ConvertError> {
+    let mut message = assignment::Run {
         generation: run.generation.0,
         closure: Some(closure_to(&run.closure)),
-        spec: legacy,
-        definition,
-        orders,
         sources: run.sources.iter().map(|node| node.0).collect(),
         volumes: run.volumes.iter().map(held_to).collect(),
         network: attachment_to(run.network),
         continues: run.continues.map(|generation| generation.0),
         expectations: run.expectations.as_ref().map(expectations_to),
-    })
+        ..assignment::Run::default()
+    };
+    match encoding {
+        Encoding::Legacy => message.spec = legacy::Spec::with_orders(&run.spec, &run.orders).to_json(),
+        Encoding::Current => {
+            message.definition = encode_json("definition", &StoredDefinition::from(&run.spec))?;
+            message.orders = encode_json("orders", &run.orders)?;
+        }
+    }
+    Ok(message)
 }
 
 fn copy_to((vm, copy): (&VmId, &StandbyCopy)) -> v1::KeptCopy {
@@ -322,8 +326,17 @@ fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), Con
 }
 
 fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
-    let encoded = EncodedSpec { legacy: run.spec, definition: run.definition };
-    let (spec, orders) = encoded.decode_with_orders(&run.orders)?;
+    let (spec, orders) = if run.definition.is_empty() {
+        let mut spec = legacy_spec_from(&run.spec)?;
+        let orders = legacy::labels::take_orders(&mut spec.labels);
+        (spec, orders)
+    } else {
+        let stored: StoredDefinition = decode_json("definition", &run.definition)?;
+        (
+            stored.validated().map_err(|error| ConvertError::of("definition", &error))?,
+            decode_json("orders", &run.orders)?,
+        )
+    };
     Ok(RunIntent {
         generation: GenerationNumber(run.generation),
         closure: closure_from(run.closure)?,

@@ -16,6 +16,7 @@ mod deployment;
 mod diagnosis;
 mod diff;
 mod directory;
+mod envelope;
 mod event;
 mod facts;
 mod fence;
@@ -28,7 +29,6 @@ mod outcome;
 mod placement;
 pub mod principal;
 mod secret;
-mod spec;
 mod status;
 mod task;
 mod vm;
@@ -42,8 +42,6 @@ use blixard_types::{
 
 pub use closure::{ManifestReader, fetch_closure, manifest_parts, manifest_request};
 pub use cluster::{HostLoad, host_loads, node_state, node_view, node_view_with};
-pub use command::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
-pub use command::{ENVELOPE_VERSION, decode_envelope, encode_envelope, encode_envelope_as};
 pub use data::{
     backup_status_view, decode_json, decode_repository, encode_json, encode_repository, operation_view,
     snapshot_view,
@@ -52,6 +50,8 @@ pub use deploy::{accepted, locked_source, offered_source, planned, planned_vms, 
 pub use deployment::deployment_view;
 pub use diff::{closure_diff, spec_changes};
 pub use directory::{directory_from, directory_to};
+pub use envelope::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
+pub use envelope::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as};
 pub use event::event_view;
 pub(crate) use facts::{facts_from, facts_to};
 pub use fence::eligibility_from;
@@ -69,7 +69,6 @@ pub use network::{
 pub use outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use placement::{preemption, rebalance_view};
 pub use secret::secret_id;
-pub use spec::SpecForm;
 pub use status::{deployment_status_to, gitops_status_to, problem_view, severity_to, vm_status_to};
 pub use task::task_run_view;
 pub use vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
@@ -163,6 +162,10 @@ pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, Conve
         path_count: closure.path_count,
         nar_size: closure.nar_size,
     })
+}
+
+pub(crate) fn legacy_spec_from(json: &str) -> Result<blixard_model::Definition, ConvertError> {
+    blixard_model::legacy::read(&decode_json("spec", json)?).map_err(|error| ConvertError::of("spec", &error))
 }
 
 pub(crate) fn role_to(role: Role) -> v1::Role {

@@ -135,7 +135,7 @@ features! {
         LocalBackups: "recording that only one host has a backup",
         ShortQuarantine: "ending the wait after a recovery once every node has rejoined or is off",
         NamedShortage: "the node's name in the rejection of a VM that does not fit",
-        TypedSpecs: "storing a spec without labels and slashes for its typed fields",
+        TypedSpecs: "specs without labels and slashes for their typed fields, and commands as JSON",
         RunWhileStopped: "`task run` for a stopped task without a schedule",
     }
 }

@@ -13,7 +13,7 @@ pub mod path_set;
 pub mod rollout_wait;
 pub mod settings;
 mod start_orders;
-mod stored;
+pub mod stored;
 pub mod time;
 mod version;
 

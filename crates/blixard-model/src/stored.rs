@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use blixard_types::Sha256Hash;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::definition::{RunnerFacts, is_default};
-use crate::{Definition, legacy};
+use crate::{Definition, SpecError, legacy};
 
 /// The keys of a definition, and the fields that no flake can write.
 #[derive(Debug, Serialize, Deserialize)]
@@ -18,6 +19,15 @@ pub struct StoredDefinition {
     runner: RunnerFacts,
     #[serde(default, skip_serializing_if = "is_default")]
     forced_restarts: u64,
+}
+
+impl StoredDefinition {
+    /// Decodes a spec from the log or from another node.
+    pub fn validated(self) -> Result<Definition, SpecError> {
+        let mut spec = Definition::from(self);
+        spec.resolve_on_partition();
+        spec.validate().map(|()| spec)
+    }
 }
 
 impl From<&Definition> for StoredDefinition {
@@ -34,6 +44,16 @@ impl From<StoredDefinition> for Definition {
     fn from(StoredDefinition { keys, runner, forced_restarts }: StoredDefinition) -> Self {
         Self { runner, forced_restarts, ..keys }
     }
+}
+
+/// For `#[serde(with = "…")]` on a spec in a command.
+pub fn serialize<S: Serializer>(spec: &Definition, out: S) -> Result<S::Ok, S::Error> {
+    StoredDefinition::from(spec).serialize(out)
+}
+
+/// The reverse of [`serialize`]. It validates the spec.
+pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Definition, D::Error> {
+    StoredDefinition::deserialize(from)?.validated().map_err(D::Error::custom)
 }
 
 /// The specs that the state's generations refer to, by their digest.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_convert::{
-    ConvertError, OutcomeError, SpecForm, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome,
+    ConvertError, Encoding, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome,
     encode_envelope_as,
 };
 use blixard_core::model::Principal;
@@ -44,8 +44,8 @@ pub enum ProposeFailure {
 }
 
 /// Encodes a log entry and enforces the size limit. A deployment that exceeds it is compressed.
-pub(crate) fn encode(envelope: &Envelope, form: SpecForm) -> Result<Vec<u8>, ProposeFailure> {
-    let mut bytes = encode_envelope_as(envelope, form)?;
+pub(crate) fn encode(envelope: &Envelope, encoding: Encoding) -> Result<Vec<u8>, ProposeFailure> {
+    let mut bytes = encode_envelope_as(envelope, encoding)?;
     if bytes.len() > COMMAND_MAX_BYTES && matches!(envelope.command, Command::Deploy(_)) {
         let too_large = ProposeError::TooLarge { size: bytes.len(), limit: UNCOMPRESSED_MAX_BYTES };
         bytes = compress_envelope(&bytes).ok_or(too_large)?;
@@ -97,13 +97,13 @@ impl Proposer {
 
     /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
-        let mut form = SpecForm::Legacy;
+        let mut encoding = Encoding::Legacy;
         if let Some(store) = &self.state_store {
             store.read(|state| state.admit(&command))?;
-            form = store.spec_form();
+            encoding = store.encoding();
         }
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
-        let applied = self.consensus.propose(encode(&envelope, form)?).await?;
+        let applied = self.consensus.propose(encode(&envelope, encoding)?).await?;
         Ok(decode_outcome(&applied.outcome)??)
     }
 

@@ -8,7 +8,7 @@ mod digest;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use blixard_convert::{SpecForm, decode_envelope, encode_outcome};
+use blixard_convert::{Encoding, decode_envelope, encode_outcome};
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::model::ClusterState;
 use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
@@ -81,9 +81,9 @@ impl Default for StateStore {
 }
 
 impl StateStore {
-    /// The form in which new log entries have their specs.
-    pub(crate) fn spec_form(&self) -> SpecForm {
-        self.read(|state| SpecForm::of(state.machine_version))
+    /// The encoding of new log entries.
+    pub(crate) fn encoding(&self) -> Encoding {
+        self.read(|state| Encoding::of(state.machine_version))
     }
 
     /// Creates an empty copy of the cluster state that hashes itself every `entries` log entries, to detect divergence.

@@ -17,6 +17,7 @@ use blixard_model::settings::{DataSettings, Rollout};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId};
 
 use super::*;
+use crate::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as};
 
 fn vm() -> VmId {
     "shop/web-1".parse().unwrap()
@@ -377,7 +378,7 @@ fn every_command_round_trips() {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
         assert_eq!(decode_envelope(&bytes).as_ref(), Ok(&envelope));
-        let newer = encode_envelope_as(&envelope, SpecForm::Definition).unwrap();
+        let newer = encode_envelope_as(&envelope, Encoding::Current).unwrap();
         assert_eq!(decode_envelope(&newer).as_ref(), Ok(&envelope));
         assert_eq!(encode_envelope(&envelope).unwrap(), bytes, "the encoding must be deterministic");
     }
@@ -455,6 +456,7 @@ fn principal_round_trips_and_selects_envelope_version() {
 fn command_from_newer_version_is_not_skipped() {
     // An empty field 24, which the envelope does not define: key (24 << 3 | 2), length 0.
     let mut bytes = v1::Envelope {
+        json: String::new(),
         version: ENVELOPE_VERSION,
         request_id: bytes::Bytes::from_static(&[9; 16]),
         at_ms: 1,
@@ -474,7 +476,7 @@ fn deployment_with_missing_or_malformed_field_is_rejected() {
     let refused = |change: Change| {
         let vms = vec![definition("web", "runner", Definition::minimal(1, 16))];
         let Command::Deploy(deploy) = deploy(TakeOver::Refuse, vms) else { panic!() };
-        let mut message = deploy_to(&deploy, SpecForm::Legacy).unwrap();
+        let mut message = deploy_to(&deploy).unwrap();
         change(&mut message.vms[0]);
         deploy_from(message).unwrap_err().field
     };
@@ -492,4 +494,11 @@ fn deployment_with_missing_or_malformed_field_is_rejected() {
     for (change, field) in cases {
         assert_eq!(refused(change), field);
     }
+}
+
+/// Stored logs have these names, so only an addition may change the snapshot.
+#[test]
+fn commands_keep_their_json() {
+    let lines: Vec<_> = commands().iter().map(|command| serde_json::to_string(command).unwrap()).collect();
+    insta::assert_snapshot!(lines.join("\n"));
 }

@@ -88,7 +88,7 @@ fn copy(of: Option<Assignment>) -> StandbyCopy {
 fn unreadable_data_orders_do_not_fail_the_grant() {
     let encoded = v1::AssignmentSet {
         data: r#"{"moves": {}}"#.to_owned(),
-        ..set_to(&set(), SpecForm::Legacy).unwrap()
+        ..set_to(&set(), Encoding::Legacy).unwrap()
     };
     let decoded = set_from(encoded).unwrap();
     assert!(decoded.data.is_unreadable);
@@ -155,8 +155,8 @@ fn grant_round_trips_and_distinguishes_absent_from_zero_lease() {
             GrantContent::Whole(set()),
         ] {
             let grant = grant(lease_ms, content);
-            for form in [SpecForm::Legacy, SpecForm::Definition] {
-                assert_eq!(decode_grant(wire(&encode_grant(&grant, form).unwrap())).as_ref(), Ok(&grant));
+            for encoding in [Encoding::Legacy, Encoding::Current] {
+                assert_eq!(decode_grant(wire(&encode_grant(&grant, encoding).unwrap())).as_ref(), Ok(&grant));
             }
         }
     }
@@ -234,7 +234,7 @@ fn grant_with_invalid_vm_name_is_rejected_entirely() {
         (|set| set.discarded[0].vm.clear(), "vm"),
     ];
     for (change, field) in cases {
-        let mut message = encode_grant(&grant(None, GrantContent::Whole(set())), SpecForm::Legacy).unwrap();
+        let mut message = encode_grant(&grant(None, GrantContent::Whole(set())), Encoding::Legacy).unwrap();
         let Some(grant::Content::Whole(set)) = &mut message.content else { panic!() };
         change(set);
         assert_eq!(decode_grant(message).unwrap_err().field, field);
@@ -251,7 +251,7 @@ fn unreadable_assignment_affects_only_its_vm() {
     ];
     for (change, problem) in cases {
         let mut message =
-            encode_grant(&grant(Some(6000), GrantContent::Whole(set())), SpecForm::Legacy).unwrap();
+            encode_grant(&grant(Some(6000), GrantContent::Whole(set())), Encoding::Legacy).unwrap();
         let Some(grant::Content::Whole(sent)) = &mut message.content else { panic!() };
         let of_web = sent.assignments.iter_mut().find(|one| one.vm == vm("web").to_string()).unwrap();
         let Some(assignment::Intent::Run(run)) = &mut of_web.intent else { panic!() };
@@ -269,7 +269,7 @@ fn unreadable_assignment_affects_only_its_vm() {
 
 #[test]
 fn unreadable_standby_copy_is_retained_but_not_prefetched() {
-    let mut message = encode_grant(&grant(None, GrantContent::Whole(set())), SpecForm::Legacy).unwrap();
+    let mut message = encode_grant(&grant(None, GrantContent::Whole(set())), Encoding::Legacy).unwrap();
     let Some(grant::Content::Whole(sent)) = &mut message.content else { panic!() };
     for lacks in sent.copies.iter_mut().filter_map(|copy| copy.lacks.as_mut()) {
         lacks.closure = None;
@@ -294,10 +294,10 @@ fn only_an_older_host_gets_orders_as_labels() {
         blixard_model::SwitchOrder { boot_key: "key".to_owned(), may_switch: true, is_proven: false };
     run.orders = blixard_model::StartOrders { switch: Some(switch), awaits_snapshot: true };
     run.spec.runner.lacks_qmp = true;
-    let older = run_to(&run, SpecForm::Legacy).unwrap();
+    let older = run_to(&run, Encoding::Legacy).unwrap();
     let labels = r#""labels":{"blixard/awaits-snapshot":"true","blixard/boot-key":"key","blixard/no-qmp":"true","blixard/switch-proven":"false"}"#;
     assert!(older.spec.contains(labels) && older.definition.is_empty(), "{older:?}");
-    let newer = run_to(&run, SpecForm::Definition).unwrap();
+    let newer = run_to(&run, Encoding::Current).unwrap();
     assert!(newer.spec.is_empty() && !newer.definition.contains("blixard/"), "{newer:?}");
     for message in [older, newer] {
         assert_eq!(run_from(message).unwrap(), *run);

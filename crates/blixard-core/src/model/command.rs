@@ -1,7 +1,7 @@
 //! The commands in the Raft log, and their outcomes.
 //!
-//! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. `blixard-convert` defines
-//! the encoding.
+//! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. From state machine
+//! version 13, the log stores the serde form of [`Command`], so its names must not change.
 
 mod access;
 mod automation;
@@ -64,7 +64,8 @@ pub struct Envelope {
 }
 
 /// A change of the cluster's state.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Gives a new cluster its identity. It is the first command of every log.
     InitCluster {
@@ -253,7 +254,8 @@ impl Command {
 }
 
 /// The VMs that one `blixard deploy` has evaluated and built.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Deploy {
     pub deployment: DeploymentId,
     /// The location of the flake that defines the VMs.
@@ -272,7 +274,8 @@ pub struct Deploy {
 }
 
 /// What a deployment does with a VM that another flake already defines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum TakeOver {
     /// The deployment is rejected if another flake defines the VM.
     Refuse,
@@ -281,7 +284,8 @@ pub enum TakeOver {
 }
 
 /// A VM as a deployment defines it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct VmDefinition {
     pub vm: VmId,
     /// The Nix derivation of the runner, the package that starts the VM.
@@ -290,12 +294,14 @@ pub struct VmDefinition {
     pub system: String,
     /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
+    #[serde(with = "blixard_model::stored")]
     pub spec: Definition,
 }
 
 /// The result of a flake evaluation whose VMs were all built and deployed. It refers to that deployment's specs by
 /// their hashes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CacheEvaluation {
     /// The cache key: a hash of everything that the flake evaluation depends on.
     pub key: EvaluationKey,

@@ -64,7 +64,8 @@ pub enum Quarantine {
 
 /// Identifies the leader that proposed a command, by cluster incarnation and Raft term. The command is rejected under
 /// any other leader, because heartbeat timeouts do not carry over to the next leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct LeaderStamp {
     /// The cluster's incarnation: a number that each recovery or restore raises.
     pub incarnation: Incarnation,

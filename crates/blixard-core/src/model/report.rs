@@ -1,10 +1,12 @@
 //! A host's reports about its VMs.
 
 use blixard_types::{GenerationNumber, VolumeName};
+use serde::{Deserialize, Serialize};
 
 use super::{Diagnosis, HealthStatus};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum VmReport {
     /// The host is fetching the closure of this VM generation from other nodes.
     Fetching { generation: GenerationNumber },

@@ -5,8 +5,10 @@
 //! replicas agree on each one. Nothing is signed here.
 
 use blixard_types::{DeploymentId, NodeId};
+use data_encoding::BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::model::command::VmDefinition;
 
@@ -19,12 +21,23 @@ const DOMAIN: &[u8] = b"blixard-deployment-v1\0";
 pub struct NodeKey(pub [u8; 32]);
 
 /// A builder's signature of a deployment.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct BuilderSignature {
     /// The node that built and signed the deployment.
     pub node: NodeId,
     /// The builder's Ed25519 signature of the deployment's [`statement`].
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     pub signature: [u8; 64],
+}
+
+fn to_base64<S: Serializer>(signature: &[u8; 64], out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(&BASE64.encode(signature))
+}
+
+fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<[u8; 64], D::Error> {
+    let bytes = BASE64.decode(String::deserialize(from)?.as_bytes()).map_err(D::Error::custom)?;
+    bytes.try_into().map_err(|_| D::Error::custom("expected 64 bytes"))
 }
 
 /// The bytes that a builder signs: the deployment ID, and each VM's name, closure reference and derivation. Strings are

@@ -9,7 +9,7 @@ impl Definition {
     }
 
     /// Keeps `auto` only where it differs from `stop`, so that other VMs keep the definitions of the first release.
-    pub fn resolve_on_partition(&mut self) {
+    pub(crate) fn resolve_on_partition(&mut self) {
         let can_move = !self.has_volume(VolumeKind::Local) || self.has_volume(VolumeKind::Shared);
         if self.placement.on_partition == OnPartition::Auto && can_move {
             self.placement.on_partition = OnPartition::Stop;

@@ -124,7 +124,7 @@ impl Resolved {
         }
         store.read(|state| refuse_first(store_shares(state, vms)))?;
         refuse_first(uncovered_shares::find(vms))?;
-        size::check(&self.order, flake, vms, store.spec_form())
+        size::check(&self.order, flake, vms, store.encoding())
     }
 
     fn other_hosts_guests(

@@ -3,7 +3,7 @@
 //! This module computes an upper bound for the command's size, or a cautious estimate if the command is compressed. The
 //! proposer enforces the limit.
 
-use blixard_convert::SpecForm;
+use blixard_convert::Encoding;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::{Command, Deploy, Envelope, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
@@ -28,9 +28,9 @@ pub(super) fn check(
     order: &DeployOrder,
     flake: &Flake,
     vms: &[ValidatedVm],
-    form: SpecForm,
+    encoding: Encoding,
 ) -> Result<(), DeployError> {
-    match proposer::encode(&largest_entry(order, flake, vms), form) {
+    match proposer::encode(&largest_entry(order, flake, vms), encoding) {
         Ok(_) => Ok(()),
         Err(ProposeFailure::Log(ProposeError::TooLarge { size, limit })) => {
             Err(DeployError::TooLarge { vms: vms.len(), size, limit })
@@ -161,9 +161,9 @@ mod tests {
     fn deployment_of_5000_distinct_vms_is_applied() {
         let (order, vms) =
             (DeployOrder { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
-        check(&order, &flake(), &vms, SpecForm::Definition).unwrap();
+        check(&order, &flake(), &vms, Encoding::Current).unwrap();
         let mut entry = largest_entry(&order, &flake(), &vms);
-        let estimate = proposer::encode(&entry, SpecForm::Legacy).unwrap().len();
+        let estimate = proposer::encode(&entry, Encoding::Legacy).unwrap().len();
 
         let Command::Deploy(deploy) = &mut entry.command else { panic!("not a deployment") };
         (entry.at, deploy.builder, deploy.base_revision) = (UnixMillis(5), None, None);
@@ -172,7 +172,7 @@ mod tests {
             (closure.path_count, closure.nar_size) =
                 (400 + closure.nar_size % 500, closure.nar_size % (3 << 30));
         }
-        let bytes = proposer::encode(&entry, SpecForm::Legacy).unwrap();
+        let bytes = proposer::encode(&entry, Encoding::Legacy).unwrap();
         assert!(
             bytes.len() <= estimate && estimate <= COMMAND_MAX_BYTES,
             "{} and {estimate} bytes",
@@ -196,7 +196,7 @@ mod tests {
             let label = |key: u32| (key.to_string(), noise(&format!("{} {key}", one.vm)).to_string());
             one.spec.labels = (0..64).map(label).collect();
         }
-        let refused = check(&order(), &flake(), &vms, SpecForm::Definition).unwrap_err();
+        let refused = check(&order(), &flake(), &vms, Encoding::Current).unwrap_err();
         assert!(
             refused.to_string().starts_with("the definitions of 500 VMs take "),
             "{}",
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn small_entry_is_never_compressed() {
         let entry = largest_entry(&order(), &flake(), &(0..10).map(realistic).collect::<Vec<_>>());
-        assert_eq!(proposer::encode(&entry, SpecForm::Legacy).unwrap(), encode_envelope(&entry).unwrap());
+        assert_eq!(proposer::encode(&entry, Encoding::Legacy).unwrap(), encode_envelope(&entry).unwrap());
     }
 
     #[test]

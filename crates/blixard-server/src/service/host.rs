@@ -12,7 +12,7 @@ use blixard_api::v1::{
     ServerMessage, WatchNetworkRequest, host_message, server_message,
 };
 use blixard_convert::{
-    Hello, HostReport, SESSION_TAKEN, SpecForm, decode_heartbeat, decode_hello, decode_host_report,
+    Encoding, Hello, HostReport, SESSION_TAKEN, decode_heartbeat, decode_hello, decode_host_report,
     encode_grant, encode_host_report,
 };
 use blixard_core::fencing::GrantDenied;
@@ -135,7 +135,7 @@ async fn attend(
             (answer, n, holds) = heartbeats.select_next_some() => {
                 if let Some(granting) = answered(answer)? {
                     let grant = grant(n, holds, granting, &mut granted);
-                    let mut grant = encode_grant(&grant, SpecForm::of(hello.facts.machine_version))?;
+                    let mut grant = encode_grant(&grant, Encoding::of(hello.facts.machine_version))?;
                     if holds.is_none() {
                         grant.recorded = server.state.read(|state| recorded_health(state, hello.node));
                     }

@@ -62,7 +62,7 @@ impl PeerService for PeerApi {
             .state
             .read(|state| state.admit(&envelope.command))
             .map_err(|error| crate::status::upgrade(&error))?;
-        let entry = proposer::encode(&envelope, self.server.state.spec_form())
+        let entry = proposer::encode(&envelope, self.server.state.encoding())
             .map_err(|failure| Status::invalid_argument(failure.to_string()))?;
         let result = match log.propose(entry).await {
             // Return the log position of the proposed command itself. The last applied index that the Raft log reports

@@ -15,6 +15,30 @@ fn single_vm_deployment_overhead_is_under_1_kib() {
     assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
 }
 
+/// The sizes are in docs/dev/benchmarks.md.
+#[test]
+fn sizes_in_both_encodings_are_as_documented() {
+    let vm = || "shop/web".parse().unwrap();
+    let report = VmReport::Running { generation: GenerationNumber(3), health: HealthStatus::Healthy };
+    let commands = [
+        Command::Place { vm: vm(), node: NodeId(2), epoch: Epoch(7) },
+        Command::Report {
+            node: NodeId(2),
+            daemon: DaemonId([200; 16]),
+            sequence: 90,
+            vm: vm(),
+            epoch: Epoch(7),
+            report,
+        },
+        deploy(TakeOver::Refuse, vec![definition("shop/web", "microvm-qemu-web", rich_spec())]),
+    ];
+    let sizes = commands.map(envelope).map(|entry| {
+        [Encoding::Legacy, Encoding::Current]
+            .map(|encoding| encode_envelope_as(&entry, encoding).unwrap().len())
+    });
+    assert_eq!(sizes, [[44, 75], [72, 192], [1061, 1456]]);
+}
+
 #[test]
 fn overhead_with_cached_evaluation_is_under_1_kib() {
     let name = "n".repeat(40);
@@ -49,6 +73,8 @@ fn deployment_of_500_vms_fits_in_one_command() {
         let vm = format!("{name}/{name}-{number}");
         definition(&vm, &format!("microvm-qemu-{name}-{number}"), rich_spec())
     });
-    let size = encode_envelope(&envelope(deploy(TakeOver::Allow, vms.collect()))).unwrap().len();
+    let size = encode_envelope_as(&envelope(deploy(TakeOver::Allow, vms.collect())), Encoding::Current)
+        .unwrap()
+        .len();
     assert!(size <= blixard_core::model::command::COMMAND_MAX_BYTES, "{size} bytes");
 }

@@ -2,11 +2,13 @@
 //! secret.
 
 use blixard_types::Sha256Hash;
+use serde::{Deserialize, Serialize};
 
 use crate::model::access::{Policy, UserName};
 
 /// A change of the policy or of an API token.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum AccessCommand {
     /// Replaces the policy, and revokes the tokens of the users that it lacks. Needs an admin.
     ApplyPolicy { policy: Box<Policy> },

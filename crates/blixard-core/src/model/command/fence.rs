@@ -1,12 +1,14 @@
 //! Commands about leases, and about hosts that are lost, cordoned or draining.
 
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
+use serde::{Deserialize, Serialize};
 
 use crate::model::timings::LeaseTimings;
 use crate::model::{Eligibility, LeaderStamp};
 
 /// A change to the state of hosts and their leases.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum FenceCommand {
     /// A host's heartbeat timeout has passed, so its lease has expired and no VM that depends on the lease runs there.
     NodeLost {

@@ -1,11 +1,13 @@
 //! Commands about cluster membership.
 
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
+use serde::{Deserialize, Serialize};
 
 use crate::model::Roles;
 
 /// A change of cluster membership.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum MembershipCommand {
     /// Sets the cluster's first certificate authority. Only a rotation replaces it.
     AdoptAuthority {
@@ -61,7 +63,8 @@ pub enum MembershipCommand {
 }
 
 /// One node's progress in a rotation of the certificate authority (CA).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum RotationReport {
     /// The node trusts the new CA, and requests a certificate from it.
     Trusts {
@@ -77,7 +80,8 @@ pub enum RotationReport {
 }
 
 /// A request to add a machine to the cluster as a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AdmitNode {
     /// The hash of the join token's secret.
     pub token: Sha256Hash,

@@ -2,11 +2,13 @@
 
 use blixard_types::NodeId;
 use blixard_types::network::AddressRange;
+use serde::{Deserialize, Serialize};
 
 use crate::model::NodeReport;
 
 /// A change of the cluster network.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum NetworkCommand {
     /// Enables the network, or moves it to another range.
     Enable { range: AddressRange },

@@ -1,11 +1,13 @@
 //! Commands about VMs that are already placed: rebalancing, preemption and standby hosts.
 
 use blixard_types::{Epoch, NodeId, VmId};
+use serde::{Deserialize, Serialize};
 
 use crate::model::Preemption;
 
 /// A change that affects placed VMs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum PlacementCommand {
     /// Starts moving VMs to even out the hosts' load, replacing any running rebalance.
     Rebalance {

@@ -1,11 +1,13 @@
 //! The commands for tasks. They require state machine version 8.
 
 use blixard_types::{GenerationNumber, VmId};
+use serde::{Deserialize, Serialize};
 
 use crate::time::UnixMillis;
 
 /// Starts or cancels a run of a task.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum TaskCommand {
     /// Starts a run. It is rejected while another one is in progress.
     Run {

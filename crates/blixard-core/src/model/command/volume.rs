@@ -1,9 +1,11 @@
 //! Commands about volumes.
 
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
+use serde::{Deserialize, Serialize};
 
 /// A change to a volume.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum VolumeCommand {
     /// Orders the volume's host to delete the volume.
     Delete {

@@ -263,6 +263,9 @@ fn made_by(log: Vec<(Option<Principal>, Command)>) -> String {
     for (index, (by, command)) in (1_u8..).zip(log) {
         let (request, at) = (RequestId([index; 16]), UnixMillis(index.into()));
         let entry = encode_envelope(&Envelope { request, at, by, command }).unwrap();
+        let envelope = decode_envelope(&entry).unwrap();
+        let current = blixard_convert::encode_envelope_as(&envelope, Encoding::Current).unwrap();
+        assert_eq!(decode_envelope(&current), Ok(envelope), "entry {index}");
         let outcome = state_store.apply(position(index.into()), &entry).unwrap();
         let outcome = match decode_outcome(&outcome).unwrap() {
             Ok(outcome) => format!("{outcome:?}"),

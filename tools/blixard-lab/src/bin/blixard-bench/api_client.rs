@@ -46,27 +46,3 @@ pub(crate) async fn connect(token: &AccessToken) -> anyhow::Result<Channel> {
     let channel = Endpoint::from_static("http://blixard").connect_with_connector(connector).await;
     channel.with_context(|| format!("cannot connect to {address}"))
 }
-
-/// Connects to a server whose certificate is in the PEM file `ca`.
-pub(crate) async fn connect_trusting(ca: &Path, endpoint: &Endpoint) -> anyhow::Result<Channel> {
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(ca)?)?;
-    #[expect(deprecated, reason = "the benchmark uses ring, as blixard-pki does")]
-    let provider = tokio_rustls::rustls::crypto::ring::default_provider();
-    let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    let tls = TlsConnector::from(Arc::new(config));
-    let address: std::net::SocketAddr = endpoint.uri().authority().context("no address")?.as_str().parse()?;
-    let connector = tower::service_fn(move |_| {
-        let tls = tls.clone();
-        async move {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            tls.connect(address.ip().into(), stream).await.map(TokioIo::new)
-        }
-    });
-    Ok(endpoint.connect_with_connector(connector).await?)
-}
