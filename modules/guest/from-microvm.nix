@@ -1,7 +1,7 @@
 # Describes a guest of microvm.nix in the terms of a spec. The daemon embeds this file, so it must import nothing.
 let
   letters = text: builtins.genList (at: builtins.substring at 1 text) (builtins.stringLength text);
-  # `VmName::of_configuration` in blixard-types/src/name.rs.
+  # `VmName::of_configuration` in blixard-model/src/name.rs.
   vmName = builtins.replaceStrings (letters "ABCDEFGHIJKLMNOPQRSTUVWXYZ_") (
     letters "abcdefghijklmnopqrstuvwxyz-"
   );

@@ -98,7 +98,7 @@ in
       })
 
       # cloud-hypervisor restarts a guest that reboots or panics, which would bypass `blixard.vm.restart`. The host ends
-      # it at a second boot ID (crates/blixard-vm-shim/src/console/guest_reports.rs). task.nix does the same for tasks.
+      # it at a second boot ID (crates/blixard-lease/src/shim/console/guest_reports.rs). task.nix does the same for tasks.
       (lib.mkIf (cfg.hypervisor == "cloud-hypervisor" && cfg.kind == "service") {
         blixard-guest-started = {
           description = "Report the boot of the guest to Blixard";

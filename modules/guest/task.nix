@@ -23,7 +23,7 @@ let
       "printf x | ${lib.getExe' pkgs.coreutils "dd"} of=/dev/port bs=1 seek=244 conv=notrunc";
 
   # The kernel prints a message of level 0 at once and in one piece, while the journal may drop or split it.
-  # crates/blixard-vm-shim/src/console/guest_reports.rs parses these messages.
+  # crates/blixard-lease/src/shim/console/guest_reports.rs parses these messages.
   report = text: ''echo "<0>blixard: task ${text}" > /dev/kmsg'';
   # The other hypervisors exit only when their guest reboots.
   shutdown = if isQemu || cfg.hypervisor == "cloud-hypervisor" then "poweroff" else "reboot";

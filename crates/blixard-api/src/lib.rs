@@ -11,6 +11,7 @@ pub mod missing_input;
 pub mod position;
 pub mod restart;
 pub mod status_limit;
+pub mod view;
 
 /// Generated from `proto/blixard/v1`.
 #[allow(

@@ -1,6 +1,6 @@
 //! Names, in a gRPC status, the flake input that the builder needs from the caller.
 
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 use tonic::Status;
 
 const KEY: &str = "blixard-missing-input";

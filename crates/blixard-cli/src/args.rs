@@ -7,7 +7,7 @@ pub(crate) mod time;
 
 use std::path::PathBuf;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 

@@ -39,7 +39,7 @@ mod whoami;
 use std::io::Write;
 use std::path::PathBuf;
 
-use blixard_types::TenantName;
+use blixard_model::TenantName;
 use clap::{Parser, Subcommand};
 
 use crate::args::{GlobalArgs, no_stream};
@@ -82,6 +82,7 @@ use vm::guest::GuestCommand;
 use vm::list::ListArgs;
 use vm::logs::LogsArgs;
 use volume::VolumeCommand;
+
 pub(crate) use volume::VolumesOf;
 
 const AFTER_HELP: &str = "\

@@ -8,8 +8,8 @@ use std::io::{self, Write};
 use anstyle::AnsiColor;
 use blixard_api::hint::hint_of;
 use blixard_api::restart::is_disconnection;
+use blixard_api::view::{excerpt, lines, one_line};
 use blixard_pki::AccessToken;
-use blixard_view::{excerpt, lines, one_line};
 use tonic::{Code, Status};
 
 use crate::terminal::paint;

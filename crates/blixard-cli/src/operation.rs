@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{self, GetOperationRequest, OperationStatus};
-use blixard_view::Label as _;
+use blixard_api::view::Label as _;
 use clap::Args;
 
 use crate::args::time::parse_duration;

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 use anstyle::AnsiColor;
-use blixard_view::{age, one_line, utc};
+use blixard_api::view::{age, one_line, utc};
 
 use crate::terminal::{Terminal, has_colour, paint};
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use blixard_api::restart::is_disconnection;
 use blixard_api::v1::deploy_event::Event;
 use blixard_api::v1::{DeployEvent, DeploymentStatus, GetDeploymentRequest};
-use blixard_view::{count, one_line};
+use blixard_api::view::{count, one_line};
 use tokio::time::MissedTickBehavior;
 use tonic::{Status, Streaming};
 

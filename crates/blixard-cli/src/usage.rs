@@ -6,8 +6,8 @@ mod tips;
 
 use std::ffi::OsString;
 
-use blixard_types::TenantName;
-use blixard_view::{excerpt, sanitize, truncate};
+use blixard_api::view::{excerpt, sanitize, truncate};
+use blixard_model::TenantName;
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::signer::Signer;
-use blixard_types::PathRecord;
+use blixard_model::PathRecord;
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use blixard_types::{ClosureRef, Manifest};
+use blixard_model::{ClosureRef, Manifest};
 use parking_lot::Mutex;
 
 /// Shared by a node's fetcher and its server.

@@ -21,7 +21,7 @@ use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, He
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::store::transfer::PeerFault;
-use blixard_types::{ClosureRef, NodeId, VmId};
+use blixard_model::{ClosureRef, NodeId, VmId};
 use tonic::transport::Channel;
 
 use crate::Downloads;

@@ -3,7 +3,7 @@
 use blixard_api::v1::ManifestPart;
 use blixard_convert::ManifestReader;
 use blixard_core::model::signature::NodeKey;
-use blixard_types::{ClosureRef, Sha256Hash};
+use blixard_model::{ClosureRef, Sha256Hash};
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::mpsc;

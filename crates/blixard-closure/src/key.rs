@@ -1,6 +1,6 @@
 //! The node's signing key, created on first use in a file that only root can read.
 
-use std::fs::{self};
+use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -70,7 +70,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     use blixard_core::model::signature::{BuilderSignature, verify};
-    use blixard_types::NodeId;
+    use blixard_model::NodeId;
 
     use super::*;
 

@@ -20,7 +20,7 @@ use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::relay::RelayChains;
 use blixard_core::store::transfer::may_serve;
-use blixard_types::{ClosureRef, Manifest, NodeId};
+use blixard_model::{ClosureRef, Manifest, NodeId};
 use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -100,7 +100,7 @@ impl ClosureServer {
     /// Returns the closure's manifest, if the closure may be served.
     async fn manifest_of(&self, closure: &ClosureRef) -> Result<Arc<Manifest>, Status> {
         let roots =
-            self.store.roots().await.map_err(|error| Status::unavailable(blixard_types::chain(&error)))?;
+            self.store.roots().await.map_err(|error| Status::unavailable(blixard_model::chain(&error)))?;
         if !may_serve(&roots, &closure.root) {
             return Err(Status::not_found(format!("{} has no GC root on this node", closure.root)));
         }
@@ -108,7 +108,7 @@ impl ClosureServer {
             return Ok(manifest);
         }
         let listed = self.store.closure(closure.root.clone()).await;
-        let manifest = Arc::new(listed.map_err(|error| Status::unavailable(blixard_types::chain(&error)))?);
+        let manifest = Arc::new(listed.map_err(|error| Status::unavailable(blixard_model::chain(&error)))?);
         if manifest.digest() != closure.closure_digest {
             return Err(Status::not_found(format!(
                 "the closure of {} has a different digest on this node",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
+use blixard_model::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::{ConvertError, closure_to, hash, hash_bytes};
 use crate::v1;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_core::model::{ClusterState, Departure, Eligibility, Node, Presence, Usage};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::{facts_to, role_to};
 use crate::v1;

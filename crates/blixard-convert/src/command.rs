@@ -11,7 +11,7 @@ use blixard_core::model::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{CachedVm, EvaluationKey, Files};
 use blixard_model::settings::OnFailure;
-use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision};
+use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision};
 
 use super::data::{decode_json, encode_json};
 use super::fence::{fence_from, fence_to};

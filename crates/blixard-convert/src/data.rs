@@ -2,19 +2,18 @@
 
 use blixard_core::deploy::notes;
 use blixard_core::fencing::assignment::data::DataOrders;
-use blixard_core::model::Quarantine;
 use blixard_core::model::data::{
     BackupStatus, CopySource, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
     Snapshot, SnapshotReason,
 };
-use blixard_core::model::{ClusterState, DataChange};
+use blixard_core::model::{ClusterState, DataChange, Quarantine};
 use blixard_core::ports::copies::RepositoryAccess;
 use blixard_core::schedule::backups::{self, BackupHealth};
 use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::Schedule;
-use blixard_types::{SnapshotName, VmId};
+use blixard_model::{SnapshotName, VmId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

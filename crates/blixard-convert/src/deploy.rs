@@ -8,7 +8,7 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployedVm, VmChange};
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sources::ContentSource;
-use blixard_types::{DeploymentId, NodeId, VmId};
+use blixard_model::{DeploymentId, NodeId, VmId};
 
 use super::vm::vm_status;
 use super::{ConvertError, store_path};
@@ -69,7 +69,7 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
             PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
             PlannedAction::CannotSwitch(node, reason) => (v1::Fate::Restarts, name(node), reason.clone()),
             PlannedAction::Surges(node, needs) => {
-                let vcpus = blixard_types::text::count(needs.vcpus, "vCPU");
+                let vcpus = blixard_model::text::count(needs.vcpus, "vCPU");
                 let detail =
                     format!("a second instance starts first, and needs {} MiB and {vcpus}", needs.memory_mib);
                 (v1::Fate::Restarts, name(node), detail)

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::{ClusterState, Deployment, DeploymentKind, Step, StepPhase};
 use blixard_core::status::deployment::{reason, status};
+use blixard_model::VmId;
 use blixard_model::settings::OnFailure;
-use blixard_types::VmId;
 
 use crate::v1::{self, DeploymentStepStatus};
 
@@ -86,7 +86,7 @@ fn step_view(vm: &VmId, step: &Step, wait: Option<&Wait>) -> v1::DeploymentStep 
 mod tests {
     use blixard_core::model::{Cause, Failure};
     use blixard_core::time::UnixMillis;
-    use blixard_types::{GenerationNumber, Revision};
+    use blixard_model::{GenerationNumber, Revision};
 
     use super::*;
 

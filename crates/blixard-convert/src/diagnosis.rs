@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use blixard_core::fencing::assignment::Expectations;
 use blixard_core::model::{Diagnosis, VmReport};
-use blixard_types::GenerationNumber;
+use blixard_model::GenerationNumber;
 
 use super::network::port_number;
 use super::{ConvertError, decode_json};

@@ -1,7 +1,7 @@
 //! Encodes the node directory for nodes that have no copy of the cluster state.
 
 use blixard_core::cluster::directory::{Directory, Listed};
-use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 use prost::Message as _;
 
 use super::membership::roles_to;

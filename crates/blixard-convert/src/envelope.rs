@@ -5,8 +5,7 @@ pub(crate) mod compress;
 use blixard_core::model::Principal;
 use blixard_core::model::command::Envelope;
 use blixard_core::time::UnixMillis;
-use blixard_model::{Feature, StateMachineVersion};
-use blixard_types::{NodeId, RequestId};
+use blixard_model::{Feature, NodeId, RequestId, StateMachineVersion};
 use prost::Message;
 
 use super::command::{command_from, command_to, id};

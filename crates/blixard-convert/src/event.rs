@@ -1,7 +1,7 @@
 //! Converts cluster events to their client API form.
 
 use blixard_core::model::{ClusterState, Eligibility, Event, EventKind, HealthStatus, Phase};
-use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use crate::v1;
 
@@ -109,7 +109,7 @@ fn base_view(event: &Event) -> v1::Event {
             with(node("port-conflict-ended", *id), format!("port {}/{}", conflict.port, conflict.protocol))
         }
         EventKind::RebalanceBegun { moves } => {
-            with(of("rebalance-begun"), blixard_types::text::count(*moves, "move"))
+            with(of("rebalance-begun"), blixard_model::text::count(*moves, "move"))
         }
         EventKind::RebalanceEnded => of("rebalance-ended"),
         EventKind::PreemptionSet { preemption } => {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
+use blixard_model::VolumeName;
 use blixard_model::definition::Hypervisor;
-use blixard_types::VolumeName;
 
 use super::{ConvertError, volume_name};
 use crate::v1;

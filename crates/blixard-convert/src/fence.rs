@@ -4,7 +4,7 @@ use blixard_core::model::command::FenceCommand;
 use blixard_core::model::timings::LeaseTimings;
 use blixard_core::model::{Eligibility, LeaderStamp};
 use blixard_core::time::UnixMillis;
-use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
+use blixard_model::{DaemonId, Incarnation, NodeId, Revision};
 
 use super::{ConvertError, random_id};
 use crate::v1::{self, fence_command as message};

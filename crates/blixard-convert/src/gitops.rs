@@ -3,7 +3,7 @@
 use blixard_core::model::gitops::{GitopsChange, Tracker};
 use blixard_core::model::{ClusterState, FailedBuild};
 use blixard_core::status::gitops::{Condition, condition};
-use blixard_types::GitopsName;
+use blixard_model::GitopsName;
 
 use crate::{gitops_status_to, v1};
 

@@ -9,9 +9,9 @@ use blixard_core::fencing::assignment::{
 };
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings, RunningVm};
 use blixard_core::model::{Creation, NodeFacts, VmReport};
-use blixard_model::{StoredDefinition, legacy};
-use blixard_types::{
-    DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName,
+use blixard_model::{
+    DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, StoredDefinition, VmId,
+    VolumeName, legacy,
 };
 
 use super::diagnosis::{expectations_from, expectations_to};

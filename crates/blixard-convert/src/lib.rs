@@ -1,4 +1,4 @@
-//! All conversions between the messages of `blixard-api` and the types of `blixard-types` and `blixard-core`.
+//! All conversions between the messages of `blixard-api` and the types of `blixard-model` and `blixard-core`.
 //!
 //! This crate also encodes commands and outcomes. It validates external input once, so that other crates see only valid
 //! names, paths and specs. This file has the values that several messages share.
@@ -36,7 +36,7 @@ mod volume;
 
 use blixard_api::v1;
 use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
-use blixard_types::{
+use blixard_model::{
     ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, StorePath, VmId, VolumeId, VolumeName,
 };
 

@@ -2,7 +2,7 @@
 
 use blixard_core::model::Roles;
 use blixard_core::model::command::{AdmitNode, MembershipCommand, RotationReport};
-use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 
 use super::{ConvertError, hash, hash_bytes, node_address, node_name, role_to, roles_from};
 use crate::v1::{MembershipChange, RotationPhase, membership_change as change};

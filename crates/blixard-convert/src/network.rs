@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::model::{ClusterState, NodeReport, PortConflict, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::status::ingress::sign_in_bypass;
-use blixard_model::Definition;
 use blixard_model::definition::Protocol;
-use blixard_types::network::AddressRange;
-use blixard_types::{NodeId, TenantName, VmId};
+use blixard_model::network::AddressRange;
+use blixard_model::{Definition, NodeId, TenantName, VmId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

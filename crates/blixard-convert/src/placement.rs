@@ -3,7 +3,7 @@
 use blixard_core::model::command::PlacementCommand;
 use blixard_core::model::{ClusterState, Preemption};
 use blixard_core::scheduler::rebalance::plan::{Move, RebalancePlan, Share};
-use blixard_types::{Epoch, NodeId};
+use blixard_model::{Epoch, NodeId};
 
 use super::{ConvertError, vm_id};
 use crate::v1::{self, placement_command as message};

@@ -2,7 +2,7 @@
 //! it acts for.
 
 use blixard_core::model::Principal;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 /// The gRPC metadata key that identifies the original caller of a forwarded request.

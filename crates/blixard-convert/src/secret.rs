@@ -1,7 +1,7 @@
 //! Converts the commands for secrets.
 
 use blixard_core::model::command::{Command, SecretCommand};
-use blixard_types::{SecretId, Sha256Hash};
+use blixard_model::{SecretId, Sha256Hash};
 
 use super::{ConvertError, hash, hash_bytes};
 use crate::v1::envelope;

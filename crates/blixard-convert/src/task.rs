@@ -4,7 +4,7 @@ use blixard_core::model::command::TaskCommand;
 use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, RunResult, TaskRun, Trigger};
 use blixard_core::time::UnixMillis;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use super::{ConvertError, vm_id};
 use crate::v1::{self, TaskRunStatus, TaskTrigger, envelope};

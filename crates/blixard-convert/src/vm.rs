@@ -7,7 +7,7 @@ use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::time::UnixMillis;
 use blixard_model::definition::CheckOptions;
-use blixard_types::{GenerationNumber, NodeId, VmId};
+use blixard_model::{GenerationNumber, NodeId, VmId};
 
 use super::event::event_view;
 use super::network::{dns_name, port_views};

@@ -2,7 +2,7 @@
 
 use blixard_core::model::command::VolumeCommand;
 use blixard_core::model::{ClusterState, Creation, Presence, Volume, VolumeDisposition};
-use blixard_types::{Epoch, VolumeId, VolumeName};
+use blixard_model::{Epoch, VolumeId, VolumeName};
 
 use super::{ConvertError, vm_id, volume_id, volume_name};
 use crate::v1::{self, volume_command as message};

@@ -23,10 +23,10 @@ use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
 use blixard_core::scheduler::{PlacementDecision, Planner};
 use blixard_core::time::UnixMillis;
-use blixard_model::Definition;
 use blixard_model::definition::{Constraint, ConstraintOperator, Strategy};
-use blixard_types::{
-    ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, VmId,
+use blixard_model::{
+    ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash,
+    VmId,
 };
 
 const HOSTS: u64 = 1000;
@@ -111,7 +111,7 @@ fn definition(number: u64) -> VmDefinition {
         let (label, operator) = ("zone".to_owned(), ConstraintOperator::In);
         spec.placement.constraints = vec![Constraint { label, operator, values }];
     }
-    let root: blixard_types::StorePath =
+    let root: blixard_model::StorePath =
         format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-app-{app}").parse().unwrap();
     let hash = Sha256Hash([0; 32]);
     let closure =

@@ -34,7 +34,7 @@ mod task;
 mod version;
 mod volume;
 
-use blixard_types::{LogPosition, Revision};
+use blixard_model::{LogPosition, Revision};
 
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{ClusterId, VmId, VolumeName};
+use blixard_model::{ClusterId, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{DataId, Identities, NameSpan};

@@ -1,10 +1,9 @@
 //! Test fixtures: short constructors for VMs, hosts and commands.
 
-use blixard_model::Definition;
 use blixard_model::definition::{Share, ShareProtocol, Volume, VolumeKind};
-use blixard_types::{
-    ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, LogPosition,
-    Manifest, NodeId, PathRecord, RequestId, Sha256Hash, StorePath, VmId,
+use blixard_model::{
+    ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, GenerationNumber, Incarnation,
+    LogPosition, Manifest, NodeId, PathRecord, RequestId, Sha256Hash, StorePath, VmId,
 };
 
 use crate::model::access::Policy;

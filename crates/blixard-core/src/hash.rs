@@ -3,7 +3,7 @@
 
 use std::io;
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use ring::digest::{Context, SHA256};
 
 #[derive(Clone)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{SecretId, SnapshotName, VmId, VolumeName};
+use blixard_model::{SecretId, SnapshotName, VmId, VolumeName};
 
 use crate::model::data::{Hold, TrialStage};
 use crate::model::{ClusterState, Generated, Run, Unplaced};

@@ -52,10 +52,9 @@ mod volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::{VmKind, VolumeKind};
-use blixard_model::{Definition, Settings};
-use blixard_types::{
-    ClusterId, Epoch, GitopsName, Incarnation, LogPosition, NodeId, NodeName, ReceiverName, Revision,
-    Sha256Hash, VmId, VolumeName,
+use blixard_model::{
+    ClusterId, Definition, Epoch, GitopsName, Incarnation, LogPosition, NodeId, NodeName, ReceiverName,
+    Revision, Settings, Sha256Hash, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 

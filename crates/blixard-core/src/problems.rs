@@ -17,8 +17,8 @@ mod vms;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use blixard_types::text::count;
-use blixard_types::{TenantName, VmId};
+use blixard_model::text::count;
+use blixard_model::{TenantName, VmId};
 
 pub use self::outage::stopped_vms;
 pub use self::view::{ClusterView, Measurements, NodeMeasurement, Observation, Space, VmRow, is_lost};

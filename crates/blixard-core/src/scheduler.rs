@@ -24,12 +24,11 @@ pub mod standby;
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use crate::model::ClusterState;
-use crate::time::UnixMillis;
-
 use crate::model::pending::WaitingOn;
+use crate::time::UnixMillis;
 pub use planner::{Planner, StandbyChange, StandbyPlan};
 pub use score::Points;
 

@@ -1,7 +1,7 @@
 //! Reads the secrets that the policy gives to other programs. `secret set` uses the same parsers, so that it refuses a
 //! value that would fail later. No error quotes the value.
 
-use blixard_types::SecretId;
+use blixard_model::SecretId;
 
 use crate::model::ClusterState;
 use crate::model::data::Backend;

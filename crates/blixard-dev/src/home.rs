@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use tempfile::TempDir;
 
 use crate::error::{Error, Result};

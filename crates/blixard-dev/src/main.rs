@@ -113,7 +113,7 @@ async fn main() -> ExitCode {
 async fn run(arguments: Arguments) -> Result<u8> {
     let flake = from_app("BLIXARD_DEV_FLAKE")?;
     let home = Home::of(&flake)?;
-    let is_in_store = flake.starts_with(blixard_types::STORE_DIR);
+    let is_in_store = flake.starts_with(blixard_model::STORE_DIR);
     match arguments.command {
         Some(Command::Run { vm, command }) => {
             let source = if is_in_store { from_app("BLIXARD_FLAKE")? } else { ".".into() };

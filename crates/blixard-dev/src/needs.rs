@@ -126,7 +126,7 @@ impl Listing {
                 .filter(|image| image.is_absolute());
             paths.images.extend(images.filter_map(|image| Some(image.parent()?.to_str()?.to_owned())));
         }
-        paths.shares.retain(|path, _| !Path::new(path).starts_with(blixard_types::STORE_DIR));
+        paths.shares.retain(|path, _| !Path::new(path).starts_with(blixard_model::STORE_DIR));
         let private: Vec<String> = paths.private().cloned().collect();
         for (path, access) in &mut paths.shares {
             if private.iter().any(|below| Path::new(below).starts_with(path)) {

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use blixard_types::flake_files::is_transient;
+use blixard_model::flake_files::is_transient;
 use ignore::WalkBuilder;
 use tokio::time::{Instant, sleep};
 

@@ -45,7 +45,7 @@ impl Roots {
             .flatten()
             .filter_map(|entry| fs::read_link(entry.path()).ok());
         let is_built =
-            |path: &PathBuf| path.parent() == Some(Path::new(blixard_types::STORE_DIR)) && path.exists();
+            |path: &PathBuf| path.parent() == Some(Path::new(blixard_model::STORE_DIR)) && path.exists();
         let paths = links.filter(is_built).chain([self.system.clone()]);
         paths.filter_map(|path| Some((path.file_name()?.to_owned(), path))).collect()
     }

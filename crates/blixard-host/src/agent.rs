@@ -32,7 +32,7 @@ use blixard_api::v1::HostMessage;
 use blixard_core::fencing::grant::GrantGate;
 use blixard_core::model::VmReport;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -43,10 +43,11 @@ use crate::server_stream::{self, LinkEvent};
 use crate::{Host, clocks, state_dir};
 use lease::Lease;
 use observe::Observation;
-pub use restart_lease::{RestartLease, RestartLeaseRequests};
 use sleep_inhibitor::SleepLock;
 use slot::VmSlot;
 use sweep::Sweep;
+
+pub use restart_lease::{RestartLease, RestartLeaseRequests};
 
 /// Maximum interval between two reconciliations of the host's VMs.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use blixard_convert::vm_id;
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::journal::{Journal, LogQuery};
 use blixard_core::time::UnixMillis;
-use blixard_types::unit::RunUnitName;
+use blixard_model::unit::RunUnitName;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 

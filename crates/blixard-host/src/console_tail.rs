@@ -5,8 +5,8 @@ use std::time::Duration;
 use blixard_core::host::console_tail::Excerpt;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogQuery};
 use blixard_core::time::UnixMillis;
-use blixard_types::unit::RunUnitName;
-use blixard_types::{VmId, chain};
+use blixard_model::unit::RunUnitName;
+use blixard_model::{VmId, chain};
 use futures_util::TryStreamExt;
 
 use crate::Host;

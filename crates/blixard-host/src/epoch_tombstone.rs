@@ -13,8 +13,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_types::lease_watchdog::{EPOCHS_LEASED, epoch_over, stop_mark};
-use blixard_types::{Epoch, VmId};
+use blixard_model::lease_watchdog::{EPOCHS_LEASED, epoch_over, stop_mark};
+use blixard_model::{Epoch, VmId};
 
 use crate::files::{Files, ignore_missing};
 

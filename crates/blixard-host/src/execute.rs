@@ -13,8 +13,8 @@ mod tests;
 use std::time::Duration;
 
 use blixard_core::host::reconcile::{Ended, VmFiles};
-use blixard_types::lease_watchdog::LeaseName;
-use blixard_types::{Epoch, GenerationNumber, VolumeName};
+use blixard_model::lease_watchdog::LeaseName;
+use blixard_model::{Epoch, GenerationNumber, VolumeName};
 use tokio_util::sync::CancellationToken;
 
 use crate::resource::closure::Rooted;

@@ -25,7 +25,7 @@ use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
 use blixard_model::definition::{Check, Definition, Volume};
-use blixard_types::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
+use blixard_model::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 

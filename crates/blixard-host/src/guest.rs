@@ -24,16 +24,18 @@ use blixard_core::ports::units::ObservedUnit;
 use blixard_guest::handshake::{Client, STREAMS_MAX};
 use blixard_guest::stream;
 use blixard_guest::wire::{COMMAND_TIMEOUT_S, Control, Frame, HealthQuery, HealthReport, Request};
+use blixard_model::VmId;
 use blixard_model::definition::{ENV_AGENT, failed_units};
-use blixard_types::VmId;
-use blixard_types::text::one_line;
-use journal::Journals;
-use link::AgentLink;
+use blixard_model::text::one_line;
 use parking_lot::{Mutex, MutexGuard};
-pub use service::{GuestApi, service};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
+
+use journal::Journals;
+use link::AgentLink;
 use usage::Usage;
+
+pub use service::{GuestApi, service};
 
 const HEALTH_TIMEOUT_S: u64 = 5;
 /// Maximum number of users' sessions per guest. The remaining streams are for health checks, usage and the journal.

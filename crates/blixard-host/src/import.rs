@@ -9,7 +9,7 @@ use blixard_api::v1::volume_import_service_server::{VolumeImportService, VolumeI
 use blixard_api::v1::{ImportVolumeRequest, ImportVolumeResponse};
 use blixard_convert::volume_id;
 use blixard_core::ports::volumes::{Import, VolumeError};
-use blixard_types::{VmId, chain};
+use blixard_model::{VmId, chain};
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 

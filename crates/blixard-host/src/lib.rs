@@ -49,8 +49,9 @@ use blixard_core::ports::{BoxFuture, Clock};
 use blixard_model::definition::Account;
 use tonic::transport::Channel;
 
-pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};
 use files::Files;
+
+pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run};
 pub use files::Offload;
 pub use operations::{MoveLinks, Mover, Operations};
 pub use resource::closure::RootQueue;
@@ -92,7 +93,7 @@ pub struct Host {
     pub guests: guest::Guests,
     pub network: network::ClusterNetwork,
     /// The VMs that the last grant runs here, but that are not up.
-    pub stopped: tokio::sync::watch::Sender<Vec<blixard_types::VmId>>,
+    pub stopped: tokio::sync::watch::Sender<Vec<blixard_model::VmId>>,
     pub clock: Arc<dyn Clock>,
     pub offload: Offload,
 }

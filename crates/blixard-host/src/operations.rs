@@ -27,13 +27,14 @@ use blixard_core::ports::copies::{Copies, Job};
 use blixard_core::ports::files::VolumeFiles;
 use blixard_core::ports::places::Places;
 use blixard_core::ports::taps::Networks;
-use blixard_types::{Epoch, VmId, VolumeId, chain};
+use blixard_model::{Epoch, VmId, VolumeId, chain};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
 use crate::Host;
 use crate::guest::Guests;
+
 pub(crate) use inventory::report_import;
 pub use link::MoveLinks;
 pub use moves::Mover;

@@ -11,7 +11,7 @@ pub(crate) mod secrets;
 pub(crate) mod switch;
 pub(crate) mod volumes;
 
-use blixard_types::chain;
+use blixard_model::chain;
 
 /// Why the host cannot prepare or release a resource. The VM is not at fault.
 #[derive(Debug)]

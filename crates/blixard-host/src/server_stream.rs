@@ -6,7 +6,7 @@ use std::time::Duration;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::{Hello, HostMessage, ServerMessage, host_message, server_message};
 use blixard_convert::{SESSION_TAKEN, encode_hello};
-use blixard_types::chain;
+use blixard_model::chain;
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::StreamExt;

@@ -7,7 +7,7 @@ use std::io::{Error, ErrorKind};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use blixard_types::{VmId, chain};
+use blixard_model::{VmId, chain};
 
 use crate::files::Files;
 

@@ -13,13 +13,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use blixard_types::lease_watchdog::{
+use blixard_model::lease_watchdog::{
     ENV_RESERVED, ENV_SWITCH_RECORD, EPOCHS_LEASED, EXIT_STOPPED, LeaseName, StartUnder, WatchdogStatus,
     epoch_over, stop_mark,
 };
-use blixard_types::unit::GOING_DOWN;
-use blixard_vm_shim::runner::{self, RunnerError};
+use blixard_model::unit::GOING_DOWN;
 
+use crate::shim::runner::{self, RunnerError};
 use crate::watchdog::now_ms;
 
 /// Makes the runner's QEMU wait for its guest's memory, and stay paused once it has that.

@@ -16,22 +16,23 @@
 //! blixard-lease tell DEADLINE send a deadline to the watchdog, as the daemon does
 //! ```
 //!
-//! `serve`, `confine` and everything that `run` does after its checks are in `blixard-vm-shim`.
+//! `serve`, `confine` and everything that `run` does after its checks are in [`shim`].
 
 mod fence;
 mod guard;
 mod notify;
+mod shim;
 mod watchdog;
 
 use std::path::Path;
 use std::process::ExitCode;
 
-use blixard_types::lease_watchdog::{
+#[cfg(target_arch = "x86_64")]
+use crate::shim::setgid;
+use crate::shim::{log, virtiofs};
+use blixard_model::lease_watchdog::{
     ENV_LEASE, FENCED_CGROUP, LeaseName, Until, WATCHDOG_DAEMON, WATCHDOG_SOCKET, WATCHDOG_STATUS,
 };
-#[cfg(target_arch = "x86_64")]
-use blixard_vm_shim::setgid;
-use blixard_vm_shim::{log, virtiofs};
 
 /// Exit status when the VM may not start: `EX_TEMPFAIL` from sysexits.h.
 const NOT_HELD: u8 = 75;

@@ -7,15 +7,14 @@
 //! ```
 //! If this process is stopped, the kernel kills it 50 ms after the deadline, and its death makes PID 1 run the fence.
 
-use std::fs;
-use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
-use blixard_types::lease_watchdog::{Order, Until, WatchdogStatus};
+use blixard_model::lease_watchdog::{Order, Until, WatchdogStatus};
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::signal::{SigEvent, SigevNotify, Signal};
 use nix::sys::time::TimeSpec;

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_core::ports::hypervisor::RunningGuest;
-use blixard_types::unit::RunUnitName;
+use blixard_model::unit::RunUnitName;
 use rustix::fs::{FileType, Mode, OFlags};
 use tokio::net::UnixStream;
 

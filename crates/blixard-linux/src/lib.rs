@@ -1,4 +1,4 @@
-//! Manages the tap interfaces and PCI devices of VMs, measures their resource use, and controls their hypervisors.
+//! Manages the systemd units, tap interfaces and PCI devices of VMs, measures their resource use, and controls their hypervisors.
 
 mod account;
 mod control_socket;
@@ -6,5 +6,6 @@ pub mod meter;
 mod pause_guard;
 pub mod pci;
 pub mod qmp;
+pub mod systemd;
 pub mod tap;
 pub mod vmm_api;

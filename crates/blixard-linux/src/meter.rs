@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::meter::{Inodes, MachineReading, Meter, Readings, Space, VmReading};
-use blixard_types::VmId;
-use blixard_types::unit::RunUnitName;
+use blixard_model::VmId;
+use blixard_model::unit::RunUnitName;
 use tokio::sync::Mutex;
 
 use cgroup::Cgroup;

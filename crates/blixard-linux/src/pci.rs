@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
+use blixard_model::VmId;
 use blixard_model::definition::Account;
-use blixard_types::VmId;
 
 /// The kernel driver for PCI passthrough. It exposes a device to the processes that can open the device's IOMMU group.
 const DRIVER: &str = "vfio-pci";

@@ -1,9 +1,9 @@
 //! An issued certificate of the ingress, as the replicated state stores it.
 
-use blixard_types::{SecretId, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::time::UnixMillis;
+use crate::{SecretId, Sha256Hash};
 
 /// The largest chain that is stored.
 pub const CHAIN_MAX_BYTES: usize = 16 << 10;

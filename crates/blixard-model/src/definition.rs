@@ -32,9 +32,10 @@ mod validate;
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NameError, TenantName, VmId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::{NameError, TenantName, VmId};
 
 pub use account::{Account, NoAccount, OwnNumber};
 pub use agent::{Agent, AgentTransport, ENV_AGENT};

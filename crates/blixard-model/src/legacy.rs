@@ -7,12 +7,11 @@
 pub mod labels;
 mod shares;
 
-use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::definition::{Egress, SpecError};
-use crate::{Definition, StartOrders};
+use crate::{Definition, Sha256Hash, StartOrders};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent)]

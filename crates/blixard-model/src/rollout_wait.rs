@@ -1,6 +1,6 @@
 //! The reasons for which a rollout delays a VM. The API carries them as text, which the CLI compares.
 
-use blixard_types::VmId;
+use crate::VmId;
 
 /// Why it is not a VM's turn yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -10,9 +10,9 @@ mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
+use crate::Sha256Hash;
 use crate::definition::{CheckOptions, PathPrefix};
 pub use data::DataSettings;
 pub(crate) use http::check_http_routes;

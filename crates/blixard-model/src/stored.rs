@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use blixard_types::Sha256Hash;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::definition::{RunnerFacts, is_default};
-use crate::{Definition, SpecError, legacy};
+use crate::{Definition, Sha256Hash, SpecError, legacy};
 
 /// The keys of a definition, and the fields that no flake can write.
 #[derive(Debug, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use std::path::Path;
 use blixard_core::network::forwarding::{self, Family};
 use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use blixard_core::ports::host_network::{HostNetworkError, NetworkService, NetworkServices, ServiceKind};
-use blixard_types::chain;
+use blixard_model::chain;
 
 use crate::host::write_file;
 use crate::interfaces;

@@ -11,17 +11,16 @@ use std::time::Duration;
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
 use blixard_core::network::forwarding::Family;
-use blixard_core::network::ipv6;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::{LINK_PREFIX, Underlay};
 use blixard_core::network::ports::PortTable;
-use blixard_core::network::{guard, probes, rules};
+use blixard_core::network::{guard, ipv6, probes, rules};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, Refusals, ServiceKind,
 };
-use blixard_types::network::{AddressRange, DNS_PORT};
-use blixard_types::{NodeAddress, NodeId, NodeName, VmId, chain};
+use blixard_model::network::{AddressRange, DNS_PORT};
+use blixard_model::{NodeAddress, NodeId, NodeName, VmId, chain};
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::Instant;
 

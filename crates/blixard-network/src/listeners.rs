@@ -7,7 +7,7 @@ use blixard_core::model::PortConflict;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::host_network::HostNetworkError;
 use blixard_model::definition::Protocol;
-use blixard_types::network::DNS_PORT;
+use blixard_model::network::DNS_PORT;
 
 use crate::command::run;
 use crate::interfaces::Interfaces;

@@ -20,7 +20,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
 use blixard_core::ports::ingress::{AccessLog, Bundle, Proxy, Responses};
 use blixard_launcher::find;
-use blixard_types::{Domain, Sha256Hash, chain};
+use blixard_model::{Domain, Sha256Hash, chain};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

@@ -9,8 +9,8 @@ use blixard_core::network::ipv6;
 use blixard_core::network::map::{MapVm, NetworkMap};
 use blixard_core::network::plan::{PROBE_LINKS, TUNNEL_LINK, link_name, probe_addresses};
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_types::network::{AddressRange, GUEST_MTU};
-use blixard_types::{NodeId, VmId};
+use blixard_model::network::{AddressRange, GUEST_MTU};
+use blixard_model::{NodeId, VmId};
 use serde_json::Value;
 
 use crate::command::run;

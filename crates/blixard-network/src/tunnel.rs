@@ -10,7 +10,7 @@ use blixard_core::network::map::NetworkMap;
 use blixard_core::network::peers::{PeerChanges, Peers};
 use blixard_core::network::plan::{TUNNEL_LINK, Underlay};
 use blixard_core::ports::host_network::{HostNetworkError, NetworkService, NetworkServices, ServiceKind};
-use blixard_types::chain;
+use blixard_model::chain;
 
 use crate::command::run;
 use crate::forwarding::set_kernel_parameter;

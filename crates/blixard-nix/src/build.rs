@@ -6,7 +6,7 @@ use std::time::Duration;
 use blixard_core::ports::nix::{BuildError, NixCommandError, ProgressSink};
 use blixard_core::ports::sandbox::LimitReached;
 use blixard_core::store::disk_reserve::Space;
-use blixard_types::{STORE_DIR, StorePath};
+use blixard_model::{STORE_DIR, StorePath};
 
 use crate::batches::batches;
 use crate::caches::Caches;

@@ -7,7 +7,7 @@ use std::{fs, io};
 use blixard_core::model::FAILED_BUILDS_KEPT;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::build_logs::BuildLogs;
-use blixard_types::DeploymentId;
+use blixard_model::DeploymentId;
 
 /// The directory is created on first use.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use blixard_core::deploy::cache_key::cache_key;
 use blixard_core::deploy::reuse::{Printed, Results, Tree};
 use blixard_core::model::EvaluationKey;
 use blixard_core::ports::nix::{LockedSource, Miss, NixProgress, ProgressSink};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use parking_lot::Mutex;
 
 pub(crate) use self::check::Checker;

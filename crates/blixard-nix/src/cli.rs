@@ -15,20 +15,20 @@ use blixard_core::ports::nix::{
 use blixard_core::ports::sandbox::{Access, Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{Manifest, STORE_DIR, Sha256Hash, StorePath};
+use blixard_model::{Manifest, STORE_DIR, Sha256Hash, StorePath};
 use parking_lot::Mutex;
 
-use crate::build::Client;
+use crate::build::{self, Client};
 use crate::cache::{Cache, CacheOptions, Checker, Verdicts};
 use crate::caches::Caches;
 use crate::command::{STDOUT_MAX, SandboxProfile};
-use crate::evaluate::{Evaluation, FlakeCall, Process};
-use crate::inputs::Fetcher;
+use crate::evaluate::{self, Evaluation, FlakeCall, Process};
+use crate::inputs::{self, Fetcher};
 use crate::query::StoreQueries;
 use crate::released::ReleasedPaths;
 use crate::roots::RootsDir;
 use crate::upload_spool::{SpoolRoot, space};
-use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
+use crate::{closure, garbage, hold, outputs};
 
 /// Default directory for GC roots. Symlinks below `gcroots` are roots without being registered.
 pub const DEFAULT_ROOTS: &str = "/nix/var/nix/gcroots/blixard";

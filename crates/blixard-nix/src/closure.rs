@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::ports::nix::{ClosureError, NixCommandError};
-use blixard_types::{Manifest, PathRecord, StorePath};
+use blixard_model::{Manifest, PathRecord, StorePath};
 
 use crate::query::StoreQueries;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::str::Lines;
 
-use blixard_types::{PathRecord, Sha256Hash, StorePath};
+use blixard_model::{PathRecord, Sha256Hash, StorePath};
 
 /// Digits of a SHA-256 in base 16.
 const HASH_DIGITS: usize = 64;

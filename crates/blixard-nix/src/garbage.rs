@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::{Garbage, NixCommandError};
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 use crate::query::StoreQueries;
 use crate::released::own_garbage;

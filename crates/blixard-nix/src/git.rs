@@ -12,8 +12,8 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sandbox::{Limits, ProgramEnd, SandboxError};
-use blixard_types::chain;
-use blixard_types::text::one_line;
+use blixard_model::chain;
+use blixard_model::text::one_line;
 use serde::Deserialize;
 
 use self::failure::unfetched;

@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use blixard_core::ports::nix::GuestContents;
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 
 /// Written by Blixard's guest module if the guest's store is a disk image, or if the guest switches.
 const LISTING: &str = "share/blixard/contents";

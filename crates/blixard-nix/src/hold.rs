@@ -8,7 +8,7 @@
 use std::io;
 use std::path::Path;
 
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 use crate::batches::batches;
 use crate::command::NixCommand;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixCommandError, NixProgress, ProgressSink};
 use blixard_core::ports::sandbox::LimitReached;
-use blixard_types::{STORE_DIR, Sha256Hash, StorePath, nix_string};
+use blixard_model::{STORE_DIR, Sha256Hash, StorePath, nix_string};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout};

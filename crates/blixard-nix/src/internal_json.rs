@@ -12,7 +12,7 @@ mod text;
 use std::collections::{BTreeMap, VecDeque};
 
 use blixard_core::ports::nix::{NixProgress, SourcePosition};
-use blixard_types::{StorePath, derivation_name};
+use blixard_model::{StorePath, derivation_name};
 
 use logs::LogTails;
 use record::Record;

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path};
 
 use blixard_core::ports::nix::{EvaluateError, EvaluatedVm, ProgramError};
-use blixard_types::{STORE_DIR, StorePath};
+use blixard_model::{STORE_DIR, StorePath};
 use nix_derivation::Derivation;
 
 /// Maximum size in bytes of a `.drv` file that is read. Enough for a million inputs.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use blixard_core::ports::nix::NixCommandError;
-use blixard_types::{PathRecord, Sha256Hash, StorePath};
+use blixard_model::{PathRecord, Sha256Hash, StorePath};
 
 use crate::batches::batches;
 use crate::command::NixCommand;
@@ -52,7 +52,7 @@ impl<'a> StoreQueries<'a> {
     pub(crate) async fn nar_hash(self, path: &StorePath) -> Result<Sha256Hash, NixCommandError> {
         let command = self.command("--query --hash").args([path.as_str()]);
         let output = succeed(&command).await?;
-        output.trim().parse().map_err(|cause: blixard_types::HashError| command.unexpected(cause.to_string()))
+        output.trim().parse().map_err(|cause: blixard_model::HashError| command.unexpected(cause.to_string()))
     }
 
     /// Returns the given store paths and everything that they reference, directly or indirectly. Like Nix, it lists

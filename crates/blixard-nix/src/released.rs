@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use blixard_core::ports::nix::NixCommandError;
 use blixard_core::store::gc_roots::{RootName, generation_of};
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 use crate::query::StoreQueries;
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::{RootError, Sharing};
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 use parking_lot::Mutex;
 
 use crate::released::ReleasedPaths;

@@ -200,7 +200,7 @@ fn describe(dir: &Path, source: &ContentSource, nar_size: u64) -> io::Result<()>
         "StorePath: {path}\nURL: {NAR}\nCompression: none\nNarHash: sha256:{hash}\nNarSize: {nar_size}\n\
          References: \nCA: fixed:r:sha256:{hash}\n"
     );
-    fs::write(dir.join("nix-cache-info"), format!("StoreDir: {}\n", blixard_types::STORE_DIR))?;
+    fs::write(dir.join("nix-cache-info"), format!("StoreDir: {}\n", blixard_model::STORE_DIR))?;
     fs::write(dir.join(format!("{digest}.narinfo")), narinfo)
 }
 

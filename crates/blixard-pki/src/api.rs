@@ -8,13 +8,11 @@
 
 mod certificates;
 
-pub(crate) use certificates::P256Key;
-
 use std::str::FromStr;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use blixard_types::{NodeAddress, Sha256Hash};
+use blixard_model::{NodeAddress, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -25,10 +23,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, client, server};
 
 use self::certificates::Certificates;
-use crate::tls::crypto_provider;
 use crate::tls::signatures::verifies_signatures;
-use crate::tls::{TlsSetupError, acceptor, builder_of_clients, connector};
+use crate::tls::{TlsSetupError, acceptor, builder_of_clients, connector, crypto_provider};
 use crate::token::{KeyPin, TokenSecret, trimmed};
+
+pub(crate) use certificates::P256Key;
 
 /// Prefix hashed with every API token secret, so that the secret of a join token never has the same hash.
 const HASH_DOMAIN: &[u8] = b"blixard-api-token-v1\0";

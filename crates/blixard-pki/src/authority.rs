@@ -7,7 +7,7 @@
 use std::fmt;
 
 use blixard_model::time::UnixMillis;
-use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,

@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use blixard_types::{SecretId, Sha256Hash, VmId};
+use blixard_model::{SecretId, Sha256Hash, VmId};
 use data_encoding::{BASE64, HEXLOWER};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;

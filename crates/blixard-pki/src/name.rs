@@ -2,7 +2,7 @@
 //!
 //! A client verifies this name instead of the address, so a node's address may change.
 
-use blixard_types::{ClusterId, NodeId};
+use blixard_model::{ClusterId, NodeId};
 
 /// The domain that contains a cluster's node names.
 pub(crate) fn cluster_domain(cluster: ClusterId) -> String {

@@ -1,7 +1,7 @@
 //! The identity in a peer's certificate.
 
 use blixard_model::time::UnixMillis;
-use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -3,7 +3,7 @@
 //! A recovery rotates the CA, so the two sides soon have no certificate in common. The notice therefore authenticates
 //! itself, with the CA key that every server had before the recovery. It has no secret, and stays true if it is replayed.
 
-use blixard_types::{Incarnation, NodeName};
+use blixard_model::{Incarnation, NodeName};
 use data_encoding::HEXLOWER;
 use ring::hmac;
 
@@ -56,8 +56,8 @@ impl RecoveryNotice {
 
 #[cfg(test)]
 mod tests {
+    use blixard_model::ClusterId;
     use blixard_model::time::UnixMillis;
-    use blixard_types::ClusterId;
 
     use super::*;
     use crate::KeyFiles;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use blixard_model::time::UnixMillis;
-use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 

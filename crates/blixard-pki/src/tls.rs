@@ -11,7 +11,7 @@ mod verify;
 use std::fmt;
 use std::sync::Arc;
 
-use blixard_types::{ClusterId, NodeId, Sha256Hash};
+use blixard_model::{ClusterId, NodeId, Sha256Hash};
 use parking_lot::RwLock;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, Resumption};

@@ -10,7 +10,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use blixard_types::{NodeAddress, Sha256Hash};
+use blixard_model::{NodeAddress, Sha256Hash};
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 
 const PREFIX: &str = "blixard1";
@@ -90,7 +90,7 @@ pub enum JoinTokenError {
     #[error("the {part} in the join token is damaged")]
     Damaged { part: &'static str },
     #[error("the join token contains an invalid address")]
-    Address(#[from] blixard_types::AddressError),
+    Address(#[from] blixard_model::AddressError),
 }
 
 impl FromStr for JoinToken {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use blixard_model::certificate::{CHAIN_MAX_BYTES, Issued, Origin};
 use blixard_model::time::UnixMillis;
-use blixard_types::{Domain, Sha256Hash};
+use blixard_model::{Domain, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
 use rcgen::{CertificateParams, DistinguishedName, PublicKeyData as _};
 use rustls::pki_types::pem::PemObject as _;

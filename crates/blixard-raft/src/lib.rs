@@ -27,6 +27,7 @@ mod database;
 mod disk;
 mod executor;
 mod files;
+pub mod grpc;
 mod json;
 mod log;
 mod machine;

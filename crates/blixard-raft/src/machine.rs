@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine};
-use blixard_types::chain;
+use blixard_model::chain;
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::alias::SnapshotOf;

@@ -11,7 +11,7 @@ use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{
     Member, MemberProgress, MemberRole, Membership, MembershipError, StorageUse,
 };
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};

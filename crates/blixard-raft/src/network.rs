@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::peer::{Incoming, Outgoing, PeerAddress, PeerCall, PeerError, SharedPeerTransport};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, Stream, StreamExt as _};

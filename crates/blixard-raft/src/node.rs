@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError};
-use blixard_core::ports::consensus::{RaftStatus, ReplicatedMachine};
+use blixard_core::ports::consensus::{
+    Applied, Consensus, LinearizeError, ProposeError, RaftStatus, ReplicatedMachine,
+};
 use blixard_core::ports::members::{Membership as _, MembershipError, StorageUse};
 use blixard_core::ports::{BoxFuture, BoxStream};
-use blixard_types::LogPosition;
+use blixard_model::LogPosition;
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
 use openraft::raft::WriteResult;
@@ -142,7 +143,7 @@ impl RaftNode {
     /// the log position `applied`.
     pub fn create_from_state(
         options: &RaftOptions,
-        applied: blixard_types::LogPosition,
+        applied: blixard_model::LogPosition,
         state: &[u8],
     ) -> Result<(), ForceSingleVoterError> {
         recover::create_from_state(options, applied, state)

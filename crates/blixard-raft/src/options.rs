@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::peer::SharedPeerTransport;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
 use crate::executor::Place;

@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use blixard_types::chain;
+use blixard_model::chain;
 
 /// The first fatal error of a Raft node. Clones share it.
 #[derive(Debug, Clone, Default)]

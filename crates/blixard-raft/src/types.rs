@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use blixard_types::{LogPosition, NodeId};
+use blixard_model::{LogPosition, NodeId};
 use bytes::Bytes;
 use openraft::alias;
 use openraft::vote::leader_id_std::CommittedLeaderId;

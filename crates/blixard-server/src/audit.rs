@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_api::v1::AuditBatch;
 use blixard_core::time::UnixMillis;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
 use tonic::Status;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::{Garbage, GarbageCollector, NixStore};
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{StorePath, chain};
+use blixard_model::{StorePath, chain};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 /// A collection scans the whole store, so with unchanged GC roots it is repeated only hourly. It may then find the

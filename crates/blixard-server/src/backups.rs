@@ -8,7 +8,7 @@ use blixard_convert::{decode_json, encode_json};
 use blixard_core::backups::ListedBackup;
 use blixard_core::model::data::{Images, NameSpan, StoredBackup};
 use blixard_core::ports::copies::BackupQuery;
-use blixard_types::{RepositoryName, VmId};
+use blixard_model::{RepositoryName, VmId};
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -8,11 +8,10 @@ use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::rejection::{MembershipRejection, Rejection};
 use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 use blixard_core::model::{ClusterState, Feature, Roles};
-use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
+use blixard_model::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::Server;
-use crate::proposer::ProposeFailure;
-use crate::proposer::Proposer;
+use crate::proposer::{ProposeFailure, Proposer};
 
 /// Initialises the cluster if it has no identity yet, and registers this node with the given name and roles.
 /// Idempotent.
@@ -191,7 +190,7 @@ async fn attempt(
 #[cfg(test)]
 mod tests {
     use blixard_core::model::Role;
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
     use tokio::task::JoinSet;
 
     use super::*;

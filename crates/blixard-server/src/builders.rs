@@ -7,7 +7,7 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::LeaderRequest;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::{ClusterState, Departure, Node, Role};
-use blixard_types::{NodeId, NodeName};
+use blixard_model::{NodeId, NodeName};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tonic::Status;

@@ -9,7 +9,7 @@ use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::Command;
 use blixard_core::model::{ClusterState, NodeFacts};
 use blixard_core::problems::is_lost;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::future::join_all;
 
 use crate::Server;

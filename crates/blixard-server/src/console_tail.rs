@@ -7,7 +7,7 @@ use blixard_api::v1::LogsRequest;
 use blixard_core::host::console_tail::{Excerpt, with_lines};
 use blixard_core::ports::journal::LogLine;
 use blixard_core::time::UnixMillis;
-use blixard_types::TenantName;
+use blixard_model::TenantName;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use crate::Server;

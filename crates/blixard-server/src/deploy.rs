@@ -40,19 +40,19 @@ use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
 use blixard_core::store::gc_roots::upload_root;
-use blixard_types::{DeploymentId, RequestId, UploadId, VmId};
+use blixard_model::{DeploymentId, RequestId, UploadId, VmId};
 
-pub(crate) use self::build::Built;
-
-pub(crate) use self::commit::Committed;
-pub(crate) use self::error::DeployError;
-pub(crate) use self::evaluate::Evaluated;
 use self::failure::Log;
-pub(crate) use self::to_status::to_status;
 use self::trace::Stage;
 use crate::hosts::ConsoleAccess;
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server};
+
+pub(crate) use self::build::Built;
+pub(crate) use self::commit::Committed;
+pub(crate) use self::error::DeployError;
+pub(crate) use self::evaluate::Evaluated;
+pub(crate) use self::to_status::to_status;
 
 /// What to deploy, and for whom.
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]

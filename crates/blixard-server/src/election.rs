@@ -4,7 +4,7 @@
 //! it times out.
 
 use blixard_core::ports::consensus::Consensus;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::StreamExt as _;
 
 /// Waits until the local Raft node knows a leader other than `lost`. Never returns once the log has stopped.

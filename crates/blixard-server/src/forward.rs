@@ -12,7 +12,7 @@ use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{
     Applied, Consensus, LinearizeError, ProposeError, RaftStatus, SharedConsensus,
 };
-use blixard_types::{LogPosition, NodeId};
+use blixard_model::{LogPosition, NodeId};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use tonic::Status;

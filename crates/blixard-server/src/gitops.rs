@@ -14,7 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched};
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixProgress, Selection};
 use blixard_core::store::gc_roots::upload_root;
-use blixard_types::{GitopsName, RequestId, UploadId, chain};
+use blixard_model::{GitopsName, RequestId, UploadId, chain};
 use tonic::Status;
 
 use crate::deploy::failure::summary;

@@ -6,7 +6,7 @@ use blixard_api::v1::host_file_service_client::HostFileServiceClient;
 use blixard_api::v1::host_guest_service_client::HostGuestServiceClient;
 use blixard_api::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_api::v1::host_network_service_client::HostNetworkServiceClient;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;

@@ -20,23 +20,23 @@ use blixard_core::model::PeerStatus;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::Clock;
 use blixard_core::time::UnixMillis;
+use blixard_model::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
 use blixard_pki::{
     Authority, Credentials, FileError, KeyFiles, MutualTls, PeerIdentity, Root, SigningRequest,
 };
-use blixard_types::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use self::issue::{certify, no_key};
+use crate::Server;
+use crate::status::{self, internal};
+
 pub(crate) use reencrypt::Encrypted;
 pub use reencrypt::follow_cluster_key;
 pub(crate) use rotation::begin_rotation;
 pub use rotation::{RotationServers, TrustError, follow_rotation};
-
-use self::issue::{certify, no_key};
-use crate::status::internal;
-use crate::{Server, status};
 
 /// How often a node checks whether its certificate needs renewal. The clock may have been corrected since it was
 /// issued, and joining nodes reject a certificate that is not currently valid.
@@ -300,8 +300,8 @@ mod tests {
 
     use blixard_core::model::command::FenceCommand;
     use blixard_core::time::{BootMillis, RawMillis};
+    use blixard_model::{ClusterId, Incarnation};
     use blixard_pki::Subject;
-    use blixard_types::{ClusterId, Incarnation};
     use tokio::time::{Instant, timeout};
 
     use super::*;

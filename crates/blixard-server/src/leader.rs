@@ -27,11 +27,10 @@ use blixard_core::model::command::{
     Command, DataCommand, OperationRequest, PlacementCommand, RolloutCommand,
 };
 use blixard_core::scheduler::preempt::{self, Eviction};
-use blixard_core::scheduler::rebalance::execute;
-use blixard_core::scheduler::rebalance::execute::RebalanceStep;
+use blixard_core::scheduler::rebalance::execute::{self, RebalanceStep};
 use blixard_core::scheduler::{Planner, drain};
 use blixard_core::time::UnixMillis;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::Instant;

@@ -46,7 +46,7 @@ use blixard_core::ports::nix::{FlakeEvaluator, NixStore};
 use blixard_core::ports::signer::Signer;
 use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
-use blixard_types::{NodeAddress, NodeId};
+use blixard_model::{NodeAddress, NodeId};
 
 pub use crate::state_store::{StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};

@@ -13,16 +13,17 @@ use blixard_core::ports::meter::{self, Inodes};
 use blixard_core::ports::places::PlaceUsage;
 use blixard_core::problems::{ClusterView, Measurements, NodeMeasurement, Space, is_lost};
 use blixard_core::scheduler::Planner;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use self::probe::Prober;
-pub(crate) use self::probe::leader_report;
 use crate::Server;
 use crate::hosts::ConsoleAccess;
+
+pub(crate) use self::probe::leader_report;
 
 const CONCURRENT_HOSTS: usize = 64;
 /// The time for all measurements, because `status` waits for them.

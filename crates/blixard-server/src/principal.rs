@@ -7,10 +7,9 @@
 //! ```
 
 use blixard_convert::principal::told_principal;
-use blixard_core::model::PeerStatus;
 use blixard_core::model::command::{Command, Outcome};
-use blixard_core::model::{Principal, Role};
-use blixard_types::{CertificateSerial, NodeId, RequestId};
+use blixard_core::model::{PeerStatus, Principal, Role};
+use blixard_model::{CertificateSerial, NodeId, RequestId};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 

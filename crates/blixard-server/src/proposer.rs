@@ -13,7 +13,7 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::rules::upgrade::NeedsUpgrade;
-use blixard_types::RequestId;
+use blixard_model::RequestId;
 
 use crate::state_store::StateStore;
 
@@ -133,7 +133,7 @@ impl Proposer {
 mod tests {
     use blixard_api::hint::hint_of;
     use blixard_core::model::version::StateMachineVersion;
-    use blixard_types::ClusterId;
+    use blixard_model::ClusterId;
 
     use super::*;
     use crate::leader::leases::tests::bench::Bench;
@@ -144,7 +144,7 @@ mod tests {
         let bench = Bench::elected(None);
         let machine_version = StateMachineVersion(1);
         let init = Command::InitCluster { cluster: ClusterId([1; 16]), machine_version };
-        let (node, name) = (blixard_types::NodeId(1), "old".parse().unwrap());
+        let (node, name) = (blixard_model::NodeId(1), "old".parse().unwrap());
         let roles = [blixard_core::model::Role::Server].into();
         bench.elsewhere.append(init);
         bench.elsewhere.append(Command::RegisterNode { node, name, roles });

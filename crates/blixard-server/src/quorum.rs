@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use blixard_core::model::{ClusterState, Deletion, Instance, Vm};
 use blixard_core::ports::changes::Changes;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tonic::Status;
 
 use crate::{Server, status};
@@ -143,7 +143,7 @@ mod tests {
             settle().await;
             assert!(!ended.load(Ordering::Relaxed), "the wait ended early");
             is_empty.store(true, Ordering::Relaxed);
-            let (node, name) = (blixard_types::NodeId(9), "n9".parse().unwrap());
+            let (node, name) = (blixard_model::NodeId(9), "n9".parse().unwrap());
             bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
         };
         tokio::join!(wait, drained);

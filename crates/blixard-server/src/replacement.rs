@@ -13,8 +13,8 @@ use blixard_api::v1::{self, JoinRequest, JoinResponse, RecoveriesRequest, Recove
 use blixard_core::model::{ClusterState, Presence, Role};
 use blixard_core::ports::consensus::Consensus;
 use blixard_core::ports::members::Membership;
+use blixard_model::{Incarnation, NodeId, NodeName, chain};
 use blixard_pki::{FileError, KeyFiles, RecoveryNotice};
-use blixard_types::{Incarnation, NodeId, NodeName, chain};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;

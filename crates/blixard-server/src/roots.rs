@@ -11,7 +11,7 @@ use blixard_core::model::Vm;
 use blixard_core::ports::consensus::{Consensus, SharedConsensus};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::{RootName, build_of, upload_of};
-use blixard_types::{DeploymentId, UploadId, VmId};
+use blixard_model::{DeploymentId, UploadId, VmId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
@@ -183,7 +183,7 @@ async fn sweep(
     let roots = match store.roots().await {
         Ok(roots) => roots,
         Err(error) => {
-            tracing::warn!(error = blixard_types::chain(&error), "cannot list GC roots");
+            tracing::warn!(error = blixard_model::chain(&error), "cannot list GC roots");
             return None;
         }
     };
@@ -196,7 +196,7 @@ async fn sweep(
             continue;
         }
         if let Err(error) = store.remove_root(name).await {
-            tracing::warn!(error = blixard_types::chain(&error), "cannot remove an unneeded GC root");
+            tracing::warn!(error = blixard_model::chain(&error), "cannot remove an unneeded GC root");
         }
     }
     in_flight.is_empty().then_some(needed)

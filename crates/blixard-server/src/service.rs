@@ -56,7 +56,7 @@ use blixard_api::v1::vm_service_server::VmServiceServer;
 use blixard_api::v1::volume_backup_service_server::VolumeBackupServiceServer;
 use blixard_api::v1::volume_file_service_server::VolumeFileServiceServer;
 use blixard_api::v1::volume_service_server::VolumeServiceServer;
-use blixard_types::NodeAddress;
+use blixard_model::NodeAddress;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;

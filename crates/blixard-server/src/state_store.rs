@@ -12,13 +12,13 @@ use blixard_convert::{Encoding, decode_envelope, encode_outcome};
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::model::ClusterState;
 use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
+use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
-use blixard_types::{LogPosition, NodeId, Revision, Sha256Hash};
+use blixard_model::{LogPosition, NodeId, Revision, Sha256Hash};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use assigned::Assigned;
-use blixard_core::ports::changes::{ChangeNotifier, Changes};
 pub use digest::StateDigest;
 use digest::{DIGEST_CHECK_INTERVAL, Digests};
 

@@ -22,11 +22,11 @@ use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::rules::upgrade::NeedsUpgrade;
-use blixard_types::{VmId, chain};
-pub(crate) use nix::{closure, nix_command, root, take};
+use blixard_model::{VmId, chain};
 use tonic::Status;
 
 use crate::proposer::ProposeFailure;
+pub(crate) use nix::{closure, nix_command, root, take};
 
 pub(crate) fn rejection(rejection: &Rejection) -> Status {
     let text = rejection.to_string();

@@ -4,7 +4,7 @@ use blixard_api::hint::with_hint;
 use blixard_core::deploy::unkept_files::{erased_by, guests_with_files, may_restart_guests};
 use blixard_core::model::Principal;
 use blixard_core::model::command::{Command, Envelope};
-use blixard_types::RequestId;
+use blixard_model::RequestId;
 use tonic::Status;
 
 use crate::Server;

@@ -13,7 +13,7 @@ use blixard_api::v1::{UploadRequest, UploadResponse};
 use blixard_convert::offered_source;
 use blixard_core::ports::sources::ContentSource;
 use blixard_core::store::gc_roots::upload_root;
-use blixard_types::{StorePath, UploadId};
+use blixard_model::{StorePath, UploadId};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -13,7 +13,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::rbd::{Rbd, RbdOrder};
 use blixard_core::ports::sandbox::{Access, Network, SandboxedProgram, Services};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use serde::Deserialize;
 
 use crate::copies::qemu;

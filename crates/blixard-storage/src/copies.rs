@@ -44,7 +44,7 @@ use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::{DiskFiles, Mirrors};
 use blixard_core::ports::pause::Pauses;
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeId, VolumeName};
 
 use crate::DiskVolumes;
 use crate::disk::{blocking, failed, make_dir, names, remove, sync};

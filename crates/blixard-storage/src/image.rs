@@ -12,9 +12,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
-use blixard_model::Backing;
 use blixard_model::definition::OwnNumber;
-use blixard_types::VmId;
+use blixard_model::{Backing, VmId};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,

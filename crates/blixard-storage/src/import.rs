@@ -16,7 +16,7 @@ use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
 use blixard_model::codec::HasBacking;
-use blixard_types::{VolumeName, chain};
+use blixard_model::{VolumeName, chain};
 
 use crate::image::VmDir;
 use crate::places::data_path;

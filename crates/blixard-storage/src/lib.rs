@@ -40,21 +40,21 @@ use blixard_core::model::Creation;
 use blixard_core::model::data::{FoundVolume, Identities, Image};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Account, DIRECTORY_SIZE_MIB, OwnNumber};
-use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
+use blixard_model::{Backing, Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
+
+use format::Formatter;
+use image::{Owner, VmDir};
+use register::{Entry, Kind, Register};
 
 pub use ceph::{Ceph, CephAccess};
 pub use copies::DiskCopies;
 pub use copies::backup::medium::NETWORK_FILE_SYSTEMS;
 pub use ext4::program::read_files;
-use format::Formatter;
-use image::{Owner, VmDir};
 pub use places::{ListedPaths, inspect_files};
 pub use program::Programs;
-use register::{Entry, Kind, Register};
 pub use restic::Restic;
 pub use restic::mount::run_mount_helper;
 

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 use rustix::fs::FlockOperation;
 
 use crate::copies::backup::qcow2::{self, BLOCK_BYTES, BackingFile, Layer, SECTION_BYTES};

@@ -29,9 +29,15 @@ use blixard_core::host::shares::{SHARES_DIR, share_name, shares_dir};
 use blixard_core::model::Creation;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::volumes::{ImageOrigin, Loss, VolumeError, VolumeImage};
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_types::{Epoch, Sha256Hash, VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, Epoch, Sha256Hash, VmId, VolumeId, VolumeName};
+
+use self::owners::OtherOwners;
+use crate::disk::{failed, make_dir, sync};
+use crate::image::{Owner, VmDir};
+use crate::import::import_name;
+use crate::register::{Entry, Register};
+use crate::{DiskVolumes, Work};
 
 pub(crate) use self::attributes::{AttributeReader, Attributes};
 pub(crate) use self::capacity::{Amount, Room, clone_file, has_reflinks, is_on_zfs};
@@ -40,14 +46,8 @@ pub(crate) use self::fingerprint::Fingerprint;
 pub use self::helper::inspect_files;
 pub(crate) use self::listing::{FileError, shown};
 pub(crate) use self::mounts::MountTable;
-use self::owners::OtherOwners;
 pub(crate) use self::script::{Script, Transfer};
 pub(crate) use self::survey::{ADMIN_SNAPSHOTS, Layout, has_data};
-use crate::disk::{failed, make_dir, sync};
-use crate::image::{Owner, VmDir};
-use crate::import::import_name;
-use crate::register::{Entry, Register};
-use crate::{DiskVolumes, Work};
 
 pub(crate) const PLACES: &str = "places";
 pub(crate) const SHARES: &str = "shares";

@@ -12,10 +12,9 @@ use std::path::{Path, PathBuf};
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::data::DataId;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::FileSystem;
-use blixard_types::{Epoch, VmId, VolumeName};
+use blixard_model::{Backing, Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{read_json, write_json};

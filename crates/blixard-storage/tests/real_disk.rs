@@ -12,8 +12,8 @@ use blixard_core::model::Creation;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
 use blixard_fakes::volumes::contract::{self, Content, Fixture};
 use blixard_model::definition::{Account, FileSystem, OwnNumber};
+use blixard_model::{Epoch, VmId};
 use blixard_storage::DiskVolumes;
-use blixard_types::{Epoch, VmId};
 use rustix::fs::{CWD, FileType, Mode};
 use tokio::task::JoinSet;
 

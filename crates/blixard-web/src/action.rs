@@ -5,7 +5,7 @@ use blixard_api::v1::{
     MoveVolumesRequest, RestartVmRequest, RollbackRequest, RollbackVmRequest, RunTaskRequest,
     SetAdmissionRequest, SetDesiredRequest, deploy_event,
 };
-use blixard_types::{GitopsName, NodeName, SnapshotName, VmId};
+use blixard_model::{GitopsName, NodeName, SnapshotName, VmId};
 use serde::Deserialize;
 use tonic::{Response, Status, Streaming};
 

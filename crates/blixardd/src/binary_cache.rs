@@ -2,17 +2,16 @@
 //!
 //! No guest depends on it, so errors are logged and retried, and never stop the daemon.
 
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use blixard_closure::{Cache, CacheOptions};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::signer::Signer;
-use blixard_types::chain;
+use blixard_model::chain;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 

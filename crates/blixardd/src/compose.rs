@@ -29,12 +29,8 @@ use blixard_host::AgentError;
 use blixard_pki::{FileError, JoinTokenError};
 use blixard_raft::{NodeStopped, OpenError};
 use blixard_server::ProposeFailure;
-use blixard_transport::socket_listener::raise_open_file_limit;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use self::leftovers::no_vms;
-pub(crate) use self::log::{MARKER as LOG_MARKER, write_marker as write_log_marker};
-pub(crate) use self::member::applicant;
 use crate::config::Config;
 use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};
@@ -43,6 +39,11 @@ use crate::net::join::JoinError;
 use crate::net::servers::NodeDirectoryError;
 use crate::net::socket::SocketError;
 use crate::state_dir::{self, StateDirError};
+use crate::transport::socket_listener::raise_open_file_limit;
+
+pub(crate) use self::leftovers::no_vms;
+pub(crate) use self::log::{MARKER as LOG_MARKER, write_marker as write_log_marker};
+pub(crate) use self::member::applicant;
 
 /// Why the daemon failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +108,7 @@ pub(crate) enum RunError {
     Socket(#[from] SocketError),
     #[error("cannot listen on {address} (`api.listen`)")]
     ApiListen {
-        address: blixard_types::NodeAddress,
+        address: blixard_model::NodeAddress,
         #[source]
         cause: std::io::Error,
     },

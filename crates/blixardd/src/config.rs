@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::model::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
 use blixard_model::definition::{Account, Hypervisor, LABEL_PREFIX, is_pci_address};
-use blixard_types::{NodeAddress, NodeName, TenantName, VolumeName};
+use blixard_model::{NodeAddress, NodeName, TenantName, VolumeName};
 use serde::Deserialize;
 
 pub(crate) use cache::Cache;

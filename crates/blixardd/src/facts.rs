@@ -15,9 +15,8 @@ use blixard_core::model::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
-use blixard_model::HostSettings;
 use blixard_model::definition::Hypervisor;
-use blixard_types::Sha256Hash;
+use blixard_model::{HostSettings, Sha256Hash};
 
 use crate::config::{Config, uses};
 

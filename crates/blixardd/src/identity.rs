@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use blixard_model::{ClusterId, NodeAddress, NodeId, NodeName};
 use blixard_pki::{FileError, KeyFiles};
-use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::file;
@@ -135,7 +135,7 @@ pub(crate) enum IdentityError {
     )]
     Number(NodeName),
     #[error("the host name is not a valid node name; set node.name in the configuration")]
-    BadHostName(#[source] blixard_types::NameError),
+    BadHostName(#[source] blixard_model::NameError),
 }
 
 impl IdentityError {
@@ -226,8 +226,8 @@ pub(crate) fn new_node_name(configured: Option<NodeName>) -> Result<NodeName, Id
 #[cfg(test)]
 mod tests {
     use blixard_core::time::UnixMillis;
+    use blixard_model::CertificateSerial;
     use blixard_pki::{Authority, Subject};
-    use blixard_types::CertificateSerial;
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Connects the services to `blixard-transport`: who may call, how a node reaches the servers, and joining a cluster.
+//! Connects the services to the [transport](crate::transport): who may call, how a node reaches the servers, and joining a cluster.
 
 pub(crate) mod cluster;
 pub(crate) mod join;

@@ -11,10 +11,10 @@ use blixard_convert::{ConvertError, encode_envelope};
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::model::command::Envelope;
 use blixard_core::ports::{Clock as _, Entropy as _};
+use blixard_model::{NodeName, RequestId};
 use blixard_pki::{FileError, KeyFiles, RecoveryNotice};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::StateStore;
-use blixard_types::{NodeName, RequestId};
 use clap::Args;
 
 use crate::cluster_backup::{RestoreError, RestoreOptions, record_recovery, restore};

@@ -15,9 +15,9 @@ use std::{fmt, fs};
 
 use blixard_api::v1::Rejoin;
 use blixard_core::ports::Clock as _;
+use blixard_model::text::count;
 use blixard_pki::{FileError, JoinToken, JoinTokenError, KeyFiles};
 use blixard_storage::DiskVolumes;
-use blixard_types::text::count;
 use clap::Args;
 
 use crate::cluster_backup::{CLUSTER_FILES, move_durably};

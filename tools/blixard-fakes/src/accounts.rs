@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::accounts::{AccountError, Accounts};
+use blixard_model::VmId;
 use blixard_model::definition::{Account, OwnNumber};
-use blixard_types::VmId;
 use parking_lot::Mutex;
 
 /// Clones share state.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
+use blixard_model::VmId;
 use blixard_model::definition::Account;
-use blixard_types::VmId;
 use parking_lot::Mutex;
 
 /// A device in its initial state.

@@ -9,7 +9,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::build_logs::BuildLogs;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::LockedSource;
-use blixard_types::DeploymentId;
+use blixard_model::DeploymentId;
 use parking_lot::Mutex;
 
 /// One branch, which every URL leads to.

@@ -10,7 +10,7 @@ use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
 };
 use blixard_core::ports::units::UnitError;
-use blixard_types::network::TUNNEL_PORT;
+use blixard_model::network::TUNNEL_PORT;
 use tokio::sync::watch;
 
 /// The public WireGuard key of every [`FakeHostNetwork`].
@@ -95,7 +95,7 @@ impl HostNetwork for FakeHostNetwork {
 
     fn refusals(
         &self,
-        _: std::collections::BTreeSet<blixard_types::VmId>,
+        _: std::collections::BTreeSet<blixard_model::VmId>,
     ) -> BoxFuture<'_, blixard_core::ports::host_network::Refusals> {
         Box::pin(ready([].into()))
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use parking_lot::Mutex;
 
 /// Clones share state. A VM has no control socket until [`Self::set_disk_full`] names it.

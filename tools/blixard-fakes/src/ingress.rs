@@ -9,7 +9,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::ingress::{
     AcmeClient, AcmeClientMissing, Bundle, CertificateOrder, Proxy, Responses,
 };
-use blixard_types::Domain;
+use blixard_model::Domain;
 use parking_lot::Mutex;
 
 /// A proxy that listens on both ports, and never has a certificate.

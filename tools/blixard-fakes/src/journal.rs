@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogLines, LogQuery};
 use blixard_core::time::UnixMillis;
-use blixard_types::unit::RunUnitName;
+use blixard_model::unit::RunUnitName;
 use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;

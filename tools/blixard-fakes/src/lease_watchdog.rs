@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_types::lease_watchdog::{LeaseName, Until};
-use blixard_types::unit::LEASE_UNIT;
+use blixard_model::lease_watchdog::{LeaseName, Until};
+use blixard_model::unit::LEASE_UNIT;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Clones share state.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::meter::{Meter, Readings, Space};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use parking_lot::Mutex;
 
 /// Clones share their readings. The only directory is `/`.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::taps::{NetworkError, Networks, Tap};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Clones share state.

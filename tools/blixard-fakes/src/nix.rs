@@ -15,7 +15,7 @@ use blixard_core::ports::nix::{
     ProgramError, ProgressSink, Recalled, RootError, Selection, Sharing, SourcePosition,
 };
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{Manifest, PathRecord, Sha256Hash, StorePath};
+use blixard_model::{Manifest, PathRecord, Sha256Hash, StorePath};
 use parking_lot::{Mutex, MutexGuard};
 
 use store::{Recipe, Store};

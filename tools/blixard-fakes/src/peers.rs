@@ -15,7 +15,7 @@ use blixard_core::ports::peer::{
     Incoming, Outgoing, PeerAddress, PeerCall, PeerError, PeerRefusal, PeerTransport, ReceivedMessages,
     SenderGone, SharedPeerEndpoint, SharedPeerTransport,
 };
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use parking_lot::{Mutex, MutexGuard};

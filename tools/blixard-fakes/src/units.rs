@@ -21,8 +21,8 @@ use blixard_core::ports::units::{
     UnitManager, UnitState,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
-use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, GenerationNumber, VmId};
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;

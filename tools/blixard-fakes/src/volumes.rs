@@ -12,7 +12,7 @@ use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_model::definition::Account;
-use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, VmId, VolumeId, VolumeName};
 use parking_lot::{Mutex, MutexGuard};
 
 use contract::{Content, Fixture};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::model::{ClusterState, HealthStatus, Phase, Run, Vm};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 use serde_json::{Value, json};
 
 use crate::invariants::Violation;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use blixard_api::v1::Event;
 use blixard_convert::event_view;
 use blixard_core::model::{Run, Vm};
+use blixard_model::{Epoch, NodeId, Revision, VmId};
 use blixard_server::StateStore;
-use blixard_types::{Epoch, NodeId, Revision, VmId};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::budget::BudgetCheck;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 use parking_lot::Mutex;
 
 use crate::invariants::Violation;

@@ -16,10 +16,9 @@ use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::guest::Guests;
 use blixard_host::{AccessError, Host, MoveLinks, Offload, Operations, ServerAccess};
-use blixard_model::definition;
-use blixard_model::definition::CheckTarget;
+use blixard_model::DaemonId;
+use blixard_model::definition::{self, CheckTarget};
 use blixard_server::{Server, succession};
-use blixard_types::DaemonId;
 use tonic::transport::Channel;
 
 use crate::machine::{Closures, Mover, SimMachine, Systemd, Watchdog};

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::RaftStatus;
-use blixard_types::{LogPosition, NodeId};
+use blixard_model::{LogPosition, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::linear::NotLinearizable;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use blixard_api::v1::join_service_client::JoinServiceClient;
 use blixard_api::v1::{JoinRequest, JoinResponse};
 use blixard_convert::roles_to;
+use blixard_model::NodeId;
 use blixard_pki::{Credentials, JoinToken, KeyFiles, NodeKey, Root};
-use blixard_types::NodeId;
 
 use crate::invariants::Violation;
 use crate::server::{self, Channels};

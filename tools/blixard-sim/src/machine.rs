@@ -26,21 +26,22 @@ use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_types::lease_watchdog::ENV_LEASE;
-use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, GenerationNumber, VmId};
+use blixard_model::lease_watchdog::ENV_LEASE;
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use crate::profile::BrokenRule;
 use crate::rng::SeededRng;
+use moves::Halt;
+use systemd::{Job, Starting};
+
 pub(crate) use closures::Closures;
 pub(crate) use lease_watchdog::Watchdog;
-use moves::Halt;
 pub(crate) use moves::Mover;
 pub(crate) use systemd::Systemd;
-use systemd::{Job, Starting};
 
 /// The wall-clock time at which the simulation begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;

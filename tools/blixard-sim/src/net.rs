@@ -16,7 +16,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{
     Incoming, Outgoing, PeerAddress, PeerCall, PeerError, PeerTransport, SharedPeerTransport,
 };
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use parking_lot::{Mutex, MutexGuard};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use blixard_core::ports::lease_watchdog::LeaseWatchdog as _;
 use blixard_host::RestartLease;
+use blixard_model::lease_watchdog::Until;
+use blixard_model::{NodeId, VmId};
 use blixard_server::{Server, pause_before_shutdown, resume_after_restart};
-use blixard_types::lease_watchdog::Until;
-use blixard_types::{NodeId, VmId};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

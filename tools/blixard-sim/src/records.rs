@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use blixard_fakes::volumes::contract::Fixture as _;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

@@ -25,16 +25,17 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::ingress::HungAcmeClient;
 use blixard_fakes::webhook::FakeWebhook;
+use blixard_model::{ClusterId, NodeAddress, NodeId, NodeName};
 use blixard_pki::{ClusterKey, KeyFiles};
 use blixard_raft::RaftNode;
 use blixard_server::leader::duties::{self, DutyPorts};
 use blixard_server::leader::leases::LeaseRequests;
-use blixard_server::roots::BuildsInFlight;
+use blixard_server::leader::{self};
+use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     Builder, CallingNode, Forwarding, Keyring, LeaseManagerHandle, LocalUser, Server, StateStore, bootstrap,
-    leader, roots, services,
+    services,
 };
-use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -45,10 +46,11 @@ use crate::machine::SimMachine;
 use crate::net::End;
 use crate::profile::{BrokenRule, Changes};
 use crate::shared::{Phase, Shared};
-pub(crate) use channels::Channels;
 use outside::{NoConsoles, Outside};
 use renumbering::Renumbering;
 use unasked::Unasked;
+
+pub(crate) use channels::Channels;
 
 /// Few, so that clients contend for them.
 const REGISTERS: u64 = 4;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use blixard_model::NodeId;
 use blixard_raft::{Pace, RaftNode};
 use blixard_server::StateStore;
-use blixard_types::NodeId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 

@@ -18,7 +18,7 @@ use std::fmt;
 use std::time::Duration;
 
 use blixard_core::ports::consensus::Consensus as _;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use turmoil::Sim;
 
 use crate::disk::{Keep, Trouble};
@@ -27,9 +27,10 @@ use crate::machine::SimMachine;
 use crate::profile::{BrokenRule, FaultProfile, Program};
 use crate::rng::SeededRng;
 use crate::server::watcher::{self, WATCHERS};
+use crate::server::{self};
 use crate::shared::{Order, Phase, Shared, Status};
 use crate::workload::{self, WORKLOAD};
-use crate::{log_corruption, node, server};
+use crate::{log_corruption, node};
 
 /// How far one host advances before the next one runs.
 const TICK: Duration = Duration::from_millis(2);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use parking_lot::Mutex;
 
 const DAY_MS: i64 = 24 * 3_600_000;

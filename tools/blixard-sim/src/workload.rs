@@ -14,13 +14,14 @@ use blixard_api::v1::deployment_service_client::DeploymentServiceClient;
 use blixard_api::v1::operation_service_client::OperationServiceClient;
 use blixard_api::v1::secret_service_client::SecretServiceClient;
 use blixard_api::v1::vm_service_client::VmServiceClient;
-use blixard_api::v1::{Admission, DeployRequest, Desired, FlakeSource, ScaleRequest, SetSecretRequest};
-use blixard_api::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest, SetFailoverRequest};
-use blixard_api::v1::{DeleteVmRequest, RestartVmRequest, SetAdmissionRequest, SetDesiredRequest};
-use blixard_api::v1::{MoveVmRequest, MoveVolumesRequest};
+use blixard_api::v1::{
+    Admission, CreateTokenRequest, DeleteVmRequest, DeployRequest, Desired, FlakeSource, InitRequest,
+    MoveVmRequest, MoveVolumesRequest, RemoveNodeRequest, RestartVmRequest, ScaleRequest,
+    SetAdmissionRequest, SetDesiredRequest, SetFailoverRequest, SetSecretRequest,
+};
 use blixard_fakes::nix::{FakeFlake, FakeVm};
+use blixard_model::{NodeId, VmId};
 use blixard_pki::JoinToken;
-use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::{Code, Status};

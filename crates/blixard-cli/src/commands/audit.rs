@@ -1,8 +1,8 @@
 //! `blixard audit`.
 
 use blixard_api::v1::{AuditedCall, ListAuditRequest};
-use blixard_types::TenantName;
-use blixard_view::{cell, count, one_line, utc};
+use blixard_api::view::{cell, count, one_line, utc};
+use blixard_model::TenantName;
 use clap::Args;
 use serde_json::{Value, json};
 

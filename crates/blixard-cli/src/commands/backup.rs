@@ -10,8 +10,8 @@ use blixard_api::v1::{
     self, BackupSource, BackupStatusRequest, CreateVolumeBackupRequest, RestoreBackupRequest,
     VerifyBackupRequest,
 };
-use blixard_types::{NodeName, RepositoryName, VmId};
-use blixard_view::{Label as _, one_line, utc};
+use blixard_api::view::{Label as _, one_line, utc};
+use blixard_model::{NodeName, RepositoryName, VmId};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;

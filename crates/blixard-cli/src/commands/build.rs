@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{BuildLogRequest, FailedBuild, ListFailedBuildsRequest};
-use blixard_view::{cell, lines, short_commit};
+use blixard_api::view::{cell, lines, short_commit};
 use clap::Subcommand;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{Read, Write as _};
 use std::path::{Path, PathBuf};
 
+use blixard_api::view::one_line;
 use blixard_pki::AccessToken;
-use blixard_view::one_line;
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;

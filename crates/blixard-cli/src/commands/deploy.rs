@@ -16,7 +16,7 @@ use std::time::Duration;
 use blixard_api::missing_input::missing_input_of;
 use blixard_api::position::position_of;
 use blixard_api::v1::DeployRequest;
-use blixard_view::{lines, one_line};
+use blixard_api::view::{lines, one_line};
 use clap::Args;
 use tonic::{Code, Status};
 

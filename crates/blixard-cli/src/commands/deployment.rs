@@ -8,9 +8,9 @@ use std::io::{self, Write as _};
 use blixard_api::v1::{
     ControlDeploymentRequest, DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest,
 };
+use blixard_api::view::{Label as _, cell, one_line, short_commit, time_taken};
+use blixard_model::TenantName;
 use blixard_model::alike::{self, Alike, LISTED_MAX};
-use blixard_types::TenantName;
-use blixard_view::{Label as _, cell, one_line, short_commit, time_taken};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tonic::Request;
@@ -102,7 +102,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
     };
     let record = response?.into_inner();
     for line in record.notes.iter().flat_map(|notes| &notes.lines) {
-        session.reporter.line(blixard_view::one_line(line));
+        session.reporter.line(blixard_api::view::one_line(line));
     }
     session.print_line(
         &record_json(&record),
@@ -183,7 +183,7 @@ fn write_table(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Result<()
             or_nothing(duration(record)),
             or_nothing(some(cell(&record.by))),
             or_nothing(some(cell(&short_commit(&record.commit)))),
-            cell(blixard_view::flake_of(record)),
+            cell(blixard_api::view::flake_of(record)),
             cell(&record.reason),
         ]);
     }

@@ -6,7 +6,7 @@ mod report;
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{ListDomainsRequest, ListNodesRequest, StatusRequest};
-use blixard_view::count;
+use blixard_api::view::count;
 use serde::Serialize;
 
 use crate::connect::Target;

@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use blixard_api::restart::is_disconnection;
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Compacted, WatchRequest};
-use blixard_types::VmId;
-use blixard_view::{one_line, utc};
+use blixard_api::view::{one_line, utc};
+use blixard_model::VmId;
 use clap::Args;
 use serde::Serialize;
 
@@ -255,8 +255,9 @@ fn write_event(out: &mut Out<'_>, after: &str, event: &Event) -> io::Result<()> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
+
+    use super::*;
 
     #[test]
     fn revision_round_trips_through_its_display() {

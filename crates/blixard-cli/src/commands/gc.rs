@@ -1,7 +1,7 @@
 //! `blixard gc`.
 
 use blixard_api::v1::{CollectGarbageRequest, CollectGarbageResponse};
-use blixard_view::{count, one_line, size};
+use blixard_api::view::{count, one_line, size};
 use clap::Args;
 use serde::Serialize;
 

@@ -5,8 +5,8 @@ mod sync;
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{ControlGitopsRequest, GitopsRepository, ListGitopsRequest};
-use blixard_types::GitopsName;
-use blixard_view::{Label as _, cell, one_line, short_commit};
+use blixard_api::view::{Label as _, cell, one_line, short_commit};
+use blixard_model::GitopsName;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

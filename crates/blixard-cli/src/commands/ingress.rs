@@ -7,8 +7,8 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{self, ListDomainsRequest, RenewCertificateRequest};
-use blixard_types::Domain;
-use blixard_view::{Label as _, cell, domain_clients, one_line};
+use blixard_api::view::{Label as _, cell, domain_clients, one_line};
+use blixard_model::Domain;
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;

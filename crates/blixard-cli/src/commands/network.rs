@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, CheckNetworkRequest};
+use blixard_api::view::{count, one_line};
 use blixard_model::alike::{self, Alike};
-use blixard_view::{count, one_line};
 use clap::Subcommand;
 use serde::Serialize;
 

@@ -7,15 +7,14 @@ mod lost;
 mod remove;
 mod update;
 
-use blixard_api::v1::RenameNodeRequest;
-use blixard_types::NodeName;
+use blixard_api::v1::{Admission, RenameNodeRequest};
+use blixard_model::NodeName;
 use clap::{Args, Subcommand};
 
 use crate::args::StaleArg;
 use crate::args::selector::SelectorArg;
 use crate::error::Result;
 use crate::session::{Session, call, request_id};
-use blixard_api::v1::Admission;
 use drain::DrainArgs;
 use lost::LostArgs;
 use remove::RemoveArgs;

@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{ListReceiversRequest, NotificationReceiver, TestReceiverRequest};
-use blixard_types::ReceiverName;
-use blixard_view::{cell, one_line};
+use blixard_api::view::{cell, one_line};
+use blixard_model::ReceiverName;
 use clap::Subcommand;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use blixard_api::v1::{self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest};
-use blixard_types::VmId;
-use blixard_view::{Label as _, age, one_line, operation_note, operation_status};
+use blixard_api::view::{Label as _, age, one_line, operation_note, operation_status};
+use blixard_model::VmId;
 use clap::Subcommand;
 use serde_json::json;
 

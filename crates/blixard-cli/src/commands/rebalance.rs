@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{self, RebalanceRequest};
-use blixard_view::{duration, one_line};
+use blixard_api::view::{duration, one_line};
 use clap::Args;
 use serde::Serialize;
 

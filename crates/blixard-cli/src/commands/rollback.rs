@@ -5,7 +5,7 @@ mod flake;
 use std::io::Write as _;
 
 use blixard_api::v1::{DeploymentStep, RollbackPreview, RollbackRequest};
-use blixard_view::{flake_of, one_line, rollback_heading, rollback_preview};
+use blixard_api::view::{flake_of, one_line, rollback_heading, rollback_preview};
 use clap::Args;
 use serde_json::{Value, json};
 

@@ -8,8 +8,8 @@ use blixard_api::v1::{
     ApplySecretsRequest, DeleteSecretRequest, ListSecretsRequest, SecretInfo, SecretRequest, SecretRollout,
     SetSecretRequest,
 };
-use blixard_types::{SECRET_MAX_BYTES, SecretId, TenantName};
-use blixard_view::{one_line, utc};
+use blixard_api::view::{one_line, utc};
+use blixard_model::{SECRET_MAX_BYTES, SecretId, TenantName};
 use clap::Subcommand;
 use serde_json::json;
 

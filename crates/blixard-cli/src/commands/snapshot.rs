@@ -9,8 +9,8 @@ use blixard_api::v1::restore_snapshot_request::Source;
 use blixard_api::v1::{
     self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
 };
-use blixard_types::{SnapshotName, VmId};
-use blixard_view::{Label as _, snapshot_note, snapshot_size};
+use blixard_api::view::{Label as _, snapshot_note, snapshot_size};
+use blixard_model::{SnapshotName, VmId};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;

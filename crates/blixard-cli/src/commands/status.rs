@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, StatusRequest};
+use blixard_api::view::{group_problems, node_status, one_line, problem_subject};
 use blixard_model::alike::Alike;
-use blixard_types::text::count;
-use blixard_view::{group_problems, node_status, one_line, problem_subject};
+use blixard_model::text::count;
 use serde::Serialize;
 
 use crate::error::{Failure, Result};

@@ -9,8 +9,8 @@ use blixard_api::v1::task_service_client::TaskServiceClient;
 use blixard_api::v1::{
     CancelTaskRequest, ListTasksRequest, RunTaskRequest, TaskInfo, TaskRun, TaskRunStatus, WaitTaskRequest,
 };
-use blixard_types::{TenantName, VmId};
-use blixard_view::{Label as _, cell, count, one_line, time_taken, truncate, utc};
+use blixard_api::view::{Label as _, cell, count, one_line, time_taken, truncate, utc};
+use blixard_model::{TenantName, VmId};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::io;
 
 use blixard_api::v1::{self, ListTenantsRequest};
-use blixard_view::{cell, size_of_mib};
+use blixard_api::view::{cell, size_of_mib};
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;

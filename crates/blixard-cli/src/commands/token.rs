@@ -6,9 +6,9 @@ use std::time::Duration;
 use blixard_api::v1::{
     CreateApiTokenRequest, ListApiTokensRequest, RenewApiTokenRequest, RevokeApiTokenRequest,
 };
+use blixard_api::view::{one_line, utc};
+use blixard_model::NodeAddress;
 use blixard_pki::AccessToken;
-use blixard_types::NodeAddress;
-use blixard_view::{one_line, utc};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -5,8 +5,8 @@ pub(crate) mod report;
 use std::time::Duration;
 
 use blixard_api::v1::{ClusterHealthRequest, UsageRequest};
-use blixard_types::TenantName;
-use blixard_view::{one_line, sanitize, utc};
+use blixard_api::view::{one_line, sanitize, utc};
+use blixard_model::TenantName;
 use clap::{Args, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use blixard_api::v1::{self, ListUsersRequest};
-use blixard_view::{cell, user_roles, utc};
+use blixard_api::view::{cell, user_roles, utc};
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use blixard_api::v1::StatusRequest;
-use blixard_view::one_line;
+use blixard_api::view::one_line;
 
 use crate::connect::Target;
 use crate::error::Result;

@@ -15,7 +15,7 @@ mod scale;
 mod show;
 mod targets;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 use clap::Subcommand;
 
 use crate::args::{StaleArg, VmArg};

@@ -10,9 +10,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use blixard_api::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest, ForgetVolumesResponse};
-use blixard_model::Backing;
-use blixard_types::{NameError, TenantName, VmId, VolumeId, VolumeName};
-use blixard_view::{duration, mebibytes, one_line};
+use blixard_api::view::{duration, mebibytes, one_line};
+use blixard_model::{Backing, NameError, TenantName, VmId, VolumeId, VolumeName};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

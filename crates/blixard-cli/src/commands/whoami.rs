@@ -1,8 +1,8 @@
 //! `blixard whoami`, and the tenant of names that have none.
 
 use blixard_api::v1::WhoAmIRequest;
-use blixard_types::TenantName;
-use blixard_view::{caller_roles, one_line};
+use blixard_api::view::{caller_roles, one_line};
+use blixard_model::TenantName;
 use serde_json::json;
 
 use crate::connect::Channel;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use blixard_api::v1::StatusRequest;
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
+use blixard_model::{NodeAddress, chain};
 use blixard_pki::{AccessToken, ApiClientError, KeyPin, api_client};
-use blixard_types::{NodeAddress, chain};
 use hyper::header::HeaderValue;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;

@@ -1,6 +1,6 @@
 //! Derives the cause and the fix of a failed SSH connection from the exit code and the messages of `ssh`. Pure.
 
-use blixard_view::lines;
+use blixard_api::view::lines;
 
 use crate::context::SshUrl;
 use crate::error::{ErrorKind, Failure};

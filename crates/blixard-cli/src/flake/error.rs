@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use blixard_types::{HashError, StorePath, StorePathError};
-use blixard_view::lines;
+use blixard_api::view::lines;
+use blixard_model::{HashError, StorePath, StorePathError};
 
 use super::plain_directory::CleanCopy;
 use crate::error::{ErrorKind, Failure};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use blixard_types::STORE_DIR;
-use blixard_types::flake_files::is_transient;
+use blixard_model::STORE_DIR;
+use blixard_model::flake_files::is_transient;
 use ignore::WalkBuilder;
 
 use super::nix::{LockOptions, Nix};

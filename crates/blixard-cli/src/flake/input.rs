@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use blixard_types::{Sha256Hash, StorePath, nix_string};
+use blixard_model::{Sha256Hash, StorePath, nix_string};
 use serde_json::{Map, Value};
 
 /// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.

@@ -1,6 +1,6 @@
 //! A lock file that is not in the flake's tree. It is uploaded to the builder as a separate source.
 
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use bytes::Bytes;
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use blixard_api::v1::FlakeSource;
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::Value;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use blixard_types::flake_files::is_tool_directory;
+use blixard_model::flake_files::is_tool_directory;
 use ignore::WalkBuilder;
 use tempfile::TempDir;
 

@@ -4,7 +4,7 @@
 
 use std::str::FromStr;
 
-use blixard_types::{NAME_RULE, NameError, VmName};
+use blixard_model::{NAME_RULE, NameError, VmName};
 
 /// A flake, and the VMs selected from it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Parses `nix flake metadata --json`, and derives a flake ID that is stable across commits. Pure.
 
 use blixard_api::v1::{FlakeSource, GitTree};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use blixard_api::v1::files_part::{End, Part};
 use blixard_api::v1::{FileEntry, FilesPart, ReadFilesRequest};
+use blixard_api::view::{one_line, short_backup_id, size, utc};
 use blixard_guest::archive::{self, Destination};
-use blixard_view::{one_line, short_backup_id, size, utc};
 use serde_json::json;
 use tonic::Streaming;
 

@@ -4,8 +4,8 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{self, VmStatus};
-use blixard_types::VmId;
-use blixard_view::{Label as _, restore_preview};
+use blixard_api::view::{Label as _, restore_preview};
+use blixard_model::VmId;
 use clap::Args;
 use serde::Serialize;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
+use blixard_api::view::{count, one_line};
+use blixard_model::VmId;
 use blixard_model::alike::{self, Alike, LISTED_MAX};
-use blixard_types::VmId;
-use blixard_view::{count, one_line};
 
 use super::Out;
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use blixard_view::truncate;
+use blixard_api::view::truncate;
 
 use super::Out;
 use crate::terminal::{has_colour, paint};

@@ -3,7 +3,7 @@
 use std::io;
 
 use blixard_api::v1;
-use blixard_view::{cell, utc};
+use blixard_api::view::{cell, utc};
 use serde::Serialize;
 
 use crate::output::table::Table;

@@ -1,7 +1,7 @@
 //! The copies that a command would drop.
 
 use blixard_api::v1::{ListSnapshotsRequest, Snapshot};
-use blixard_view::one_line;
+use blixard_api::view::one_line;
 
 use crate::error::Result;
 use crate::session::{Session, call};

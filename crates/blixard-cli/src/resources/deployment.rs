@@ -1,7 +1,7 @@
 //! The summary of a deployment's record.
 
 use blixard_api::v1::DeploymentRecord;
-use blixard_view::{Label as _, one_line};
+use blixard_api::view::{Label as _, one_line};
 use serde_json::{Value, json};
 
 use crate::output::json::some;

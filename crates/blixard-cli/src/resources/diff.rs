@@ -1,7 +1,7 @@
 //! The differences between two generations of a VM, as text and JSON.
 
 use blixard_api::v1;
-use blixard_view::{Label as _, count, one_line, size};
+use blixard_api::view::{Label as _, count, one_line, size};
 use serde::Serialize;
 use serde_json::Value;
 

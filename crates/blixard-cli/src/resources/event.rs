@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 
 use blixard_api::v1;
-use blixard_view::one_line;
+use blixard_api::view::one_line;
 use serde::Serialize;
 
 use crate::output::Out;

@@ -1,8 +1,8 @@
 //! A VM's generation in JSON output.
 
 use blixard_api::v1::{self, GenerationOutcome};
-use blixard_types::Sha256Hash;
-use blixard_view::Label;
+use blixard_api::view::Label;
+use blixard_model::Sha256Hash;
 use serde::Serialize;
 
 use crate::output::json::some;

@@ -7,8 +7,8 @@ use std::io::Write;
 
 use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_api::v1::{self, GetVmRequest, ListVmsRequest, VmStatus};
-use blixard_types::VmId;
-use blixard_view::Label as _;
+use blixard_api::view::Label as _;
+use blixard_model::VmId;
 use serde::Serialize;
 use tonic::Code;
 

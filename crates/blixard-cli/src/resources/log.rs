@@ -1,7 +1,7 @@
 //! Lines of a guest's console and journal.
 
 use blixard_api::v1::{self, GuestJournalEntry};
-use blixard_view::one_line;
+use blixard_api::view::one_line;
 use serde::Serialize;
 
 use crate::output::json::some;

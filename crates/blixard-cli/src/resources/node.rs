@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_api::v1::{self, ListNodesRequest};
-use blixard_view::{Label as _, node_status, truncate};
+use blixard_api::view::{Label as _, node_status, truncate};
 use serde::Serialize;
 
 use super::event::ReadAt;

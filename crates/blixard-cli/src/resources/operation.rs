@@ -1,7 +1,7 @@
 //! A long operation in JSON output, and its progress and result as text.
 
 use blixard_api::v1::{self, OperationKind, OperationPhase, OperationStatus};
-use blixard_view::{
+use blixard_api::view::{
     Label as _, move_route, one_line, operation_progress, restore_source, short_backup_id, size,
 };
 use serde::Serialize;

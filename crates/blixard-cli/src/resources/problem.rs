@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use blixard_api::v1;
 use blixard_api::v1::problem::Subject;
-use blixard_view::{group_problems, one_line, problem_subject};
+use blixard_api::view::{group_problems, one_line, problem_subject};
 use serde::Serialize;
 
 use crate::connect::Channel;
@@ -42,7 +42,7 @@ pub(crate) struct Problem {
 
 impl From<v1::Problem> for Problem {
     fn from(problem: v1::Problem) -> Self {
-        let severity = blixard_view::severity(problem.severity());
+        let severity = blixard_api::view::severity(problem.severity());
         let base = Self { severity, summary: problem.summary, command: problem.command, ..Self::default() };
         match problem.subject {
             Some(Subject::Node(node)) => Self { node: Some(node), ..base },

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_api::view::{duration, mebibytes, one_line};
 use blixard_model::{Backing, Definition, legacy};
-use blixard_view::{duration, mebibytes, one_line};
 use serde_json::Value;
 
 fn text<'a>(of: &'a Value, key: &str) -> &'a str {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_api::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
-use blixard_view::one_line;
+use blixard_api::view::one_line;
 
 use crate::connect::{Channel, Target, connect};
 use crate::error::{ErrorKind, Failure, Result};

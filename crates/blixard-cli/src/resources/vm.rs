@@ -4,9 +4,9 @@ use std::fmt;
 
 use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_api::v1::{self, GetVmRequest, ListVmsRequest};
+use blixard_api::view::{Label as _, cell};
 use blixard_model::definition::CheckOptions;
-use blixard_types::{TenantName, VmId};
-use blixard_view::{Label as _, cell};
+use blixard_model::{TenantName, VmId};
 use serde::Serialize;
 use serde_json::Value;
 

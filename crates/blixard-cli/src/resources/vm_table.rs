@@ -2,8 +2,8 @@
 
 use std::io;
 
+use blixard_api::view::cell;
 use blixard_model::legacy::labels::is_reserved;
-use blixard_view::cell;
 
 use super::spec;
 use super::vm::Vm;

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use blixard_api::v1::{self, ListVolumesRequest, UsageRequest};
-use blixard_model::Backing;
+use blixard_api::view::{Label as _, percent_full, volume_usage, volume_use};
 use blixard_model::codec::HasBacking;
-use blixard_types::TenantName;
-use blixard_view::{Label as _, percent_full, volume_usage, volume_use};
+use blixard_model::{Backing, TenantName};
 use serde::Serialize;
 
 use super::event::ReadAt;

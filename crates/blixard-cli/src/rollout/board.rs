@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anstyle::AnsiColor;
+use blixard_api::view::{cell, count};
 use blixard_model::alike;
-use blixard_view::{cell, count};
 
 use crate::output::NOTHING;
 use crate::terminal::paint;

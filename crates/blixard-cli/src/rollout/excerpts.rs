@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use blixard_api::v1::JournalQuery;
+use blixard_api::view::indent_below;
 use blixard_model::definition::failed_units;
-use blixard_view::indent_below;
 use tonic::Status;
 
 use super::outcome::DeployedVm;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_api::v1::deploy_event::{Accepted, BuildLog, Building, Evaluated, Event, Planned, StageReached};
 use blixard_api::v1::{DeployedVm, Stage, VmAddress, VmChange};
+use blixard_api::view::{Label as _, count, lines, one_line};
 use blixard_model::codec::exit::split_console;
-use blixard_types::derivation_name;
-use blixard_view::{Label as _, count, lines, one_line};
+use blixard_model::derivation_name;
 use tokio::time::Instant;
 
 use super::board::{Board, Report, State};

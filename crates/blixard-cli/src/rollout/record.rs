@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_api::v1::{DeploymentRecord, DeploymentStep, DeploymentStepStatus};
-use blixard_view::{Label as _, one_line};
+use blixard_api::view::{Label as _, one_line};
 
 use super::promotion::{self, Unfinished};
 use crate::output::repeats::{Repeats, VmLine};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_api::v1::{RollbackRequest, RollbackVmRequest, ScaleRequest};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use bytes::Bytes;
 use clap::Args;
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! Output for deployed VMs that their flake no longer defines.
 
 use blixard_api::v1::UnlistedVm;
-use blixard_view::one_line;
+use blixard_api::view::one_line;
 use serde::Serialize;
 
 use crate::output::json;

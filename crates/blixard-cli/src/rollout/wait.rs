@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_view::{count, duration};
+use blixard_api::view::{count, duration};
 use tokio::time::Instant;
 
 use super::outcome::{Outcome, verb};

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use blixard_view::sanitize;
+use blixard_api::view::sanitize;
 
 /// A writer that removes unsafe control sequences from everything that is written to a terminal, line by line.
 pub(crate) struct Screen<W: Write> {

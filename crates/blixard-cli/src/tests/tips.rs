@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use blixard_types::NAME_RULE;
+use blixard_model::NAME_RULE;
 
 use super::blixard_with;
 

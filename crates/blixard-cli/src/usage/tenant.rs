@@ -7,7 +7,7 @@ use std::any::TypeId;
 use std::ffi::OsStr;
 use std::marker::PhantomData;
 
-use blixard_types::{SecretId, TenantName, VmId, VmName, VolumeId};
+use blixard_model::{SecretId, TenantName, VmId, VmName, VolumeId};
 use clap::builder::{TypedValueParser, ValueParser};
 use clap::{Arg, ArgMatches, Command};
 

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use blixard_types::{NAME_RULE, VmId};
+use blixard_model::{NAME_RULE, VmId};
 use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 

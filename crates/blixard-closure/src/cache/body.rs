@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_types::PathRecord;
+use blixard_model::PathRecord;
 use bytes::{Buf as _, Bytes};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};

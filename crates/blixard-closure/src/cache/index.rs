@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{PathRecord, StorePath};
+use blixard_model::{PathRecord, StorePath};
 use tokio::sync::Mutex;
 
 /// Length of the hash in a store path.
@@ -32,7 +32,7 @@ impl PathIndex {
     pub(super) async fn find(&self, hash: &str) -> Result<Option<PathRecord>, String> {
         // Holding the lock makes a burst of requests rebuild the index only once after the GC roots change.
         let mut listed = self.listed.lock().await;
-        let roots = self.store.roots().await.map_err(|error| blixard_types::chain(&error))?;
+        let roots = self.store.roots().await.map_err(|error| blixard_model::chain(&error))?;
         if roots != listed.roots {
             *listed = self.list(roots).await?;
         }
@@ -45,10 +45,10 @@ impl PathIndex {
         targets.sort();
         targets.dedup();
         let missing =
-            self.store.missing(targets.clone()).await.map_err(|error| blixard_types::chain(&error))?;
+            self.store.missing(targets.clone()).await.map_err(|error| blixard_model::chain(&error))?;
         targets.retain(|path| !missing.contains(path));
-        let manifests = self.store.closures(targets).await.map_err(|error| blixard_types::chain(&error))?;
-        let records = manifests.iter().flat_map(blixard_types::Manifest::records);
+        let manifests = self.store.closures(targets).await.map_err(|error| blixard_model::chain(&error))?;
+        let records = manifests.iter().flat_map(blixard_model::Manifest::records);
         let keyed = records.filter_map(|record| {
             let hash = record.path.basename().get(..HASH_DIGITS)?;
             Some((hash.to_owned(), record.clone()))

@@ -1,7 +1,7 @@
 //! Writes signed narinfo files.
 
 use blixard_core::ports::signer::Signer;
-use blixard_types::{PathRecord, StorePath};
+use blixard_model::{PathRecord, StorePath};
 use data_encoding::BASE64;
 use nix_derivation::{NixHash, StoreDir};
 use nix_narinfo::{Compression, NarInfo, NixSignature};
@@ -44,7 +44,7 @@ fn convert(path: &StorePath) -> Result<nix_derivation::StorePath, String> {
 #[cfg(test)]
 mod tests {
     use blixard_core::model::signature::NodeKey;
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
     use ed25519_dalek::{Signer as _, SigningKey};
     use nix_narinfo::TrustedPublicKey;
 

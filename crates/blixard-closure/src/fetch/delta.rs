@@ -18,7 +18,7 @@ use blixard_core::ports::closure::{FetchError, FetchProgress};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::delta::FILE_BYTES_MIN;
 use blixard_core::store::transfer::{PathIndex, PeerIndex};
-use blixard_types::{NodeId, PathRecord, VmId};
+use blixard_model::{NodeId, PathRecord, VmId};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 

@@ -8,7 +8,7 @@ use blixard_api::v1::closure_service_client::ClosureServiceClient;
 use blixard_convert::{ManifestReader, manifest_request};
 use blixard_core::ports::closure::FetchError;
 use blixard_core::store::transfer::PeerFault;
-use blixard_types::{ClosureRef, Manifest, NodeId};
+use blixard_model::{ClosureRef, Manifest, NodeId};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 

@@ -10,7 +10,7 @@ use blixard_api::v1::closure_service_client::ClosureServiceClient;
 use blixard_api::v1::{FetchRequest, NarPart, fetch_request};
 use blixard_convert::fetch_closure;
 use blixard_core::store::transfer::{NextRequest, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
 use blixard_core::store::transfer::{PeerIndex, Transfer, check_capacity};
-use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord, VmId};
+use blixard_model::{ClosureRef, Manifest, NodeId, PathRecord, VmId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -66,7 +66,7 @@ pub(super) async fn run(
     nodes: Vec<NodeId>,
     progress: &FetchProgress,
 ) -> Result<HeldClosure, FetchError> {
-    let failed = |error: std::io::Error| FetchError::Import { reason: blixard_types::chain(&error) };
+    let failed = |error: std::io::Error| FetchError::Import { reason: blixard_model::chain(&error) };
     let begun = Import::begin(&fetcher.importer, closure.clone(), Arc::clone(&manifest)).await;
     let mut import = begun.map_err(failed)?;
     let missing = missing(&mut import, &manifest).await?;

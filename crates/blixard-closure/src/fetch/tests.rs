@@ -5,7 +5,7 @@ mod peers;
 use std::ffi::OsString;
 
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
-use blixard_types::{Manifest, PathRecord, Sha256Hash};
+use blixard_model::{Manifest, PathRecord, Sha256Hash};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
@@ -45,7 +45,7 @@ pub(super) fn closure(paths: u32, bytes: u64) -> Manifest {
     Manifest::new(path(0), (0..paths).map(record).collect()).unwrap()
 }
 
-fn path(number: u32) -> blixard_types::StorePath {
+fn path(number: u32) -> blixard_model::StorePath {
     format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{number:04}").parse().unwrap()
 }
 

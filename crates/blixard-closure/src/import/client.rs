@@ -7,7 +7,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
-use blixard_types::{ClosureRef, Manifest};
+use blixard_model::{ClosureRef, Manifest};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

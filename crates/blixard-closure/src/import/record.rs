@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{PathRecord, StorePath};
+use blixard_model::{PathRecord, StorePath};
 
 const STORE: &str = "/nix/store/";
 
@@ -31,7 +31,7 @@ pub(crate) fn path(basename: &str) -> Option<StorePath> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
 
     use super::*;
 

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::io::{BufReader, Read, Write};
 use std::path::PathBuf;
 
-use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
+use blixard_model::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 use rustix::fs::Mode;
 
 use super::{Answer, ImporterOrder, frame, record};
@@ -70,7 +70,7 @@ pub fn run(options: &ImporterOptions, input: impl Read, mut output: impl Write) 
     let mut input = BufReader::with_capacity(READ_AT_ONCE, input);
     let result = import(options, &mut input, &mut output);
     if let Err(error) = &result {
-        let _ = answer(&mut output, &Answer::Failed { reason: blixard_types::chain(error) });
+        let _ = answer(&mut output, &Answer::Failed { reason: blixard_model::chain(error) });
     }
     result
 }

@@ -3,7 +3,7 @@
 //! The token order follows `dump` in Nix's `src/libutil/archive.cc`. The caller checks that names are valid and sorted.
 
 use blixard_core::hash::Hasher;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 const MAGIC: &[u8] = b"nix-archive-1";
 const ZEROS: [u8; 8] = [0; 8];

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use nix_archive::nar::hash_path;
 use proptest::prelude::*;
 use sha2::{Digest as _, Sha256};

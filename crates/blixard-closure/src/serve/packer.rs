@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use blixard_api::v1::NarPart;
-use blixard_types::Manifest;
+use blixard_model::Manifest;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -48,6 +48,6 @@ impl Packer {
             let sent = self.sender.blocking_send(Ok(NarPart { path, data, last }));
             sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
         })
-        .map_err(|error| Status::unavailable(format!("{}: {}", record.path, blixard_types::chain(&error))))
+        .map_err(|error| Status::unavailable(format!("{}: {}", record.path, blixard_model::chain(&error))))
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use blixard_core::store::delta::BLOCK_BYTES;
 use blixard_core::store::relay::{FileKey, RelayChains};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use parking_lot::Mutex;
 
 use crate::block_file::BlockFile;
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn closed_stream_leaves_the_chain() {
-        let (chains, file) = (Arc::default(), (blixard_types::Sha256Hash([0; 32]), 0));
+        let (chains, file) = (Arc::default(), (blixard_model::Sha256Hash([0; 32]), 0));
         let mut first = Membership::new(&chains);
         first.join(file, NodeId(1));
         assert_eq!(

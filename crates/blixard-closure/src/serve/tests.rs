@@ -5,7 +5,7 @@ use blixard_convert::fetch_closure;
 use blixard_core::store::gc_roots::generation_root;
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::nix::FakeNix;
-use blixard_types::{GenerationNumber, PathRecord, Sha256Hash, StorePath};
+use blixard_model::{GenerationNumber, PathRecord, Sha256Hash, StorePath};
 use futures_util::stream;
 use hyper_util::rt::TokioIo;
 use tokio_stream::wrappers::ReceiverStream;

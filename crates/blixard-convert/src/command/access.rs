@@ -63,7 +63,7 @@ pub(super) fn examples() -> [AccessCommand; 5] {
         "tenants": { "shop": { "quota": { "memoryMib": "4GiB" }, "allow": { "ports": [80], "lan": true } } },
         "users": { "ci": { "roles": { "shop": "deployer" }, "logins": [], "rateLimit": { "burst": 9 } } }
     }"#;
-    let hash = blixard_types::Sha256Hash([3; 32]);
+    let hash = blixard_model::Sha256Hash([3; 32]);
     [
         AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(policy).unwrap()) },
         AccessCommand::CreateToken { hash, user: UserName::ADMIN, ttl_ms: 5, note: "laptop".to_owned() },

@@ -4,20 +4,23 @@ mod damage;
 mod size;
 
 use blixard_core::model::command::{
-    AdmitNode, Control, DeployRollout, FenceCommand, MembershipCommand, PlacementCommand, RolloutCommand,
-    RotationReport, VolumeCommand,
+    AdmitNode, Control, DeployRollout, Envelope, FenceCommand, MembershipCommand, PlacementCommand,
+    RolloutCommand, RotationReport, VolumeCommand,
 };
 use blixard_core::model::{
-    Desired, DirectoryUse, Files, HealthStatus, HostPolicy, NodeFacts, Preemption, Role, SharedStorage,
-    Sharing, VmReport,
+    Desired, DirectoryUse, Files, HealthStatus, HostPolicy, NodeFacts, Preemption, Principal, Role,
+    SharedStorage, Sharing, VmReport,
 };
-use blixard_model::Definition;
+use blixard_core::time::UnixMillis;
 use blixard_model::definition::{CheckTarget, Hypervisor, OnPartition};
 use blixard_model::settings::{DataSettings, Rollout};
-use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId};
+use blixard_model::{
+    CertificateSerial, ClosureRef, Definition, GenerationNumber, RequestId, Sha256Hash, StorePath, VmId,
+};
+use prost::Message as _;
 
 use super::*;
-use crate::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as};
+use crate::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as, v1};
 
 fn vm() -> VmId {
     "shop/web-1".parse().unwrap()

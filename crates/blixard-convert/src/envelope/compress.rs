@@ -7,8 +7,7 @@ use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_with_limit};
 use prost::Message as _;
 
 use super::ENVELOPE_VERSION;
-use crate::ConvertError;
-use crate::v1;
+use crate::{ConvertError, v1};
 
 /// Maximum size of a compressed log entry after decompression.
 pub const UNCOMPRESSED_MAX_BYTES: usize = 32 << 20;
@@ -52,7 +51,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<v1::Envelope, ConvertError> {
 mod tests {
     use blixard_core::model::command::{Command, Envelope};
     use blixard_core::time::UnixMillis;
-    use blixard_types::RequestId;
+    use blixard_model::RequestId;
 
     use super::*;
     use crate::{decode_envelope, encode_envelope};

@@ -1,15 +1,11 @@
 //! Round-trip tests for heartbeats, grants and reports.
 
-use blixard_core::model::version::SUPPORTED_VERSIONS;
-use blixard_core::model::{HealthStatus, HostPolicy, SharedStorage};
-use blixard_model::Definition;
-use blixard_types::{ClosureRef, Sha256Hash};
-use prost::Message;
-
-use blixard_core::fencing::assignment::data::DataOrders;
-
 use blixard_core::fencing::assignment::Expectations;
-use blixard_core::model::Diagnosis;
+use blixard_core::fencing::assignment::data::DataOrders;
+use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{Diagnosis, HealthStatus, HostPolicy, SharedStorage};
+use blixard_model::{ClosureRef, Definition, Sha256Hash};
+use prost::Message;
 
 use super::*;
 

@@ -8,7 +8,7 @@ use blixard_core::deploy::closure_diff::{Change, ClosureDiff, PackageChange, Uni
 use blixard_core::deploy::dry_run::{DryRunOptions, preview_built};
 use blixard_core::model::command::{DeployRollout, TakeOver};
 use blixard_core::model::{HealthStatus, SourceId};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 
 use crate::fixture::{Cluster, SOURCE, definition, place, report, running, spec, store_path, vm};
 

@@ -6,9 +6,8 @@ use blixard_core::deploy::progress::Stage;
 use blixard_core::model::VmReport;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::time::UnixMillis;
-use blixard_model::Definition;
 use blixard_model::definition::{Restart, Schedule, VmKind};
-use blixard_types::GenerationNumber;
+use blixard_model::{Definition, GenerationNumber};
 
 use crate::fixture::{Cluster, failed, place, report, spec, vm};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 use crate::model::ClusterState;
 use crate::model::access::{Policy, TenantRole};
@@ -12,7 +12,7 @@ use crate::model::notification::ReceiverPolicy;
 pub(super) fn repository_facts(policy: &GitopsPolicy) -> Vec<String> {
     let keys = |what: &str, keys: &[String]| {
         let hash = Sha256Hash::of(keys.join("\n").as_bytes()).to_string();
-        (!keys.is_empty()).then(|| format!("{} ({hash:.15})", blixard_types::text::count(keys.len(), what)))
+        (!keys.is_empty()).then(|| format!("{} ({hash:.15})", blixard_model::text::count(keys.len(), what)))
     };
     let facts = [
         Some(policy.url.clone()),

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use blixard_types::Sha256Hash;
-use blixard_types::text::count;
+use blixard_model::Sha256Hash;
+use blixard_model::text::count;
 
 use super::automation;
 use crate::model::ClusterState;

@@ -1,6 +1,6 @@
 //! Removes other tenants' names from texts such as the scheduler's reasons.
 
-use blixard_types::TenantName;
+use blixard_model::TenantName;
 
 use crate::model::ClusterState;
 use crate::model::access::{Grants, TenantRole};

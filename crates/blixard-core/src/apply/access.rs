@@ -1,6 +1,6 @@
 //! Applies the commands for the policy and for API tokens.
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 use super::ApplyContext;
 use crate::model::access::{

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::ReceiverName;
+use blixard_model::ReceiverName;
 
 use super::ApplyContext;
 use crate::model::command::{AutomationCommand, Outcome};

@@ -16,7 +16,7 @@ mod snapshot;
 mod trial;
 mod undo;
 
-use blixard_types::{DaemonId, NodeId, OperationId, VmId};
+use blixard_model::{DaemonId, NodeId, OperationId, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{DataCommand, DataReport, OperationRequest, Outcome, PhaseStatus};

@@ -4,7 +4,7 @@ mod define;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
+use blixard_model::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 
 use super::ApplyContext;
 use crate::frozen;

@@ -1,6 +1,6 @@
 //! Applies pauses of failover and lease extensions (lease rules R14 and R15).
 
-use blixard_types::{DaemonId, NodeId, Revision};
+use blixard_model::{DaemonId, NodeId, Revision};
 
 use super::ApplyContext;
 use crate::model::command::Outcome;

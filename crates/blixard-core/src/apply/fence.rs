@@ -1,7 +1,7 @@
 //! Applies fencing commands: lost and returning hosts, lease timings and incarnations. [`crate::fencing`] explains the
 //! rules.
 
-use blixard_types::{CertificateSerial, DaemonId, Epoch, Incarnation, NodeId, Revision, VmId};
+use blixard_model::{CertificateSerial, DaemonId, Epoch, Incarnation, NodeId, Revision, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{FenceCommand, Outcome};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::GitopsName;
+use blixard_model::GitopsName;
 
 use super::ApplyContext;
 use crate::model::access::TenantRole;

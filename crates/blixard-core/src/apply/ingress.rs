@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::settings::DOMAINS_MAX;
-use blixard_types::{Domain, SecretId, Sha256Hash, VmId};
+use blixard_model::{Domain, SecretId, Sha256Hash, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{Deploy, IngressCommand, Outcome};

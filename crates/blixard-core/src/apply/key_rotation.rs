@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{SecretId, Sha256Hash};
+use blixard_model::{SecretId, Sha256Hash};
 
 use super::ApplyContext;
 use crate::model::command::Outcome;

@@ -1,7 +1,7 @@
 //! The lifecycle of a VM: placement, start, stop and deletion. The module of
 //! [`crate::model::Vm`] has a diagram of the legal transitions.
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use super::ApplyContext;
 use super::fence::in_partition;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
+use blixard_model::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
 
 use super::ApplyContext;
 use crate::model::command::{MembershipCommand, Outcome};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::network::AddressRange;
-use blixard_types::{NodeId, VmId};
+use blixard_model::network::AddressRange;
+use blixard_model::{NodeId, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{DeployedVm, NetworkCommand, Outcome, VmChange};

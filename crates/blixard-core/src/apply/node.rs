@@ -1,7 +1,7 @@
 //! The cluster's identity, its nodes and their sessions.
 
-use blixard_types::network::AddressRange;
-use blixard_types::{ClusterId, DaemonId, Incarnation, NodeId, NodeName};
+use blixard_model::network::AddressRange;
+use blixard_model::{ClusterId, DaemonId, Incarnation, NodeId, NodeName};
 
 use super::ApplyContext;
 use crate::model::command::Outcome;

@@ -1,6 +1,6 @@
 //! Applies rebalancing and preemption.
 
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{Outcome, PlacementCommand};

@@ -2,16 +2,16 @@
 
 use std::borrow::Cow;
 
-use blixard_types::{DaemonId, Epoch, GenerationNumber, NodeId, VmId};
+use blixard_model::{DaemonId, Epoch, GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
 use super::standby::PrefetchResult;
-use crate::model::InstanceName;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, Diagnosis, EventKind, Feature, HealthHistory, HealthStatus, PORTS_CHECKED_MAX, Phase,
-    Preparing, Restart, Run, RunDiagnosis, Switch, Unplaced, Vm, VmReport, cut_reason,
+    ClusterState, Diagnosis, EventKind, Feature, HealthHistory, HealthStatus, InstanceName,
+    PORTS_CHECKED_MAX, Phase, Preparing, Restart, Run, RunDiagnosis, Switch, Unplaced, Vm, VmReport,
+    cut_reason,
 };
 
 impl ClusterState {

@@ -1,6 +1,6 @@
 //! Applies the automatic rollback of a generation that does not become healthy.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::ApplyContext;
 use super::fence::set_partition_rule;

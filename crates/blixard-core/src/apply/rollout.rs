@@ -15,15 +15,12 @@ mod surge;
 mod target;
 mod undo;
 
-use blixard_types::{NodeId, VmId};
-
-use crate::model::rejection::RolloutRejection;
+use blixard_model::{NodeId, VmId};
 
 use super::ApplyContext;
-use crate::frozen::rollout;
-use crate::frozen::rollout::{Action, Wait};
+use crate::frozen::rollout::{self, Action, Wait};
 use crate::model::command::{Control, Outcome, RolloutCommand};
-use crate::model::rejection::Rejection;
+use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
     Budgets, Cause, ClusterState, Eligibility, EventKind, Feature, GuardWait, RolloutChange, Step, StepPhase,
 };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 
 use super::ApplyContext;
 use crate::model::command::{Outcome, RotationReport};

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Settings;
 use blixard_model::path_set::is_below;
-use blixard_types::{Sha256Hash, VmId};
+use blixard_model::{Settings, Sha256Hash, VmId};
 
 use super::ApplyContext;
 use crate::model::ClusterState;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{SecretId, Sha256Hash};
+use blixard_model::{SecretId, Sha256Hash};
 
 use super::ApplyContext;
 use super::rollout::secret::Reason;

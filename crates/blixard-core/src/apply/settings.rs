@@ -4,9 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Settings;
 use blixard_model::settings::{Protection, Rollout, Routes};
-use blixard_types::{Sha256Hash, VmId};
+use blixard_model::{Settings, Sha256Hash, VmId};
 
 use super::ApplyContext;
 use crate::model::ingress::store;

@@ -1,6 +1,6 @@
 //! Applies changes of standby hosts, and their prefetch reports.
 
-use blixard_types::{Epoch, GenerationNumber, NodeId, VmId};
+use blixard_model::{Epoch, GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
 use crate::model::command::Outcome;

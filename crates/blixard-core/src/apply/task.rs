@@ -4,7 +4,7 @@
 //! uses no time zone data.
 
 use blixard_model::definition::{Schedule, arguments_problem};
-use blixard_types::{GenerationNumber, NodeId, VmId};
+use blixard_model::{GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
 use super::lifecycle::reset_for_retry;

@@ -28,7 +28,7 @@ mod version;
 mod volume;
 mod volume_safety;
 
-use blixard_types::{ClusterId, Epoch, NodeId, RequestId, Revision};
+use blixard_model::{ClusterId, Epoch, NodeId, RequestId, Revision};
 
 use crate::fixture::{
     Cluster, daemon, definition, delete, deploy, desired, facts, place, register, report, report_of, session,

@@ -1,6 +1,6 @@
 //! Activates newer state machine versions ([`crate::model::version`]).
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::ApplyContext;
 use crate::model::command::Outcome;

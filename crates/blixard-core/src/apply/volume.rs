@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
 use blixard_model::codec::HasBacking as _;
-use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Definition, Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
 use super::ApplyContext;
 use super::lifecycle::reset_for_retry;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName};
+use blixard_model::{CertificateSerial, NodeAddress, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterState, Node, PeerStatus, Role, Roles};

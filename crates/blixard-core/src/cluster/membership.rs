@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{NodeAddress, NodeId, NodeName};
+use blixard_model::{NodeAddress, NodeId, NodeName};
 
 use crate::model::{ClusterState, Departure, Node, Role};
 use crate::ports::members::{Change, MemberProgress, MemberRole};

@@ -8,7 +8,7 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
+use blixard_model::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 pub use self::tokens::RecoveredTokens;
 use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
@@ -257,9 +257,10 @@ mod operator_tests;
 
 #[cfg(test)]
 mod tests {
+    use blixard_model::definition::{Definition, OnPartition, VolumeKind};
+
     use super::*;
     use crate::fixture::{Cluster, facts, place, register, session, spec, volume};
-    use blixard_model::definition::{Definition, OnPartition, VolumeKind};
 
     /// 2026-01-01, 00:01.
     const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
@@ -337,7 +338,7 @@ mod tests {
     fn recovery_ends_placements_and_cuts_off_other_nodes() {
         use crate::model::rejection::Rejection;
         use crate::model::{PeerStatus, Role, Token};
-        use blixard_types::{CertificateSerial, Sha256Hash};
+        use blixard_model::{CertificateSerial, Sha256Hash};
         let mut cluster = cluster();
         for node in [1, 2] {
             cluster.ok(register(node, &[Role::Server, Role::Host]));
@@ -372,7 +373,7 @@ mod tests {
     #[test]
     fn recovery_cuts_off_nodes_unknown_to_survivor() {
         use crate::model::PeerStatus;
-        use blixard_types::CertificateSerial;
+        use blixard_model::CertificateSerial;
         let mut cluster = cluster();
         cluster.state.registry.highest_serial = CertificateSerial(2);
         // Node 3 has since joined with certificate 3, and node 2 has received certificate 4. This copy of the state

@@ -1,6 +1,6 @@
 //! The key under which the result of an evaluation is cached.
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 use crate::model::EvaluationKey;
 use crate::ports::nix::LockedSource;

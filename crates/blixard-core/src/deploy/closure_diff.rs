@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash};
+use blixard_model::{ClosureRef, Manifest, PathRecord, Sha256Hash};
 
 use crate::ports::nix::{GuestContents, ListedPath};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 
 use super::validate::ValidatedVm;
 use crate::model::ClusterState;

@@ -1,7 +1,7 @@
 //! Keeps a guest in one host's `microvm.vms` from replacing another host's guest of the same name, and taking its data.
 
-use blixard_types::VmId;
-use blixard_types::text::one_line;
+use blixard_model::VmId;
+use blixard_model::text::one_line;
 
 use super::validate::ValidatedVm;
 use crate::model::ClusterState;
@@ -39,11 +39,10 @@ pub fn conflicts(
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::definition::RunnerFacts;
     use std::collections::BTreeSet;
 
-    use blixard_model::Definition;
-    use blixard_types::NodeId;
+    use blixard_model::definition::RunnerFacts;
+    use blixard_model::{Definition, NodeId};
 
     use super::*;
     use crate::deploy::notes;

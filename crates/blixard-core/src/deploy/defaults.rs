@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use blixard_model::Definition;
 use blixard_model::definition::{
     Backup, Egress, FORMER_STOP_TIMEOUT_MS, Network, NetworkMode, OnPartition, STOP_TIMEOUT_MS,
 };
-use blixard_types::{RepositoryName, VmId};
+use blixard_model::{Definition, RepositoryName, VmId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::{ClusterState, Feature};

@@ -1,6 +1,6 @@
 //! Finds a rollback to a generation whose volume has been deleted since, and would start empty.
 
-use blixard_types::{VmId, VolumeId};
+use blixard_model::{VmId, VolumeId};
 
 use crate::model::data::declares;
 use crate::model::{ClusterState, Deployment, Step, managed};

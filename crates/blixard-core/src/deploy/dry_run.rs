@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{
+use blixard_model::{
     ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
 };
 

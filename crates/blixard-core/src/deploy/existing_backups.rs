@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{RepositoryName, TenantName, VmId, VolumeName};
+use blixard_model::{RepositoryName, TenantName, VmId, VolumeName};
 
 use super::notes::Notes;
 use super::validate::ValidatedVm;
@@ -201,9 +201,8 @@ impl Search<'_> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::Definition;
     use blixard_model::definition::VolumeKind;
-    use blixard_types::ClusterId;
+    use blixard_model::{ClusterId, Definition};
 
     use super::*;
     use crate::deploy::notes;

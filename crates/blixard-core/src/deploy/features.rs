@@ -1,6 +1,6 @@
 //! Refuses a deployment that some node would ignore a part of, and names the keys that have no effect.
 
-use blixard_types::text::one_line;
+use blixard_model::text::one_line;
 
 use super::validate::ValidatedVm;
 use crate::model::command::Note;

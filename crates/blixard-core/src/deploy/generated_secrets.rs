@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Incarnation, NodeId, SecretId, SnapshotName, VmId, VolumeId};
+use blixard_model::{Incarnation, NodeId, SecretId, SnapshotName, VmId, VolumeId};
 
 use super::live_copies::possible_hosts;
 use super::validate::ValidatedVm;

@@ -1,6 +1,6 @@
 //! What became of a VM's generations. It is derived from the deployment records, and is not stored.
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use crate::model::{
     ClusterState, Deployment, Generation, HealthHistory, HealthStatus, Phase, Run, RunResult, StepPhase,

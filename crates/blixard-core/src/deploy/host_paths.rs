@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::{Backing, Definition};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Backing, Definition, NodeId, VmId};
 
 use super::live_copies::{Obstacles, possible_hosts};
 use super::validate::ValidatedVm;

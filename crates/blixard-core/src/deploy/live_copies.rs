@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Hypervisor, VmKind, VolumeKind};
-use blixard_model::{Backing, Definition};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Backing, Definition, NodeId, VmId};
 
 use crate::deploy::unkept_files::restarts;
 use crate::deploy::validate::ValidatedVm;

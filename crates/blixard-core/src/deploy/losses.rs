@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::VmId;
 use blixard_model::settings::Backup;
-use blixard_types::VmId;
 
 use crate::model::command::{DeployRollout, Note};
 use crate::model::ingress::{Cover, Guard, Ingress};

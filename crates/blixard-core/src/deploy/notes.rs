@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_model::Definition;
 use blixard_model::definition::{InterfaceKind, OnPartition, ShareProtocol, UpdateStrategy};
-use blixard_types::text::one_line;
-use blixard_types::{VmId, VolumeId};
+use blixard_model::text::one_line;
+use blixard_model::{Definition, VmId, VolumeId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::deploy::{covered_paths, generated_secrets};

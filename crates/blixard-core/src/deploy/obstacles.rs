@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::VmId;
 use blixard_model::definition::VmKind;
-use blixard_types::VmId;
 
 use crate::model::{ClusterState, HealthHistory, Restart, Vm};
 
@@ -57,10 +57,10 @@ pub(crate) fn skipped_rollback(state: &ClusterState, id: &VmId, vm: &Vm) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use super::{rollback_obstacles, skipped_rollback};
     use blixard_model::Definition;
     use blixard_model::definition::VolumeKind;
 
+    use super::{rollback_obstacles, skipped_rollback};
     use crate::fixture::{
         Cluster, definition, deploy, place, policy, report, running, spec, starting, vm, volume,
     };

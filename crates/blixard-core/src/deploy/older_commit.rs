@@ -2,7 +2,7 @@
 //!
 //! The cluster does not have the repository's history, so commits are ordered by their time.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::model::{ClusterState, FlakeCommit, FlakeName, NamedFlake};
 use crate::ports::nix::LockedSource;

@@ -4,9 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Settings;
 use blixard_model::settings::OnFailure;
-use blixard_types::{Sha256Hash, VmId};
+use blixard_model::{Settings, Sha256Hash, VmId};
 use serde_json::{Value, json};
 
 use super::spec_diff;

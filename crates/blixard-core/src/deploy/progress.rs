@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{GenerationNumber, NodeId, VmId};
+use blixard_model::{GenerationNumber, NodeId, VmId};
 
 use crate::frozen::rollout::Wait;
 use crate::host::failure::describe_failure;

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, Note};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
-use blixard_types::{SecretId, VmId};
+use blixard_model::{Definition, SecretId, VmId};
 
 use super::validate::ValidatedVm;
 use super::{dry_run, generated_secrets, replicas};

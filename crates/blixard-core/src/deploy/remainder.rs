@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::model::command::Note;
 use crate::model::ingress::{Cover, Ingress};

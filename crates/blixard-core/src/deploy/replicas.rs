@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::VmId;
 use blixard_model::settings::{DataSettings, Protection, Rollout, Routes};
-use blixard_types::VmId;
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, DeployRollout};

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
 
 use crate::model::EvaluationKey;

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_types::text::count;
-use blixard_types::{RequestId, VmId};
+use blixard_model::text::count;
+use blixard_model::{RequestId, VmId};
 
 use super::notes::bypass_warning;
 use super::spec_diff::{SpecChange, compare_definitions};

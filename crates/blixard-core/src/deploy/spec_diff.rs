@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::definition::Difference;
-use blixard_model::{Definition, Settings};
-use blixard_types::VmId;
+use blixard_model::{Definition, Settings, VmId};
 use serde_json::{Value, json};
 
 use crate::model::ClusterState;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::text::one_line;
-use blixard_types::{StorePath, VmId};
+use blixard_model::text::one_line;
+use blixard_model::{StorePath, VmId};
 
 use super::closure_diff::{Change, differences, unit_changes};
 use crate::model::ClusterState;

@@ -1,6 +1,6 @@
 //! Finds the writable shares that a VM's backups would lack without the user's consent.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::validate::ValidatedVm;
 
@@ -20,7 +20,7 @@ pub fn find(vms: &[ValidatedVm]) -> Vec<UncoveredShare> {
         for share in &definition.shares {
             let is_settled =
                 share.holds_state() || share.disposable || backup.omit_shares.contains(&share.tag);
-            if !share.read_only && !is_settled && !share.source.starts_with(blixard_types::STORE_DIR) {
+            if !share.read_only && !is_settled && !share.source.starts_with(blixard_model::STORE_DIR) {
                 found.push(UncoveredShare {
                     vm: vm.clone(),
                     tag: share.tag.clone(),

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use blixard_types::text::one_line;
-use blixard_types::{NodeId, VmId};
+use blixard_model::text::one_line;
+use blixard_model::{NodeId, VmId};
 
 use super::validate::ValidatedVm;
 use crate::model::command::{Command, Envelope, RolloutCommand, SecretCommand};

@@ -10,8 +10,7 @@ use blixard_model::definition::{
     Claim, Hypervisor, Interface, InterfaceKind, Share, ShareProtocol, UpdateStrategy,
 };
 use blixard_model::legacy::labels;
-use blixard_model::{Definition, SpecError};
-use blixard_types::{NameError, StorePath, VmId, VmName};
+use blixard_model::{Definition, NameError, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
 use crate::deploy::microvm_nix::{self, AdoptedItems};
@@ -100,7 +99,7 @@ fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
 fn of_spec(error: &SpecError) -> String {
     match error.key.as_str() {
         "spec" => format!("blixard: {}", error.problem),
-        key => format!("blixard.{}: {}", blixard_types::text::one_line(key), error.problem),
+        key => format!("blixard.{}: {}", blixard_model::text::one_line(key), error.problem),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::model::{ClusterState, Deployment, StepPhase};
 use crate::rules::order::{Member, canaries, initial_canaries, sorted, workloads};

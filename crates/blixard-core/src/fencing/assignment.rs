@@ -14,15 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use blixard_model::definition::{Account, MovePolicy, NetworkMode};
-use blixard_model::{Definition, StartOrders};
-use blixard_types::network::AddressRange;
-use blixard_types::{
-    ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeName,
+use blixard_model::network::AddressRange;
+use blixard_model::{
+    ClosureRef, Definition, DeploymentId, Epoch, GenerationNumber, NodeId, Sha256Hash, StartOrders, VmId,
+    VolumeName,
 };
 
 use crate::model::data::OperationPhase;
 use crate::model::{ClusterState, Creation, InPartition, Presence, Run, Vm, Volume, VolumeDisposition};
-
 pub use expectations::Expectations;
 pub use index::{AffectedHosts, Index};
 pub use standby::{StandbyCopy, WantedClosure};

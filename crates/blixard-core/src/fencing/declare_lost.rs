@@ -4,7 +4,7 @@
 //! have no lease to wait for, so they are rescheduled immediately, and run twice if the host is in fact still up. If
 //! there is no other host, the VMs run nowhere. Out of scope: how the caller probes the host.
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use crate::model::{ClusterState, Fence, InPartition, Node, Presence};
 use crate::rules::host;

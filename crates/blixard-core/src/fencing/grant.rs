@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId};
+use blixard_model::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId};
 
 use crate::fencing::assignment::AssignmentSet;
 use crate::model::timings::LeaseTimings;

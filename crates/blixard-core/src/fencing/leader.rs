@@ -16,7 +16,7 @@ mod extensions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{DaemonId, NodeId, Revision};
+use blixard_model::{DaemonId, NodeId, Revision};
 
 use self::extensions::Extensions;
 use super::clock::Trust;

@@ -5,9 +5,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::{LABEL_VM, Strategy};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, VmId};
 
 use crate::model::pending::{HostRefusal, RefusalReason, WaitingOn};
 use crate::model::rejection::Rejection;

@@ -8,12 +8,12 @@ mod wave;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use blixard_model::rollout_wait::Wait;
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::model::{Cause, ClusterState, Step, StepPhase};
 use crate::rules::order;
 use crate::time::UnixMillis;
+pub use blixard_model::rollout_wait::Wait;
 
 /// How long a replica keeps running after it has left DNS and its published ports. This covers the lifetime of a DNS
 /// answer, which is 2 s, and the time that hosts need to update their rules.

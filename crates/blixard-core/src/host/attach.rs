@@ -8,13 +8,11 @@
 
 use std::net::Ipv4Addr;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Interface, MacvtapMode};
-use blixard_types::VmId;
-use blixard_types::network::{AddressRange, GUEST_MTU, GUEST_TAP};
+use blixard_model::network::{AddressRange, GUEST_MTU, GUEST_TAP};
+use blixard_model::{Definition, VmId};
 
-use crate::fencing::assignment::Attachment;
-use crate::fencing::assignment::mac_text;
+use crate::fencing::assignment::{Attachment, mac_text};
 use crate::host::paths::HostLayout;
 use crate::network::plan::link_name;
 use crate::network::{has_tap, ipv6};

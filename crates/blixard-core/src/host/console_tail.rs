@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use crate::model::exit::{CONSOLE_TAIL, split_console};
 use crate::ports::journal::LogLine;

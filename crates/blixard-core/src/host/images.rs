@@ -1,7 +1,7 @@
 //! Maps a VM's spec to the disk images that the VM opens on this host.
 
 use blixard_model::definition::{ShareProtocol, Storage, VolumeKind};
-use blixard_types::{Epoch, VmId, VolumeName};
+use blixard_model::{Epoch, VmId, VolumeName};
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::unit::HostLayout;
@@ -96,7 +96,7 @@ mod tests {
             volume("media", 1, VolumeKind::Shared),
         ];
         let instance = VolumeInstance { epoch: Epoch(3), made: Creation::Created, rbd: None };
-        let generation = blixard_types::GenerationNumber(1);
+        let generation = blixard_model::GenerationNumber(1);
         let volumes = [("data".parse().unwrap(), instance)].into();
         RunIntent {
             continues: None,

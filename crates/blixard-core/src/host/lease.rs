@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VmId;
-use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, Until};
+use blixard_model::VmId;
+use blixard_model::lease_watchdog::{ENV_LEASE, LeaseName, Until};
 
 use crate::fencing::grant::LeaseDeadline;
 use crate::host::reconcile::{Action, StopCause, Work};

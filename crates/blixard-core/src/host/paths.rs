@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
-use blixard_types::lease_watchdog::EPOCHS_DIR;
-use blixard_types::unit::RunUnitName;
-use blixard_types::{VmId, VolumeName};
+use blixard_model::lease_watchdog::EPOCHS_DIR;
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Definition, VmId, VolumeName};
 
 use crate::model::Sharing;
 use crate::ports::units::Credential;

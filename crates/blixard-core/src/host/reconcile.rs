@@ -23,7 +23,7 @@ mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, VmId, VolumeName};
 
 use crate::fencing::assignment::{Assignment, AssignmentSet, Intent, RunIntent, WantedClosure};
 use crate::model::VmReport;

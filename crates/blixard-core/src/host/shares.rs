@@ -4,9 +4,8 @@
 //! serves 9p shares itself, with the permissions of its account.
 
 use blixard_model::definition::{Share, ShareProtocol};
-use blixard_types::VmId;
-use blixard_types::unit::FilesUnitName;
-use blixard_types::{Epoch, VolumeName};
+use blixard_model::unit::FilesUnitName;
+use blixard_model::{Epoch, VmId, VolumeName};
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::paths::HostLayout;
@@ -86,7 +85,7 @@ fn argv(unit: &TransientUnit, served: &[&Share], layout: &HostLayout) -> Vec<Str
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::{Epoch, GenerationNumber};
+    use blixard_model::{Epoch, GenerationNumber};
 
     use super::*;
     use crate::fixture::{closure, share, spec, vm};

@@ -2,25 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
 use blixard_model::definition::{
     Account, ENV_AGENT, ENV_ARGUMENTS, ENV_IDENTITY, Identity, Interface, InterfaceKind, KvmUse, OnPartition,
     Storage, VmKind, encode_arguments,
 };
-use blixard_types::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
-use blixard_types::unit::{
+use blixard_model::lease_watchdog::{ENV_LEASE, ENV_RESERVED, ENV_SWITCH_RECORD, LeaseName, StartUnder};
+use blixard_model::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,
 };
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Definition, Epoch, VmId};
 
 use crate::fencing::assignment::RunIntent;
 use crate::host::attach;
 use crate::host::images::shared_paths;
+pub use crate::host::paths::HostLayout;
 use crate::network::{has_tap, hypervisor};
 use crate::ports::taps::Tap;
 use crate::ports::units::{GracefulStop, ObservedUnit, Readiness, RestartPolicy, TransientUnit};
-
-pub use crate::host::paths::HostLayout;
 
 /// Environment variable: the VM, as `tenant/name`.
 pub const ENV_VM: &str = "BLIXARD_VM";

@@ -14,17 +14,16 @@ mod user_name;
 
 use std::collections::BTreeMap;
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
+use crate::time::UnixMillis;
 pub use allow::{Allow, HostResource};
 pub use grants::{Grants, TenantRole};
 pub use nodes::NodePolicy;
 pub use policy::{POLICY_MAX_BYTES, Policy, PolicyError, RateLimit, Tenant, User};
 pub use quota::{Quota, QuotaResource, TenantUse};
 pub use user_name::{UserName, UserNameError};
-
-use crate::time::UnixMillis;
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -1,6 +1,6 @@
 //! Whether a generation has booted, or a running guest has only switched to it. Recorded from state machine version 12.
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, HealthHistory, HealthStatus, Phase, Run, Vm, VmReport};

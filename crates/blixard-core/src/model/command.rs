@@ -16,14 +16,11 @@ mod secret;
 mod task;
 mod volume;
 
-use blixard_model::Definition;
-use blixard_types::{
-    CertificateSerial, ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, NodeId,
-    NodeName, OperationId, RequestId, Revision, Sha256Hash, StorePath, VmId,
+use blixard_model::{
+    CertificateSerial, ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, GenerationNumber,
+    NodeId, NodeName, OperationId, RequestId, Revision, Sha256Hash, StorePath, VmId,
 };
 use serde::{Deserialize, Serialize};
-
-pub use membership::{AdmitNode, MembershipCommand, RotationReport};
 
 use crate::model::signature::{BuilderSignature, NodeKey};
 use crate::model::version::StateMachineVersion;
@@ -32,6 +29,7 @@ use crate::model::{
     VmReport,
 };
 use crate::time::UnixMillis;
+
 pub use access::AccessCommand;
 pub use automation::{AutomationCommand, GitopsControl, GitopsReport, GitopsRound};
 pub use data::{
@@ -40,6 +38,7 @@ pub use data::{
 };
 pub use fence::FenceCommand;
 pub use ingress::IngressCommand;
+pub use membership::{AdmitNode, MembershipCommand, RotationReport};
 pub use network::NetworkCommand;
 pub use placement::PlacementCommand;
 pub use rollout::{Control, DeployData, DeployRollout, Note, RolloutCommand, ShownRollback};

@@ -1,6 +1,6 @@
 //! The recent exits of a service that had finished booting. Each restart may succeed, so its status does not show them.
 
-use blixard_types::GenerationNumber;
+use blixard_model::GenerationNumber;
 
 use super::{HealthStatus, Phase, Run, Vm};
 use crate::time::UnixMillis;

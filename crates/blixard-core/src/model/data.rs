@@ -12,12 +12,11 @@ mod snapshot;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use blixard_model::settings::DataSettings;
-use blixard_types::{Epoch, GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
+use blixard_model::{Epoch, GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use crate::time::UnixMillis;
-
 pub use backup::{
     Attempt, BackupFailure, BackupStatus, Protected, StoredBackup, Upkeep, UpkeepTask, Uploaded,
 };

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::settings::{OnFailure, Protection};
-use blixard_types::{Epoch, GenerationNumber, Revision, VmId};
+use blixard_model::{Epoch, GenerationNumber, Revision, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{FlakeIdentity, NamedFlake, SourceId};

@@ -6,9 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::{Claim, Interface, InterfaceKind};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Feature, Restart, Vm};

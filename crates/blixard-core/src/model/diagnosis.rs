@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthStatus, Phase, Run, Vm};

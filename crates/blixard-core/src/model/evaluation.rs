@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use blixard_model::GuardedPorts;
 use blixard_model::settings::{DataSettings, OnFailure, Rollout};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{GuardedPorts, Sha256Hash, StorePath};
 use serde::{Deserialize, Serialize};
 
 use super::SourceId;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use blixard_types::{
+use blixard_model::{
     Epoch, GenerationNumber, GitopsName, Incarnation, NodeId, NodeName, OperationId, ReceiverName, Revision,
     SecretId, SnapshotName, TenantName, VmId, VolumeName,
 };

@@ -5,11 +5,11 @@
 //! A guest that was killed because it did not shut down on request is reported as `Failed` with generation 0, which no
 //! VM has. Every released server applies that as the end of the epoch, stores the reason, and counts no failure.
 
-pub use blixard_model::codec::exit::{CONSOLE_TAIL, ProcessExit, kill_report, split_console};
+use blixard_model::GenerationNumber;
 use blixard_model::codec::exit::{decode_status, first_line, is_kill_report};
-use blixard_types::GenerationNumber;
 
 use crate::model::{EventKind, Run, Unplaced, Vm};
+pub use blixard_model::codec::exit::{CONSOLE_TAIL, ProcessExit, kill_report, split_console};
 
 /// Maximum length of the failure reason in the record of a run or a deployment, in characters.
 const RECORDED_REASON_MAX: usize = 200;
@@ -107,7 +107,7 @@ mod tests {
     fn forced_stop_applies_until_next_start() {
         use crate::fencing::assignment::{Intent, assignments_of};
         let intent = |cluster: &Cluster| {
-            assignments_of(&cluster.state, blixard_types::NodeId(1)).assignments[&vm("web")].intent.clone()
+            assignments_of(&cluster.state, blixard_model::NodeId(1)).assignments[&vm("web")].intent.clone()
         };
         let mut cluster = started();
         cluster.ok(desired("web", Desired::Stopped));
@@ -124,7 +124,7 @@ mod tests {
         let mut cluster = started();
         cluster.ok(restart("web"));
         cluster.ok(crate::model::command::Command::KillVm { vm: vm("web") });
-        let assigned = assignments_of(&cluster.state, blixard_types::NodeId(1));
+        let assigned = assignments_of(&cluster.state, blixard_model::NodeId(1));
         assert_eq!(assigned.assignments[&vm("web")].intent, Intent::Kill);
         // The graceful shutdown timed out before the host received the forced stop.
         cluster.ok(report(1, "web", 1, failed(0, &kill_report("timeout"))));

@@ -1,6 +1,6 @@
 //! The deployments whose evaluation or build failed. Each one's log is on its builder's disk.
 
-use blixard_types::{DeploymentId, NodeId};
+use blixard_model::{DeploymentId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{Principal, SourceId};

@@ -6,9 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Definition;
 use blixard_model::definition::OnPartition;
-use blixard_types::{DaemonId, NodeId, Revision};
+use blixard_model::{DaemonId, Definition, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Fence, InPartition, Presence, Vm};

@@ -1,12 +1,11 @@
 //! Which features the cluster has, and which one each command needs.
 
-pub use blixard_model::Feature;
-
 use super::command::{
     AutomationCommand, Command, FenceCommand, GitopsControl, MembershipCommand, RolloutCommand, VolumeCommand,
 };
 use super::{ClusterState, VmReport};
 use crate::time::UnixMillis;
+pub use blixard_model::Feature;
 
 impl ClusterState {
     /// Whether every server supports the feature. Once this is true, it stays true.
@@ -80,8 +79,8 @@ impl AutomationCommand {
 
 #[cfg(test)]
 mod tests {
+    use blixard_model::NodeId;
     use blixard_model::definition::{Network, OnPartition};
-    use blixard_types::NodeId;
 
     use super::*;
     use crate::fixture::{restart, spec, vm};

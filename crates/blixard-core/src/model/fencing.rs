@@ -6,7 +6,7 @@
 //!                      placements until every other host is fenced (FenceArmed)
 //! ```
 
-use blixard_types::{Incarnation, NodeId, Revision};
+use blixard_model::{Incarnation, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;

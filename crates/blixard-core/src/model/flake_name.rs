@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use blixard_types::{NodeId, TenantName, VmId};
+use blixard_model::{NodeId, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, SourceId, Vm};

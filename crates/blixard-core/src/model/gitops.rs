@@ -11,7 +11,7 @@ mod policy;
 
 use std::fmt;
 
-use blixard_types::{NodeId, Revision};
+use blixard_model::{NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 pub use self::policy::{GitopsPolicy, REPOSITORIES_MAX, Remote, public_key};
@@ -66,7 +66,7 @@ pub struct Tracker {
     pub named: Option<NamedFlake>,
     /// The digest of what its last deployment declared, unless that has failed. Set from state machine version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declared: Option<blixard_types::Sha256Hash>,
+    pub declared: Option<blixard_model::Sha256Hash>,
 }
 
 /// The calls of `gitops sync` are numbered from 1.

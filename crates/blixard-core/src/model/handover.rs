@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterState, Vm};

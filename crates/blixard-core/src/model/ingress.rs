@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use blixard_model::settings::{Auth, HttpRoute, HttpRoutes, Route, Routes};
-use blixard_model::{GuardedPorts, Settings};
-use blixard_types::{Domain, NodeId, Revision, Sha256Hash, VmId};
+use blixard_model::{Domain, GuardedPorts, NodeId, Revision, Settings, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 pub use self::certificate::{CHAIN_MAX_BYTES, Certificate, Issued, OrderFailure, Origin};

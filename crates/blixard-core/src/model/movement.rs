@@ -1,6 +1,6 @@
 //! One query for the three ways in which a VM leaves its host, each of which has its own record.
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::data::Operation;
 use super::{ClusterState, Surge};

@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use blixard_model::Definition;
 use blixard_model::definition::Protocol;
-use blixard_types::network::AddressRange;
-use blixard_types::{NodeId, Revision, VmId};
+use blixard_model::network::AddressRange;
+use blixard_model::{Definition, NodeId, Revision, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;

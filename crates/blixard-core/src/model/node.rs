@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use blixard_model::HostSettings;
 use blixard_model::definition::{Hypervisor, LABEL_NODE};
-use blixard_types::{CertificateSerial, DaemonId, NodeAddress, NodeName, Revision, TenantName, VolumeName};
+use blixard_model::{
+    CertificateSerial, DaemonId, HostSettings, NodeAddress, NodeName, Revision, TenantName, VolumeName,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Eligibility, Fence, LeaseExtension, Presence, SharedStorage, Sharing, Usage};
@@ -287,7 +288,7 @@ pub struct Shortage {
 impl Shortage {
     fn amount(&self) -> String {
         match self.resource {
-            Resource::Vcpus => blixard_types::text::count(self.needed, "vCPU"),
+            Resource::Vcpus => blixard_model::text::count(self.needed, "vCPU"),
             Resource::MemoryMib | Resource::DiskMib => format!("{} {}", self.needed, self.resource),
         }
     }

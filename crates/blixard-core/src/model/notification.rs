@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::SecretId;
+use blixard_model::SecretId;
 use serde::{Deserialize, Serialize};
 
 pub const RECEIVERS_MAX: usize = 16;

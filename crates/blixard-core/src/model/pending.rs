@@ -3,8 +3,8 @@
 //! These types are stored in the state as part of a `Rejection`. Their messages are not stored, but their `String`
 //! fields are.
 
-use blixard_types::network::AddressRange;
-use blixard_types::{OperationId, VmId, VolumeName};
+use blixard_model::network::AddressRange;
+use blixard_model::{OperationId, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::data::LastBackup;
@@ -62,14 +62,14 @@ pub enum WaitingOn {
     /// An operation reads or replaces the VM's images.
     #[error("waiting for {kind} {operation}")]
     Operation { operation: OperationId, kind: String },
-    #[error("the VM failed {} and will be retried", blixard_types::text::count(.failures, "time"))]
+    #[error("the VM failed {} and will be retried", blixard_model::text::count(.failures, "time"))]
     Backoff {
         /// How many times in a row the VM has failed.
         failures: u32,
         until: UnixMillis,
     },
     /// The VM failed too often, and is not retried until an operator starts or redeploys it.
-    #[error("the VM failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_types::text::count(.failures, "time"))]
+    #[error("the VM failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_model::text::count(.failures, "time"))]
     Operator {
         /// How many times in a row the VM has failed.
         failures: u32,
@@ -126,7 +126,7 @@ pub enum RefusalReason {
     Hypervisor { hypervisor: String },
     #[error("the host does not accept VMs of tenant {tenant}")]
     Tenant { tenant: String },
-    #[error("the host does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
+    #[error("the host does not match the constraint: {}", blixard_model::text::one_line(.constraint))]
     Constraint {
         /// The placement constraint as text. It is stored in the replicated state, so `Constraint`'s `Display` must not
         /// change.
@@ -210,7 +210,7 @@ pub fn rough_age(ms: u64) -> String {
         minutes @ ..2880 => (minutes / 60, "hour"),
         minutes => (minutes / 1440, "day"),
     };
-    blixard_types::text::count(number, unit)
+    blixard_model::text::count(number, unit)
 }
 
 /// What the cluster knows of a VM's last backup.

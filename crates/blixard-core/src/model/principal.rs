@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::model::ClusterState;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of moves in one rebalance, so that they fit into one command.

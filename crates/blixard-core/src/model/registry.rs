@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use blixard_types::{CertificateSerial, Incarnation, NodeId, NodeName, Sha256Hash};
+use blixard_model::{CertificateSerial, Incarnation, NodeId, NodeName, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Roles, Rotation};

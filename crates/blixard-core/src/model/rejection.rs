@@ -14,12 +14,11 @@ mod secret;
 mod task;
 mod volume;
 
-use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, VmId};
+use blixard_model::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::pending::{RefusalReason, WaitingOn};
 use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
-
 pub use access::AccessRejection;
 pub use data::{DataRejection, RenameObstacle, Unmovable};
 pub use gitops::GitopsRejection;

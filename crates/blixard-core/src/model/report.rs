@@ -1,6 +1,6 @@
 //! A host's reports about its VMs.
 
-use blixard_types::{GenerationNumber, VolumeName};
+use blixard_model::{GenerationNumber, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{Diagnosis, HealthStatus};

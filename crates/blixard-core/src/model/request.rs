@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use blixard_types::RequestId;
+use blixard_model::RequestId;
 use serde::{Deserialize, Serialize};
 
 use crate::model::command::{Caller, Outcome};

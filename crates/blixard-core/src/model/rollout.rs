@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::settings::{OnFailure, Rollout};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
+use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
-use blixard_types::{Incarnation, OperationId, Revision, SecretId, Sha256Hash, VmId};
+use blixard_model::{Definition, Incarnation, OperationId, Revision, SecretId, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Event, EventKind, Feature, Generation, HealthHistory, Vm};

@@ -4,8 +4,7 @@ use std::sync::LazyLock;
 
 use blixard_model::definition::{CheckOptions, Protocol};
 use blixard_model::settings::Rollout;
-use blixard_model::{Definition, Settings};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{Definition, GenerationNumber, Settings, VmId};
 
 use super::{ClusterState, Feature, Generation, HealthHistory, Vm};
 

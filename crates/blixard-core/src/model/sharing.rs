@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use blixard_model::Definition;
 use blixard_model::codec::HasBacking as _;
 use blixard_model::codec::host::is_image_directory_of;
 use blixard_model::definition::{OnPartition, Share, ShareProtocol};
-use blixard_types::{NodeId, STORE_DIR, VmId};
+use blixard_model::{Definition, NodeId, STORE_DIR, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;

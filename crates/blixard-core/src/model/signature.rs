@@ -4,7 +4,7 @@
 //! accepted only with a builder's signature. Signatures are Ed25519 (RFC 8032) and are verified strictly, so that all
 //! replicas agree on each one. Nothing is signed here.
 
-use blixard_types::{DeploymentId, NodeId};
+use blixard_model::{DeploymentId, NodeId};
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde::de::Error as _;

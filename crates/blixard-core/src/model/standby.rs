@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{Epoch, GenerationNumber, NodeId};
+use blixard_model::{Epoch, GenerationNumber, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{Run, Vm};

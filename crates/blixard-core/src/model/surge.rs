@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-pub use blixard_model::codec::surge::{first_name, second_name};
 use blixard_model::settings::UpdateStrategy;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Step, StepPhase, Vm};
+pub use blixard_model::codec::surge::{first_name, second_name};
 
 /// The name by which a host knows one instance of a VM. After a surge it differs from the VM's ID.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The runs of a task. A run lasts from its start to its result, and includes the retries of failed attempts.
 
 use blixard_model::definition::Schedule;
-use blixard_types::{GenerationNumber, NodeId, Revision};
+use blixard_model::{GenerationNumber, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Deletion, Desired, Vm};

@@ -8,10 +8,10 @@
 //! InitCluster ──▶ the bootstrap node's version ── AnnounceVersion by every server ──▶ the newest that all support
 //! ```
 
-pub use blixard_model::StateMachineVersion;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use crate::model::ClusterState;
+pub use blixard_model::StateMachineVersion;
 
 /// The state machine versions that this program supports.
 ///

@@ -13,16 +13,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{
+use blixard_model::{
     ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Revision, Sha256Hash, StorePath, VmId,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BootHistory, RunDiagnosis, Standbys, TaskState, VmRollout};
+use super::{BootHistory, NamedFlake, RunDiagnosis, SourceId, Standbys, TaskState, VmRollout};
 use crate::model::Principal;
 use crate::time::UnixMillis;
-
-use super::{NamedFlake, SourceId};
 
 /// Number of generations kept per VM. Older ones are deleted, along with their Nix GC roots.
 pub const GENERATIONS_KEPT: usize = 10;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::Vm;
@@ -121,7 +121,7 @@ impl fmt::Debug for Vms {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::Epoch;
+    use blixard_model::Epoch;
 
     use super::*;
     use crate::fixture::{Cluster, place, spec, vm};

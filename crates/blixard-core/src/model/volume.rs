@@ -19,8 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Storage, VolumeKind};
-use blixard_model::{Backing, Definition};
-use blixard_types::{Epoch, NodeId, StorePath, VmId, VolumeName};
+use blixard_model::{Backing, Definition, Epoch, NodeId, StorePath, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Departure, Node, Run, Unplaced, Usage, Vm};

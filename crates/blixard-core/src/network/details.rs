@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::VmId;
 use blixard_model::settings::Speaks;
-use blixard_types::VmId;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterState, Vm};

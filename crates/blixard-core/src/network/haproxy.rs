@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use blixard_model::definition::Protocol;
-use blixard_types::{Domain, Sha256Hash, Subnet, VmId};
+use blixard_model::{Domain, Sha256Hash, Subnet, VmId};
 use data_encoding::HEXLOWER;
 
 use self::backends::Backends;

@@ -3,9 +3,8 @@
 //! It knows the hypervisor by its cgroup, and checks only the connections that it opens, so forwarded ports keep working. The table
 //! also has the rules for the guest's own taps.
 
-use blixard_model::Definition;
 use blixard_model::definition::Egress;
-use blixard_types::{Sha256Hash, Subnet, VmId};
+use blixard_model::{Definition, Sha256Hash, Subnet, VmId};
 use data_encoding::HEXLOWER;
 
 use super::kept_table::KeptTable;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use blixard_model::NodeId;
 use blixard_model::definition::Egress;
-use blixard_types::NodeId;
 
 use super::guard::{self, MARK_NEW};
 use super::map::{MapVm, NetworkMap};

@@ -5,19 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Egress, Port, Protocol};
-use blixard_types::network::AddressRange;
-use blixard_types::{Domain, NodeAddress, NodeId, NodeName, Revision, Subnet, TenantName, VmId};
+use blixard_model::network::AddressRange;
+use blixard_model::{Definition, Domain, NodeAddress, NodeId, NodeName, Revision, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::details::VmDetails;
 use super::sites::{MapProxy, MapSite, served_ports, sites_of};
-use crate::model::InstanceName;
 use crate::model::version::StateMachineVersion;
 use crate::model::{
-    ClusterState, Deletion, EventKind, HealthStatus, Identity, Node, NodeReport, Phase, Presence, Role, Run,
-    Subject, Tunnel, first_name, second_name,
+    ClusterState, Deletion, EventKind, HealthStatus, Identity, InstanceName, Node, NodeReport, Phase,
+    Presence, Role, Run, Subject, Tunnel, first_name, second_name,
 };
 
 /// The hosts and VMs of the cluster network.

@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use blixard_model::VmId;
 use blixard_model::definition::Egress;
-use blixard_types::VmId;
-use blixard_types::network::AddressRange;
+use blixard_model::network::AddressRange;
 
 use super::map::{MapVm, NetworkMap};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::map::NetworkMap;
 use super::plan::Underlay;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use blixard_types::NodeId;
-use blixard_types::network::AddressRange;
+use blixard_model::NodeId;
+use blixard_model::network::AddressRange;
 
 use super::map::{MapNode, NetworkMap};
 use crate::model::Tunnel;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use blixard_model::NodeId;
 use blixard_model::definition::Protocol;
-use blixard_types::NodeId;
-use blixard_types::network::AddressRange;
+use blixard_model::network::AddressRange;
 
 use super::map::NetworkMap;
 use super::probes::Place;

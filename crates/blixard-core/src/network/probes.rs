@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
 
+use blixard_model::NodeId;
 use blixard_model::definition::{Egress, Protocol};
-use blixard_types::NodeId;
-use blixard_types::network::{AddressRange, DNS_PORT};
+use blixard_model::network::{AddressRange, DNS_PORT};
 
 pub use self::explain::{UplinkNames, explain, explain_diverted_replies};
 pub(super) use self::table::signature;

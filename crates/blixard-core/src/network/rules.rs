@@ -8,8 +8,8 @@ use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
 
 use blixard_model::definition::{Egress, Protocol};
-use blixard_types::network::{AddressRange, DNS_PORT};
-use blixard_types::{NodeId, Subnet, TenantName};
+use blixard_model::network::{AddressRange, DNS_PORT};
+use blixard_model::{NodeId, Subnet, TenantName};
 
 use super::guard::{self, MARK_NEW};
 use super::hypervisor::AWAY_FROM_NODES;

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_model::Definition;
 use blixard_model::settings::{HttpRoute, Speaks};
-use blixard_types::{Domain, NodeId, Revision, Sha256Hash, Subnet, TenantName, VmId};
+use blixard_model::{Definition, Domain, NodeId, Revision, Sha256Hash, Subnet, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::map::{MapVm, NetworkMap};

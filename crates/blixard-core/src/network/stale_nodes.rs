@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{NodeId, Revision, VmId};
+use blixard_model::{NodeId, Revision, VmId};
 
 use super::map::NetworkMap;
 use super::plan::{PROBE_LINKS, TUNNEL_LINK};

@@ -4,7 +4,7 @@
 //! character that could begin a mention or end a code block is replaced with a similar one.
 
 use blixard_model::alike;
-use blixard_types::text::{count, one_line};
+use blixard_model::text::{count, one_line};
 use serde_json::json;
 
 use super::{Batch, Notice};

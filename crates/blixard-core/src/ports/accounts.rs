@@ -1,7 +1,7 @@
 //! Dedicated user accounts for the VMs on a host.
 
+use blixard_model::VmId;
 use blixard_model::definition::Account;
-use blixard_types::VmId;
 
 use super::BoxFuture;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_types::DeploymentId;
+use blixard_model::DeploymentId;
 
 use super::BoxFuture;
 

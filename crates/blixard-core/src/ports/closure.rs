@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use blixard_types::{ClosureRef, NodeId, VmId};
+use blixard_model::{ClosureRef, NodeId, VmId};
 
 use super::BoxFuture;
 use crate::store::transfer::{InsufficientCapacity, PeerFault, TransferProgress};

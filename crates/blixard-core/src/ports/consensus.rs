@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_types::{LogPosition, NodeId};
+use blixard_model::{LogPosition, NodeId};
 
 use super::members::{Change, Member};
 use super::{BoxFuture, BoxStream};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;

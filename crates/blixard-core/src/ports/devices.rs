@@ -1,7 +1,7 @@
 //! PCI passthrough of host devices to VMs.
 
+use blixard_model::VmId;
 use blixard_model::definition::{Account, NoAccount};
-use blixard_types::VmId;
 
 use super::BoxFuture;
 

@@ -1,6 +1,6 @@
 //! Reads single files from the volumes in a snapshot or a backup.
 
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;

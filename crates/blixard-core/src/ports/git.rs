@@ -1,6 +1,6 @@
 //! Fetches and verifies the newest commit of a branch.
 
-use blixard_types::GitopsName;
+use blixard_model::GitopsName;
 
 use super::BoxFuture;
 use super::nix::{LockedSource, NixCommandError};

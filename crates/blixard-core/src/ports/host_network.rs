@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use blixard_types::{NodeName, VmId};
+use blixard_model::{NodeName, VmId};
 
 use super::BoxFuture;
 use super::units::UnitError;
@@ -100,7 +100,7 @@ impl NetworkService {
     /// The unit `name`, which keeps a table. It replaces one that keeps other rules.
     #[must_use]
     pub fn of_table(name: &'static str, table: &KeptTable) -> Self {
-        let digest = blixard_types::Sha256Hash::of(table.body.as_bytes()).to_string();
+        let digest = blixard_model::Sha256Hash::of(table.body.as_bytes()).to_string();
         Self {
             name,
             description: format!("Blixard nftables table {} ({digest:.19})", table.name),

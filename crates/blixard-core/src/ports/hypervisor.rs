@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::BoxFuture;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Domain, Sha256Hash, VmId};
+use blixard_model::{Domain, Sha256Hash, VmId};
 
 use super::BoxFuture;
 use super::journal::{JournalError, LogLines};

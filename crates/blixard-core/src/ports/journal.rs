@@ -1,6 +1,6 @@
 //! The console output of VMs, from the journal.
 
-use blixard_types::unit::RunUnitName;
+use blixard_model::unit::RunUnitName;
 
 use super::{BoxFuture, BoxStream};
 use crate::time::UnixMillis;

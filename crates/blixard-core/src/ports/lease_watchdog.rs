@@ -1,6 +1,6 @@
 //! The lease watchdog: a separate process that enforces the host's lease deadline even if the daemon hangs or dies.
 
-use blixard_types::lease_watchdog::{LeaseName, Until};
+use blixard_model::lease_watchdog::{LeaseName, Until};
 
 use super::BoxFuture;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::BoxFuture;
 

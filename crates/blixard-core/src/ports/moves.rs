@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use blixard_types::{Sha256Hash, VolumeName};
+use blixard_model::{Sha256Hash, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 
 use super::{BoxFuture, BoxStream};

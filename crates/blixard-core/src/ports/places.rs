@@ -1,6 +1,6 @@
 //! The directories and files that hold a host's volumes.
 
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeId, VolumeName};
 
 use super::BoxFuture;
 use super::copies::CopyError;

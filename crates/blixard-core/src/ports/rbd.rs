@@ -1,6 +1,6 @@
 //! Volumes in a Ceph cluster. A storage daemon on the VM's host has the key, and serves them to the hypervisor over NBD.
 
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 
 use super::BoxFuture;
 use super::copies::CopyError;

@@ -7,7 +7,7 @@
 //!   └── dropped: nothing remains, and nothing was registered
 //! ```
 
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 
 use super::BoxFuture;
 use super::nix::NixCommandError;

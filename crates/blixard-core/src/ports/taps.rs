@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use blixard_model::VmId;
 use blixard_model::definition::{Account, Macvtap, OwnNumber};
-use blixard_types::VmId;
 
 use super::BoxFuture;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::{Account, NoAccount};
-use blixard_types::unit::{FilesUnitName, RunUnitName, StopUnitName};
-use blixard_types::{Epoch, GenerationNumber, VmId};
+use blixard_model::unit::{FilesUnitName, RunUnitName, StopUnitName};
+use blixard_model::{Epoch, GenerationNumber, VmId};
 
 use super::{BoxFuture, BoxStream};
 use crate::model::exit::ProcessExit;

@@ -1,9 +1,8 @@
 //! Volume images on a host's disk.
 
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Account, FileSystem, NoAccount};
-use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, Epoch, VmId, VolumeId, VolumeName};
 
 use super::BoxFuture;
 use crate::model::Creation;

@@ -1,6 +1,6 @@
 //! Problems of backups, operations and volumes.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, because};
 use crate::deploy::notes::remedy;

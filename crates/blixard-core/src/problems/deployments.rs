@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{GitopsName, VmId};
+use blixard_model::{GitopsName, VmId};
 
 use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Subject, because, is_shown};
 use crate::frozen::rollout;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use blixard_model::codec::HasBacking as _;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Space, Subject};
 use crate::model::Vm;

@@ -3,9 +3,9 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::NodeId;
 use blixard_model::definition::Claim;
-use blixard_types::NodeId;
-use blixard_types::text::one_line;
+use blixard_model::text::one_line;
 
 use super::{
     ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Measurements, Problem, Problems, Severity, Subject,

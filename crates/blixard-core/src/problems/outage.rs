@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{ClusterView, Kind, Measurements, Problem, Problems, Severity, Subject};
 use crate::model::{Phase, Run};

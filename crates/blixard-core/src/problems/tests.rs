@@ -1,8 +1,7 @@
 //! Each kind of problem appears, reaches notifications, has an entry in the manual, and clears.
 
-use blixard_model::Definition;
 use blixard_model::definition::{VmKind, VolumeKind};
-use blixard_types::NodeId;
+use blixard_model::{Definition, NodeId};
 
 use super::*;
 use crate::fixture::*;

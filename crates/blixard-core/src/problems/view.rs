@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{NodeId, NodeName, Subnet, TenantName, VmId};
+use blixard_model::{NodeId, NodeName, Subnet, TenantName, VmId};
 
 use super::Severity;
 use crate::access::redact::redact;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost, is_shown};
 use crate::deploy::obstacles::skipped_rollback;

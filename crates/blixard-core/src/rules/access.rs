@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
-use blixard_types::{NodeName, TenantName, VmId};
+use blixard_model::{Definition, NodeName, TenantName, VmId};
 
 use crate::model::access::{HostResource, Policy, QuotaResource, TenantRole};
 use crate::model::ingress::IngressPolicy;

@@ -1,6 +1,6 @@
 //! Whether a machine that presents a join token is admitted, and as which node.
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use crate::model::command::AdmitNode;
 use crate::model::rejection::{MembershipRejection as Refused, Rejection};

@@ -1,6 +1,6 @@
 //! Why a VM must not run although it is wanted: its data is in doubt, is being renamed, or belongs to another VM.
 
-use blixard_types::{NodeId, VmId, VolumeName};
+use blixard_model::{NodeId, VmId, VolumeName};
 
 use crate::model::data::Hold;
 use crate::model::pending::{WaitingOn, backup_note};

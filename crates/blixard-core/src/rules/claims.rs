@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Claim, Constraint};
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Feature, Vm, concerns_one_host};

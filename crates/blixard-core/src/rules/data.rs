@@ -14,10 +14,9 @@ mod undo;
 
 use std::collections::BTreeMap;
 
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::Hypervisor;
-use blixard_types::{NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
 
 use crate::model::access::QuotaResource;
 use crate::model::command::{DeployRollout, OperationRequest};
@@ -31,7 +30,6 @@ use crate::model::{
     ClusterState, Creation, Deletion, Feature, Node, Phase, Presence, Run, VolumeDisposition,
 };
 use crate::time::UnixMillis;
-
 pub(crate) use rehearsal::{Rehearsal, clone_settings};
 
 impl ClusterState {

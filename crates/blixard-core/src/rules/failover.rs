@@ -1,8 +1,7 @@
 //! What a VM does in a partition, and how long a recovery waits for old leases.
 
-use blixard_model::Definition;
 use blixard_model::definition::{OnPartition, VolumeKind};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, VmId};
 
 use crate::model::timings::{Profile, RESTART_LEASE_MS};
 use crate::model::{ClusterState, Feature, InPartition};

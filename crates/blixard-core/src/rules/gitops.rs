@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{GitopsName, Sha256Hash};
+use blixard_model::{GitopsName, Sha256Hash};
 
 use crate::model::access::TenantRole;
 use crate::model::command::{DeployRollout, VmDefinition};

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::settings::Rollout;
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{ClusterState, Deletion};

@@ -4,10 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Definition;
 use blixard_model::codec::host::lan_constraint;
 use blixard_model::definition::{Constraint, Hypervisor, KvmUse, VolumeKind};
-use blixard_types::{NodeId, TenantName, VolumeName};
+use blixard_model::{Definition, NodeId, TenantName, VolumeName};
 
 use crate::model::pending::RefusalReason;
 use crate::model::version::StateMachineVersion;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Health, Placement, Update, VmKind};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{Definition, GenerationNumber, VmId};
 
 use crate::model::{ClusterState, Feature, HealthStatus, Phase, Run, Step, Vm};
 

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::Protocol;
 use blixard_model::settings::{DOMAINS_MAX, Routes};
-use blixard_types::{Domain, SecretId, VmId};
+use blixard_model::{Definition, Domain, SecretId, VmId};
 
 use crate::model::access::HostResource;
 use crate::model::command::DeployRollout;

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Definition;
 use blixard_model::definition::Protocol;
-use blixard_types::network::{AddressRange, DNS_PORT, TUNNEL_PORT};
-use blixard_types::{NodeAddress, NodeId, VmId};
+use blixard_model::network::{AddressRange, DNS_PORT, TUNNEL_PORT};
+use blixard_model::{Definition, NodeAddress, NodeId, VmId};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::NetworkRejection;

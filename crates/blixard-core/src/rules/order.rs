@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::VmId;
 use blixard_model::settings::Rollout;
-use blixard_types::VmId;
 
 use crate::model::{ClusterState, Deployment, Step, Vm};
 

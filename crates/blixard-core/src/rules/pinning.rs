@@ -1,7 +1,6 @@
 //! The limits that a VM's volumes and its previous host put on its next placement.
 
-use blixard_model::Definition;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Pin, PinReason, Usage, Vm};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::rejection::{MembershipRejection, Rejection};

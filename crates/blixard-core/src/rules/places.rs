@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking as _;
 use blixard_model::definition::{Definition, Share, VolumeKind, paths_overlap};
-use blixard_types::VmId;
+use blixard_model::{Backing, VmId};
 
 use super::host::{self, HostRequirement};
 use crate::model::pending::WaitingOn;

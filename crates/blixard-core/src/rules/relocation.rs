@@ -6,15 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
 use blixard_model::definition::VolumeKind;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, VmId};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Restart, Usage, Vm};
-use crate::rules::host;
-use crate::rules::host::HostRequirement;
+use crate::rules::host::{self, HostRequirement};
 
 impl ClusterState {
     /// The VMs whose new definition cannot run on their current host.

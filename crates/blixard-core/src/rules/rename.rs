@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Claim, VolumeKind};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, VmId};
 
 use crate::model::data::Operation;
 use crate::model::rejection::{DataRejection as Refused, Rejection, RenameObstacle};

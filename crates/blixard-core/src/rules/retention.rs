@@ -3,7 +3,7 @@
 //! The target generation, the running one, the rollback targets with and without data, and both sides of a deployment
 //! in progress are never pruned.
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use crate::model::{ClusterState, Vm};
 
@@ -77,7 +77,7 @@ mod tests {
         assert_eq!(cluster.ok(Command::ForgetGenerations { keep: 2 }), Outcome::Unchanged);
         assert_eq!(forgettable(&cluster.state, 2), []);
         assert_eq!(
-            crate::fencing::assignment::assignments_of(&cluster.state, blixard_types::NodeId(1))
+            crate::fencing::assignment::assignments_of(&cluster.state, blixard_model::NodeId(1))
                 .retained
                 .len(),
             1

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_model::definition::VmKind;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use crate::model::{ClusterState, Feature, Generation, HealthHistory, InPartition, Run, Unplaced, Vm};
 use crate::rules::retry::{BACKOFF_FIRST_MS, FAILURES_MAX};

@@ -1,7 +1,6 @@
 //! Checks that a VM's secrets exist, and that a new key would stay secret.
 
-use blixard_model::Definition;
-use blixard_types::{SecretId, VmId};
+use blixard_model::{Definition, SecretId, VmId};
 
 use crate::model::data::BackupPolicy;
 use crate::model::rejection::{DataRejection, Rejection, SecretRejection};

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::VolumeKind;
 use blixard_model::settings::{Backup, Keep, Protection};
-use blixard_model::{Definition, Settings};
-use blixard_types::VmId;
+use blixard_model::{Definition, Settings, VmId};
 
 use crate::model::access::HostResource;
 use crate::model::ingress::{Cover, Guard, Ingress, Site};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{Definition, GenerationNumber, VmId};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::{Definition, SwitchOrder};
-use blixard_types::{GenerationNumber, Sha256Hash, VmId};
+use blixard_model::{Definition, GenerationNumber, Sha256Hash, SwitchOrder, VmId};
 
 use super::in_place::guest_view;
 use crate::model::{ClusterState, Feature, HealthHistory, HealthStatus, Phase, Run, Vm};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::UPGRADE_STEPS;
-use blixard_types::{NodeId, NodeName};
+use blixard_model::{NodeId, NodeName, UPGRADE_STEPS};
 
 use crate::model::command::Command;
 use crate::model::version::StateMachineVersion;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_model::Definition;
 use blixard_model::codec::HasBacking as _;
 use blixard_model::definition::{Storage, VolumeKind};
-use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Definition, Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{DataRejection, Rejection, VolumeRejection as Refused};

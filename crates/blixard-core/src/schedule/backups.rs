@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::Schedule;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::cron::DueTimes;
 use crate::model::ClusterState;
@@ -122,7 +122,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
     });
     let mut due: Vec<_> = due.collect();
     due.sort();
-    let command = |(_, id, repository): (_, &VmId, &blixard_types::RepositoryName)| {
+    let command = |(_, id, repository): (_, &VmId, &blixard_model::RepositoryName)| {
         let request = OperationRequest::Backup { repository: repository.clone(), initializes: false };
         match state.plan_operation(id, &request) {
             Ok(operation) => {
@@ -155,7 +155,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<DataCommand> {
 pub fn due_verification(
     state: &ClusterState,
     now: UnixMillis,
-) -> Option<(VmId, blixard_types::RepositoryName, NodeId)> {
+) -> Option<(VmId, blixard_model::RepositoryName, NodeId)> {
     let due = state.data.settings.iter().filter_map(|(id, settings)| {
         let schedule = settings.verify.as_ref()?;
         let protected = state.data.protected.get(id).filter(|protected| protected.backups.last.is_some())?;

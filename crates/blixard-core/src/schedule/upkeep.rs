@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeId, RepositoryName, VmId};
+use blixard_model::{NodeId, RepositoryName, VmId};
 
 use super::backups::{RETRY_MS, has_due_time, is_due, is_due_again};
 use crate::model::ClusterState;

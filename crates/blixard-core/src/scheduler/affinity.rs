@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::requirements::Peers;
 

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::NodeId;
 use blixard_model::definition::Strategy;
-use blixard_types::NodeId;
 
 use crate::model::{Capacity, Usage};
 

@@ -13,7 +13,7 @@ pub mod volumes;
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use crate::model::command::MoveRequest;
 use crate::model::pending::WaitingOn;

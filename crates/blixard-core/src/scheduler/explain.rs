@@ -1,6 +1,6 @@
 //! Explains a placement: the score of each eligible host, and why the other hosts are not eligible.
 
-use blixard_types::{NodeId, NodeName, VmId};
+use blixard_model::{NodeId, NodeName, VmId};
 
 use super::choose::{Rank, Standing, comes_close};
 use super::planner::{Planner, Subject};

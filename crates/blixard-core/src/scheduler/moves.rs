@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::Planner;
 use crate::model::ClusterState;

@@ -16,7 +16,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use blixard_model::definition::Claim;
-use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
+use blixard_model::{NodeId, Revision, Sha256Hash, VmId};
 
 use super::affinity::AffinityIndex;
 use super::choose::{FreeCapacity, Rank};
@@ -25,12 +25,12 @@ use super::requirements::{Requirement, VmRequirements};
 use super::{PlacementDecision, SchedulePlan, filter, score};
 use crate::model::pending::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use crate::model::{ClusterState, Node, Preemption, Usage, Vm};
-use crate::rules::host;
-use crate::rules::host::Gate;
+use crate::rules::host::{self, Gate};
 use crate::rules::pinning::{Pinning, stored_name};
 use crate::rules::retry::backoff;
 use crate::time::UnixMillis;
 use ranking::Orders;
+
 pub use standby::{StandbyChange, StandbyPlan};
 
 /// Plans VM placements from a cached view of the cluster state.

@@ -8,13 +8,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use super::filter;
 use super::planner::Planner;
 use crate::model::{ClusterState, Preemption, Run, Usage, Vm};
-use crate::rules::host;
-use crate::rules::host::Gate;
+use crate::rules::host::{self, Gate};
 use crate::rules::pinning::Pinning;
 use crate::time::UnixMillis;
 

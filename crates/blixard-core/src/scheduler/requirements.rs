@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use crate::model::{ClusterState, Generation, Usage, host_claims};
 use crate::rules::host::HostRequirement;

@@ -1,6 +1,6 @@
 //! Finds the outgoing VMs that must stop early, because a VM of their deployment has no host beside them.
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use crate::model::ClusterState;
 use crate::model::command::RolloutCommand;

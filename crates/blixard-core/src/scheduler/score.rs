@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeId, VmName};
+use blixard_model::{NodeId, VmName};
 
 use super::affinity::AffinityIndex;
 use super::requirements::VmRequirements;

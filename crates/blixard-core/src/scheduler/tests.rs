@@ -7,8 +7,8 @@ mod standby;
 
 use std::fmt::Write as _;
 
+use blixard_model::GenerationNumber;
 use blixard_model::definition::KvmUse;
-use blixard_types::GenerationNumber;
 use proptest::prelude::*;
 
 use super::*;

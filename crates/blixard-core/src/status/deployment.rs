@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::frozen::rollout::Wait;
 use crate::model::{Deployment, DeploymentResult, Failure, Step};

@@ -1,6 +1,6 @@
 //! The status of a Git repository.
 
-use blixard_types::GitopsName;
+use blixard_model::GitopsName;
 
 use crate::model::gitops::{Attempt, AttemptStage, TRIES_MAX, Tracker};
 use crate::model::{ClusterState, DeploymentResult};

@@ -1,7 +1,7 @@
 //! What keeps a domain, or the whole ingress, from working.
 
 use blixard_model::settings::Auth;
-use blixard_types::{Domain, VmId};
+use blixard_model::{Domain, VmId};
 
 use crate::deploy::notes::bypass_warning;
 use crate::model::ClusterState;

@@ -1,6 +1,6 @@
 //! The status of a VM.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::deploy::progress::runs_on;
 use crate::host::failure::describe_failure;
@@ -129,7 +129,7 @@ fn reported_status(
 fn closure_size(generation: &Generation) -> String {
     let closure = &generation.closure;
     let mib = closure.nar_size.div_ceil(1 << 20);
-    format!("a closure of {}, {mib} MiB", blixard_types::text::count(closure.path_count, "path"))
+    format!("a closure of {}, {mib} MiB", blixard_model::text::count(closure.path_count, "path"))
 }
 
 /// Returns the status of a VM that still runs an old generation while the new generation is fetched or started.

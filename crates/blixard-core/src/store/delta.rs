@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blixard_types::{Manifest, PathRecord, StorePath, VmId};
+use blixard_model::{Manifest, PathRecord, StorePath, VmId};
 
 use super::gc_roots::generation_of;
 use crate::store::gc_roots::RootName;
@@ -116,7 +116,7 @@ impl LinkSpeed {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
 
     use super::*;
 

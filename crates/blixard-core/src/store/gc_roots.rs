@@ -7,7 +7,7 @@
 //! ```
 //! Out of scope: when a root is created or removed.
 
-use blixard_types::{DeploymentId, GenerationNumber, StorePath, UploadId, VmId};
+use blixard_model::{DeploymentId, GenerationNumber, StorePath, UploadId, VmId};
 
 const BUILDS: &str = "builds";
 const VMS: &str = "vms";

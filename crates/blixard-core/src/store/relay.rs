@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blixard_types::{NodeId, Sha256Hash};
+use blixard_model::{NodeId, Sha256Hash};
 
 use super::transfer::PathIndex;
 

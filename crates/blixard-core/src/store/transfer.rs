@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 use crate::store::disk_reserve::Space;
 use crate::store::gc_roots::RootName;
@@ -224,7 +224,7 @@ impl Transfer {
 #[error(
     "not enough space in the Nix store: {} with {} MiB must be fetched, which needs {} MiB including the \
      reserve, but {} MiB are free; run `blixard gc` to free space",
-    blixard_types::text::count(.paths, "path"), mib(*.missing), mib(*.needed), mib(*.free)
+    blixard_model::text::count(.paths, "path"), mib(*.missing), mib(*.needed), mib(*.free)
 )]
 pub struct InsufficientCapacity {
     /// Number of store paths that must be fetched.

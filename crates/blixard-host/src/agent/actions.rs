@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::host::reconcile::{self, Action, Prefetch, Work};
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tokio::time::Instant;
 
 use super::Agent;

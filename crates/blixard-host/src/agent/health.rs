@@ -9,7 +9,7 @@ use blixard_core::fencing::assignment::{Expectations, RunIntent};
 use blixard_core::host::reconcile::{Checks, Monitor};
 use blixard_core::model::Diagnosis;
 use blixard_core::network::report::ReportBudget;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;

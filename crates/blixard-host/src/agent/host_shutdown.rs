@@ -4,7 +4,7 @@ use std::path::Path;
 
 use blixard_core::host::unit::graceful_stop;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_types::unit::GOING_DOWN;
+use blixard_model::unit::GOING_DOWN;
 use tokio::task::JoinSet;
 
 use super::Agent;

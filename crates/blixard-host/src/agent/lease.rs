@@ -13,8 +13,8 @@ use blixard_core::host::unit::UnitLease;
 use blixard_core::model::timings::timeout_ms;
 use blixard_core::ports::lease_watchdog::WatchdogError;
 use blixard_core::time::BootMillis;
-use blixard_types::lease_watchdog::{LeaseName, Until};
-use blixard_types::{Epoch, Revision, VmId, chain};
+use blixard_model::lease_watchdog::{LeaseName, Until};
+use blixard_model::{Epoch, Revision, VmId, chain};
 use tokio::task::JoinSet;
 
 use super::Agent;

@@ -7,7 +7,7 @@ use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, RunningVm};
 use blixard_core::host::reconcile::{ReportedDiagnosis, Work};
 use blixard_core::model::VmReport;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 use tokio::time::Instant;
 
 use super::{Agent, RETRY_DELAY};
@@ -143,7 +143,7 @@ mod tests {
 
     use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Unreadable};
     use blixard_core::fencing::grant::HostTimings;
-    use blixard_types::{Incarnation, Revision};
+    use blixard_model::{Incarnation, Revision};
 
     use super::*;
     use crate::fixture::idle_host;

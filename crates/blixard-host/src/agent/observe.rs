@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_core::host::reconcile::{SwitchRecord, Work, awaits_activation};
 use blixard_core::ports::units::{ObservedUnit, UnitChange};
-use blixard_types::{VmId, chain};
+use blixard_model::{VmId, chain};
 
 use super::{Agent, RETRY_DELAY};
 use crate::resource::switch;
@@ -192,7 +192,7 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_core::ports::units::UnitState;
-    use blixard_types::{Epoch, GenerationNumber};
+    use blixard_model::{Epoch, GenerationNumber};
 
     use super::*;
     use crate::execute::Outcome;

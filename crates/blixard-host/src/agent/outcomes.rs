@@ -2,7 +2,7 @@
 
 use blixard_core::host::reconcile::{Action, PrefetchOutcome, Started, StopCause, Work};
 use blixard_core::model::cut_reason;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tokio::task::JoinError;
 
 use super::Agent;

@@ -7,8 +7,8 @@ use blixard_core::host::reconcile::awaits_activation;
 use blixard_core::host::unit::{ENV_RBD, ENV_STATE_DIR};
 use blixard_core::ports::hypervisor::{HypervisorError, Pause, RunningGuest};
 use blixard_core::ports::units::ObservedUnit;
-use blixard_types::VmId;
-use blixard_types::lease_watchdog::ENV_LEASE;
+use blixard_model::VmId;
+use blixard_model::lease_watchdog::ENV_LEASE;
 use futures_util::StreamExt as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -191,7 +191,7 @@ mod tests {
         run.volumes.values_mut().next().unwrap().rbd = Some("image".to_owned());
         let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
         hypervisor.set_disk_broken(&guest.vm, true);
-        let assignment = Assignment { epoch: blixard_types::Epoch(1), intent: Intent::Run(Box::new(run)) };
+        let assignment = Assignment { epoch: blixard_model::Epoch(1), intent: Intent::Run(Box::new(run)) };
         let suspect = Suspect { guest, pid: None, in_ceph: Some((assignment, true)) };
         let mut host = Host {
             hypervisor: Arc::new(hypervisor.clone()),

@@ -10,7 +10,7 @@ use blixard_core::fencing::grant::LeaseDeadline;
 use blixard_core::host::unit::ENV_KEPT;
 use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard};
 use blixard_core::ports::units::ObservedUnit;
-use blixard_types::chain;
+use blixard_model::chain;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 

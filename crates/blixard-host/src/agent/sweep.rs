@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::RootError;
 use blixard_core::store::gc_roots::generation_of;
-use blixard_types::{GenerationNumber, VmId, chain};
+use blixard_model::{GenerationNumber, VmId, chain};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

@@ -10,8 +10,8 @@ use blixard_core::ports::units::{
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::{FakeUnits, Operation};
-use blixard_types::unit::{RunUnitName, StopUnitName};
-use blixard_types::{GenerationNumber, Incarnation, Revision};
+use blixard_model::unit::{RunUnitName, StopUnitName};
+use blixard_model::{GenerationNumber, Incarnation, Revision};
 
 use super::*;
 use crate::fixture::{idle_host, order};
@@ -72,7 +72,7 @@ fn graceful_shutdown(vm: &VmId) -> Action {
         timeout_ms: 90_000,
     };
     let ended = Ended::failed(Epoch(1), GenerationNumber(0), "stopped on request".to_owned());
-    Action::Shutdown { epoch: blixard_types::Epoch(1), ask: Box::new(ask), cause: StopCause::Ended(ended) }
+    Action::Shutdown { epoch: blixard_model::Epoch(1), ask: Box::new(ask), cause: StopCause::Ended(ended) }
 }
 
 /// Gives the agent these assignments, and lets it plan.

@@ -8,7 +8,7 @@ use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::assignment::trace::TRACE_TARGET;
 use blixard_core::host::reconcile::{Action, Exit, StopCause};
 use blixard_core::model::{HealthStatus, VmReport};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 use tracing::Span;
 use tracing::field::Empty;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_core::ports::hypervisor::RunningGuest;
-use blixard_types::{Epoch, VmId, chain};
+use blixard_model::{Epoch, VmId, chain};
 
 use super::{Outcome, retry_later};
 use crate::{Host, epoch_tombstone};

@@ -1,7 +1,7 @@
 //! Removes the files of a VM, and the resources that an earlier daemon may have left prepared.
 
 use blixard_core::host::reconcile::VmFiles;
-use blixard_types::{Epoch, VmId, VolumeName, chain};
+use blixard_model::{Epoch, VmId, VolumeName, chain};
 
 use super::{Outcome, retry_later};
 use crate::resource::{HostFailure, account, closure, devices, network, secrets, switch, volumes};

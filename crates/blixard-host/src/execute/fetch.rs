@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use blixard_core::fencing::assignment::{RunIntent, WantedClosure};
 use blixard_core::host::reconcile::Ended;
 use blixard_core::ports::closure::FetchProgress;
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 
 use super::Outcome;
 use crate::Host;

@@ -3,8 +3,8 @@
 use blixard_core::host::reconcile::StopCause;
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
 use blixard_core::time::UnixMillis;
-use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, VmId, chain};
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Epoch, VmId, chain};
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 

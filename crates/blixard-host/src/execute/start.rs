@@ -11,15 +11,15 @@ use blixard_core::host::reconcile::{Ended, Exit, StopCause};
 use blixard_core::host::shares::with_shares;
 use blixard_core::host::unit::{UnitLease, reserved, run_unit};
 use blixard_core::ports::units::UnitError;
-use blixard_types::{Epoch, VmId, VolumeName, chain};
+use blixard_model::{Epoch, VmId, VolumeName, chain};
 use tokio_util::sync::CancellationToken;
 
 use super::stop::{end_epoch, stop};
 use super::{Outcome, retry_later};
-use crate::resource::closure::Rooted;
-use crate::resource::secrets::SecretsError;
-use crate::resource::volumes::NewVolumes;
-use crate::resource::{HostFailure, account, closure, devices, network, secrets, switch, volumes};
+use crate::resource::closure::{self, Rooted};
+use crate::resource::secrets::{self, SecretsError};
+use crate::resource::volumes::{self, NewVolumes};
+use crate::resource::{HostFailure, account, devices, network, switch};
 use crate::{Host, console_tail, epoch_tombstone};
 
 /// The parameters for starting a VM.

@@ -2,8 +2,8 @@
 
 use blixard_core::host::reconcile::{Ended, Exit, StopCause};
 use blixard_core::time::UnixMillis;
-use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, VmId, chain};
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Epoch, VmId, chain};
 
 use super::{Outcome, retry_later};
 use crate::resource::{HostFailure, account, devices, network, secrets, switch, volumes};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::reconcile::{SwitchPhase, SwitchRecord};
-use blixard_types::{StorePath, VmId};
+use blixard_model::{StorePath, VmId};
 use serde::Deserialize;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

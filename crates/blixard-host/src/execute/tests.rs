@@ -9,7 +9,7 @@ use blixard_fakes::devices::contract::DISK;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::{FakeUnits, Operation, UnitCall};
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use futures_util::FutureExt;
 
 use super::cleanup::clean;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use blixard_guest::handshake::Client;
 use blixard_guest::stream;
 use blixard_guest::wire::{Control, Frame, Request};
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{GUEST_TEXT_MAX, Guests, LinkError, guest_text};
 

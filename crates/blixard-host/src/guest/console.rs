@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_api::v1::guest_input::Input;
 use blixard_api::v1::guest_output::Output;
 use blixard_api::v1::{ConsoleAttached, GuestInput, GuestOutput};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_guest::wire::{JOURNAL_TEXT_MAX, JournalEntry};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::fs::File;

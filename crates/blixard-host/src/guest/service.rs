@@ -14,7 +14,7 @@ use blixard_api::v1::{
 use blixard_convert::vm_id;
 use blixard_guest::stream::{self, Receiver, Sender};
 use blixard_guest::wire::{self, Control, Frame};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;

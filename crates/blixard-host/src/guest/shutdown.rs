@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::Guests;
 

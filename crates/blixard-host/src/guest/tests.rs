@@ -6,7 +6,7 @@ use blixard_core::ports::units::UnitState;
 use blixard_guest::handshake;
 use blixard_guest::stream::{Receiver, Sender};
 use blixard_guest::wire::UnitProblem;
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 

@@ -10,8 +10,8 @@ use blixard_core::ports::meter::{GuestReading, Inodes, VolumeReading};
 use blixard_guest::handshake::Client;
 use blixard_guest::stream;
 use blixard_guest::wire::{Control, Disk, Frame, Request, RootUsage, UsageReport};
-use blixard_types::VolumeName;
-use blixard_types::text::one_line;
+use blixard_model::VolumeName;
+use blixard_model::text::one_line;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

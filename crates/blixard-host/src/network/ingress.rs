@@ -9,7 +9,7 @@ use blixard_api::v1::FetchCertificatesRequest;
 use blixard_core::model::ProxyReport;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::ingress::{Bundle, Proxy};
-use blixard_types::{Domain, Sha256Hash};
+use blixard_model::{Domain, Sha256Hash};
 use tokio::time::timeout;
 use tonic::Status;
 

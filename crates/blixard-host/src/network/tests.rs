@@ -11,7 +11,7 @@ use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
 use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
 use blixard_model::definition::Protocol;
-use blixard_types::network::{AddressRange, TUNNEL_PORT};
+use blixard_model::network::{AddressRange, TUNNEL_PORT};
 use futures_util::stream::BoxStream;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc};
@@ -313,8 +313,8 @@ async fn vm_does_not_start_before_its_outbound_limit_applies() {
 async fn proxy_follows_the_stored_map_although_its_certificates_cannot_be_fetched() {
     use blixard_core::network::sites::MapSite;
 
-    let (mut map, name) = (map(1, [1]), "a.test".parse::<blixard_types::Domain>().unwrap());
-    let certificate = Some((name.clone(), blixard_types::Sha256Hash([1; 32])));
+    let (mut map, name) = (map(1, [1]), "a.test".parse::<blixard_model::Domain>().unwrap());
+    let certificate = Some((name.clone(), blixard_model::Sha256Hash([1; 32])));
     map.sites.insert(
         name,
         MapSite {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use blixard_api::v1::export_volume_response::{self as wire, Part};
 use blixard_api::v1::{ExportVolumeResponse, ReadExportRequest};
 use blixard_core::ports::copies::{CopyError, Extent, ImageReader, Job, ProgressSink};
-use blixard_types::{OperationId, chain};
+use blixard_model::{OperationId, chain};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tonic::Status;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::model::command::DataReport;
-use blixard_types::VolumeId;
+use blixard_model::VolumeId;
 
 use super::{Operations, REPEAT_DELAY, Worker};
 use crate::Host;

@@ -14,7 +14,7 @@ use blixard_convert::{decode_json, encode_json};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Pace};
-use blixard_types::{NodeId, OperationId, Sha256Hash, chain};
+use blixard_model::{NodeId, OperationId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -8,7 +8,7 @@ use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
 use blixard_core::model::data::{CopyProgress, OperationPhase};
 use blixard_core::ports::copies::Job;
 use blixard_core::ports::moves::{self, Moves};
-use blixard_types::{VmId, chain};
+use blixard_model::{VmId, chain};
 use tokio::time::timeout;
 
 use super::Worker;

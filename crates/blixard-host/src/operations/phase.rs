@@ -10,7 +10,7 @@ use blixard_core::fencing::assignment::data::{OperationOrder, Step};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
 use blixard_core::model::data::{CopyProgress, OperationPhase, Rename};
 use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
-use blixard_types::{OperationId, VmId, chain};
+use blixard_model::{OperationId, VmId, chain};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Code;

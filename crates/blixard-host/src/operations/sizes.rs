@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::fencing::assignment::data::GrowingVolume;
 use blixard_core::model::command::DataReport;
 use blixard_core::model::data::Image;
-use blixard_types::{VmId, VolumeId, chain};
+use blixard_model::{VmId, VolumeId, chain};
 use tokio::time::{Instant, sleep};
 
 use super::Worker;

@@ -13,7 +13,7 @@ use blixard_core::model::data::{FoundVolume, Images};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{BackupQuery, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::time::UnixMillis;
-use blixard_types::OperationId;
+use blixard_model::OperationId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -56,7 +56,7 @@ impl Copies for Recorder {
         Box::pin(async { Ok(()) })
     }
 
-    fn grow(&self, _: blixard_types::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
+    fn grow(&self, _: blixard_model::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
         Box::pin(async { Err(CopyError::NoSocket) })
     }
 

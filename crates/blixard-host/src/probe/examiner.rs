@@ -9,8 +9,8 @@ use blixard_core::host::reconcile::{Round, VmMemory};
 use blixard_core::model::Diagnosis;
 use blixard_core::time::BootMillis;
 use blixard_guest::wire::{HealthQuery, HealthReport};
+use blixard_model::VmId;
 use blixard_model::definition::CheckTarget;
-use blixard_types::VmId;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

@@ -7,8 +7,8 @@ use blixard_core::fencing::assignment::Attachment;
 use blixard_core::host::reconcile::Round;
 use blixard_core::ports::health::CheckPass;
 use blixard_guest::wire::{HealthQuery, HealthReport};
+use blixard_model::VmId;
 use blixard_model::definition::{Check, CheckTarget, Health, failed_units};
-use blixard_types::VmId;
 
 use crate::Host;
 

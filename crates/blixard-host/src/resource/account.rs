@@ -4,7 +4,7 @@
 
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_model::definition::Account;
-use blixard_types::{VmId, chain};
+use blixard_model::{VmId, chain};
 
 use super::HostFailure;
 use crate::Host;

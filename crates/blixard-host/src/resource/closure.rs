@@ -8,7 +8,7 @@ mod batch;
 
 use blixard_core::ports::nix::{NixStore, Sharing};
 use blixard_core::store::gc_roots::{RootName, build_of, generation_root};
-use blixard_types::{ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId, chain};
+use blixard_model::{ClosureRef, GenerationNumber, Sha256Hash, StorePath, VmId, chain};
 
 use super::HostFailure;
 use crate::Host;
@@ -100,7 +100,7 @@ async fn differing_digests<'a>(
 #[cfg(test)]
 mod tests {
     use blixard_fakes::nix::{FakeNix, fake_store_path};
-    use blixard_types::PathRecord;
+    use blixard_model::PathRecord;
 
     use super::*;
 

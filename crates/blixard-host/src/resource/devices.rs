@@ -1,8 +1,7 @@
 //! The PCI devices that a VM gets by passthrough.
 
 use blixard_core::model::offers;
-use blixard_model::Definition;
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use super::HostFailure;
 use crate::Host;

@@ -5,8 +5,8 @@ use blixard_core::host::attach;
 use blixard_core::host::unit::taps;
 use blixard_core::network::has_tap;
 use blixard_core::ports::units::TransientUnit;
-use blixard_types::VmId;
-use blixard_types::unit::RunUnitName;
+use blixard_model::VmId;
+use blixard_model::unit::RunUnitName;
 
 use super::HostFailure;
 use crate::Host;

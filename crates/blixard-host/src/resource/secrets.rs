@@ -11,7 +11,7 @@ use std::time::Duration;
 use blixard_api::hint::hint_of;
 use blixard_api::v1::{FetchSecretsRequest, FetchSecretsResponse};
 use blixard_core::fencing::assignment::RunIntent;
-use blixard_types::{VmId, chain};
+use blixard_model::{VmId, chain};
 use tonic::{Code, Status};
 
 use crate::Host;

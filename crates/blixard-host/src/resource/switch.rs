@@ -8,8 +8,8 @@ use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::reconcile::SwitchRecord;
 use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_types::VmId;
-use blixard_types::lease_watchdog::ENV_SWITCH_RECORD;
+use blixard_model::VmId;
+use blixard_model::lease_watchdog::ENV_SWITCH_RECORD;
 
 use super::HostFailure;
 use crate::files::ignore_missing;

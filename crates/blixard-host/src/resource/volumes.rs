@@ -4,7 +4,7 @@ use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::images::{images, rbd_order};
 use blixard_core::model::Creation;
 use blixard_core::model::pending::RefusalReason;
-use blixard_types::{Epoch, VmId, VolumeName, chain};
+use blixard_model::{Epoch, VmId, VolumeName, chain};
 
 use super::HostFailure;
 use crate::Host;

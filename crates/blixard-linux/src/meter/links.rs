@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use blixard_core::host::attach::namespace_name;
-use blixard_types::VmId;
-use blixard_types::network::GUEST_TAP;
+use blixard_model::VmId;
+use blixard_model::network::GUEST_TAP;
 
 use super::cgroup::Cgroup;
 use super::{column, text};

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use blixard_core::ports::mirror::Mirrors as _;
 use blixard_core::ports::sandbox::{Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink};
 use blixard_fakes::hypervisor::contract;
-use blixard_types::unit::RunUnitName;
+use blixard_model::unit::RunUnitName;
 use tokio::net::UnixListener;
 
 use super::*;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use blixard_core::ports::taps::{NetworkError, Tap, add_tap_arguments, bridge_port_arguments};
 use blixard_model::definition::Macvtap;
-use blixard_types::{STORE_DIR, VmId};
+use blixard_model::{STORE_DIR, VmId};
 
 use crate::tap::UNMARKED;
 use crate::tap::link::{self, HostInterface};

@@ -1,7 +1,7 @@
 //! Parses the output of `ip -json -details link show`. An interface's alias marks the VM that owns it.
 
 use blixard_core::ports::taps::NetworkError;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use serde::Deserialize;
 
 /// Prefix of the alias that marks a network interface as Blixard's. The VM's ID follows.

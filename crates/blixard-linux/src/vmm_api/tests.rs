@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::process::Stdio;
 
 use blixard_fakes::sandbox::ChildProcesses;
-use blixard_types::unit::RunUnitName;
+use blixard_model::unit::RunUnitName;
 use tokio::net::UnixListener;
 
 use super::*;

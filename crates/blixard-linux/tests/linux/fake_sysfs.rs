@@ -1,16 +1,14 @@
 //! Runs the devices contract on a fake sysfs tree, with a function in place of the kernel.
 
-use std::assert_matches;
-use std::fs;
-use std::io;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs, io};
 
 use blixard_core::ports::devices::{DeviceError, Devices as _};
 use blixard_fakes::devices::contract::{self, DISK, FIXTURE};
 use blixard_linux::pci::{Tree, VfioDevices};
+use blixard_model::VmId;
 use blixard_model::definition::OwnNumber;
-use blixard_types::VmId;
 
 /// Imitates the kernel's reaction to a sysfs write.
 fn kernel(file: &Path, text: &str) -> io::Result<()> {

@@ -123,7 +123,7 @@ async fn remove_finds_interfaces_missing_from_cache() {
     use blixard_core::ports::taps::Networks as _;
     let dir = tempfile::tempdir().unwrap();
     let namespace = Namespace::new(dir.path());
-    let vm: blixard_types::VmId = "web".parse().unwrap();
+    let vm: blixard_model::VmId = "web".parse().unwrap();
     let networks = IpNetworks::new(&namespace.ip);
     assert!(networks.vms().await.unwrap().is_empty());
     namespace.ip("tuntap add dev stray mode tap");
@@ -142,7 +142,7 @@ async fn remove_finds_interfaces_missing_from_cache() {
 async fn missing_ip_only_affects_taps() {
     use blixard_core::ports::taps::{Networks as _, Tap};
     let networks = IpNetworks::new("/nowhere/ip");
-    let vm: blixard_types::VmId = "web".parse().unwrap();
+    let vm: blixard_model::VmId = "web".parse().unwrap();
     networks.prepare(vm.clone(), Vec::new()).await.unwrap();
     networks.remove(vm.clone()).await.unwrap();
     assert!(networks.vms().await.unwrap().is_empty());

@@ -1,6 +1,6 @@
 //! The name under which the second instance of a surge is stored as a VM.
 
-use blixard_types::VmId;
+use crate::VmId;
 
 const SUFFIX: &str = "--surge";
 

@@ -1,10 +1,10 @@
 //! The key `backup`.
 
-use blixard_types::RepositoryName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, Hypervisor, Schedule, VmKind, is_default};
+use crate::RepositoryName;
 use crate::settings::{Keep, nightly};
 
 /// The backups of a VM's local volumes.

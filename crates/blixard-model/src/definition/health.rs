@@ -6,12 +6,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_types::Domain;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use super::input::PortNumber;
 use super::{HeaderValue, is_default, units};
+use crate::Domain;
 pub use target::CheckTarget;
 
 const HEADER_BYTES_MAX: usize = 4096;

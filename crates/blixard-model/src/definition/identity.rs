@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::input::rule_broken;
 use super::{Definition, SpecError};
-use blixard_types::{Sha256Hash, VmId};
+use crate::{Sha256Hash, VmId};
 
 /// The environment variable with the non-secret values of a VM's identity disk, as `name=value` pairs separated by
 /// spaces. It is unset for a VM without an identity disk.

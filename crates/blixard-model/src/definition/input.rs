@@ -11,7 +11,7 @@ use super::SPEC_SCHEMA;
 
 /// Why a spec is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {problem}", blixard_types::text::one_line(.key))]
+#[error("{}: {problem}", crate::text::one_line(.key))]
 pub struct SpecError {
     /// The dotted path of the key, such as `health.checks[0].address`, or `spec` for the whole spec.
     pub key: String,
@@ -29,7 +29,7 @@ pub enum SpecProblem {
         found: String,
     },
     /// The spec has a value of the wrong type, or a missing or unknown key. Holds serde's message.
-    #[error("{}", blixard_types::text::one_line(.0))]
+    #[error("{}", crate::text::one_line(.0))]
     Shape(String),
     /// A number in the spec is outside its allowed range.
     #[error("{value} is out of range, expected {low} to {high}")]

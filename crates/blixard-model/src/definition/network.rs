@@ -5,7 +5,6 @@ mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Domain, Subnet, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +13,7 @@ use super::{
     is_default,
 };
 use crate::settings::Speaks;
+use crate::{Domain, Subnet, TenantName};
 pub use rules::{LAN_NAME_RULE, is_lan_name};
 pub use values::{Egress, NetworkMode, Protocol};
 

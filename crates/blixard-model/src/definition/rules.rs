@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{NameError, VmId, VolumeName};
-
 use super::input::{duplicate, rule_broken};
 use super::{Definition, SpecError, SpecProblem};
 use crate::settings::check_http_routes;
+use crate::{NameError, VmId, VolumeName};
 
 pub(super) fn check(definition: &Definition) -> Result<(), SpecError> {
     check_keys(definition).map_err(|error| as_share_error(definition, &error).unwrap_or(error))

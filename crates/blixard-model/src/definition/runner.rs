@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VolumeName;
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
+use crate::VolumeName;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{HOST_KEY_CREDENTIAL, SECRET_NAME_RULE, SECRETS_PER_VM_MAX, is_secret_name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::input::{duplicate, range, rule_broken};
 use super::{Definition, SpecError};
+use crate::{HOST_KEY_CREDENTIAL, SECRET_NAME_RULE, SECRETS_PER_VM_MAX, is_secret_name};
 
 /// A secret that the first deployment creates, with 32 random hexadecimal digits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

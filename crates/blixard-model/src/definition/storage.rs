@@ -5,11 +5,11 @@ mod rules;
 use std::borrow::Cow;
 use std::path::Path;
 
-use blixard_types::{STORE_DIR, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, Hypervisor, is_default, units};
+use crate::{STORE_DIR, VolumeName};
 pub use rules::{is_plain_directory, paths_overlap};
 
 /// The size that every directory counts as. Placement and quotas use it, so replaying a log depends on it.

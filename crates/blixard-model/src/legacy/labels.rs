@@ -8,12 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VolumeName;
 use serde_json::Value;
 
 use crate::codec::host::LABEL_LANS;
 use crate::definition::{Definition, IgnoredKey, Lan, RunnerFacts, UpdateStrategy};
-use crate::{StartOrders, SwitchOrder};
+use crate::{StartOrders, SwitchOrder, VolumeName};
 
 type Labels = BTreeMap<String, String>;
 

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::HttpRoutes;
 use crate::definition::Schedule;
+use crate::{VmId, VolumeName};
 
 /// What a flake says about a VM's data. The serde form is the stored one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Domain, TenantName, VmId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DOMAINS_MAX, Route, Routes};
 use crate::definition::input::{duplicate, range, rule_broken};
 use crate::definition::{Definition, HeaderName, HeaderValue, PathPrefix, RequestTarget, SpecError};
+use crate::{Domain, TenantName, VmId};
 
 /// The most headers or exceptions in a list.
 const ENTRIES_MAX: u64 = 32;

@@ -3,10 +3,10 @@
 //! A flake writes these settings inside a VM's spec, as `backup` and `update.rollbackData`. Like the other
 //! [rollout settings](super::Rollout), they are not part of the [spec](crate::Definition::spec), so changing them restarts nothing.
 
-use blixard_types::RepositoryName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::RepositoryName;
 use crate::definition::input::{range, rule_broken};
 use crate::definition::{Definition, Schedule, SpecError, VmKind, VolumeKind};
 

@@ -5,11 +5,11 @@
 
 mod validate;
 
-use blixard_types::VmId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Protection, Routes};
+use crate::VmId;
 
 /// The largest number of replicas in a group.
 pub const REPLICAS_MAX: u32 = 1000;

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Domain, Subnet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::input::{duplicate, range, rule_broken};
 use crate::definition::{Definition, Protocol, SpecError};
+use crate::{Domain, Subnet};
 
 /// The most domains in a cluster.
 pub const DOMAINS_MAX: usize = 1000;

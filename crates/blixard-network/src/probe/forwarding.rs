@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::network::plan::{PROBE_LINKS, probe_addresses};
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_types::network::AddressRange;
+use blixard_model::network::AddressRange;
 use tokio::time::Instant;
 
 use super::namespace::{Namespace, link_commands};

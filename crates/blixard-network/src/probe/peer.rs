@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::rules::PROBE_PORT;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -10,14 +10,13 @@ use blixard_core::network::probes::{
     self, Origin, Probe, ProbePlan, SOURCE_PORTS, Surroundings, Tally, Traffic, Uplink, UplinkNames,
 };
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tokio::time::Instant;
 
-use super::ForwardingProbe;
 use super::guest_interfaces::GuestInterfaces;
 use super::namespace::Namespace;
 use super::stand_in::StandIn;
-use super::{round, sets, uplink};
+use super::{ForwardingProbe, round, sets, uplink};
 use crate::command::run;
 use crate::firewall::Firewall;
 use crate::interfaces::{self, Interfaces};

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_core::network::haproxy::{CONFIG_FILE, ProxyConfig, certificate_file};
-use blixard_types::{Domain, Sha256Hash};
+use blixard_model::{Domain, Sha256Hash};
 
 use crate::host::write_file;
 

@@ -15,7 +15,7 @@ use blixard_core::ports::nix::{
     EvaluateError, LockedSource, NixProgress, Obstacle, ProgressSink, Restriction, StaleResult,
 };
 use blixard_core::ports::sandbox::{Mount, MountMode};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
 use blixard_core::deploy::reuse::Results;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use parking_lot::Mutex;
 
 #[derive(Debug)]

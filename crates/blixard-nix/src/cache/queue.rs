@@ -98,7 +98,7 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::{Sha256Hash, StorePath};
+    use blixard_model::{Sha256Hash, StorePath};
     use futures_util::FutureExt as _;
 
     use super::*;

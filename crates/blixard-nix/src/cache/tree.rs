@@ -9,7 +9,7 @@ use std::path::Path;
 
 use blixard_core::deploy::reuse::Tree;
 use blixard_core::hash::Hasher;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use walkdir::os::unix::MetadataExt as _;
 use walkdir::{DirEntry, WalkDir};
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use blixard_core::ports::nix::LockedSource;
-use blixard_types::{Sha256Hash, StorePath, nix_string};
+use blixard_model::{Sha256Hash, StorePath, nix_string};
 use serde_json::{Map, Value, json};
 
 use super::Trace;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_core::ports::nix::EvaluateError;
-use blixard_types::nix_string;
+use blixard_model::nix_string;
 
 use super::{Evaluation, Trace, silent};
 

@@ -1,7 +1,7 @@
 //! Generates the Nix function that is applied to a flake's outputs.
 
 use blixard_core::ports::nix::FlakeOutput;
-use blixard_types::nix_string;
+use blixard_model::nix_string;
 
 const EVALUATE: &str = include_str!("../evaluate.nix");
 const CONVERT: &str = include_str!("../../../../modules/guest/from-microvm.nix");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use blixard_core::ports::nix::{NixProgress, ProgressSink};
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use parking_lot::Mutex;
 
 use super::call::SUBSTITUTERS_TRACE;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use blixard_core::deploy::validate::SPEC_MAX_BYTES;
 use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
+use blixard_model::StorePath;
 use blixard_model::settings::OnFailure;
-use blixard_types::StorePath;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -137,7 +137,7 @@ pub(super) fn listing(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateE
     let Printed { configurations, defined, vms, flake_name, deployment, repository_tenants, .. } =
         parse(json)?;
     let deployment = deployment.map(serde_json::from_value).transpose().map_err(|error| {
-        EvaluateError::InvalidDeployment { problem: blixard_types::text::one_line(&error.to_string()) }
+        EvaluateError::InvalidDeployment { problem: blixard_model::text::one_line(&error.to_string()) }
     })?;
     let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;

@@ -2,7 +2,7 @@
 
 use blixard_core::model::gitops::{CommitId, Obstacle};
 use blixard_core::ports::git::FetchOrder;
-use blixard_types::text::one_line;
+use blixard_model::text::one_line;
 
 use super::Printed;
 

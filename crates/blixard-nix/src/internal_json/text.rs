@@ -3,7 +3,7 @@
 use std::str::Chars;
 
 use blixard_core::ports::nix::SourcePosition;
-use blixard_types::{STORE_DIR, StorePath};
+use blixard_model::{STORE_DIR, StorePath};
 
 use super::record::Message;
 

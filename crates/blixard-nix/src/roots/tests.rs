@@ -2,7 +2,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 use super::RootsDir;
 use crate::released::ReleasedPaths;

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::os::unix::fs::PermissionsExt as _;
 
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 
 use super::*;
 

@@ -10,8 +10,8 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sandbox::{Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink};
 use blixard_fakes::sandbox::ChildProcesses;
+use blixard_model::Sha256Hash;
 use blixard_nix::{CacheOptions, NixCli, NixCliOptions};
-use blixard_types::Sha256Hash;
 
 use super::fixture::{add_to_store, recording_sink, run, silent};
 

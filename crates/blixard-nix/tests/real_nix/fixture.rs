@@ -8,8 +8,8 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sandbox::Sandbox;
 use blixard_fakes::sandbox::ChildProcesses;
+use blixard_model::StorePath;
 use blixard_nix::{NixCli, NixCliOptions};
-use blixard_types::StorePath;
 use parking_lot::Mutex;
 
 /// Shared definitions of every fixture flake. `salt` makes the outputs unique to one run.

@@ -2,7 +2,7 @@
 
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::UnboundedSender;

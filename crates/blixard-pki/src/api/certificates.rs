@@ -109,7 +109,7 @@ impl rcgen::SigningKey for P256Key {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
     use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
     use rustls::pki_types::pem::PemObject as _;
     use rustls::{ClientConfig, RootCertStore};

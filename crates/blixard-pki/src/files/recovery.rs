@@ -8,7 +8,7 @@
 
 use std::fs;
 
-use blixard_types::{Incarnation, NodeName};
+use blixard_model::{Incarnation, NodeName};
 
 use super::{FileError, KeyFiles, unless_missing};
 use crate::recovery::RecoveryNotice;

@@ -1,6 +1,6 @@
 //! Tests to which nodes a joining machine reveals its token.
 
-use blixard_types::NodeAddress;
+use blixard_model::NodeAddress;
 
 use super::*;
 

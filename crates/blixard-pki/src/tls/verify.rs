@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_types::{ClusterId, Sha256Hash};
+use blixard_model::{ClusterId, Sha256Hash};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

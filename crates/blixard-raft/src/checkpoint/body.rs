@@ -107,7 +107,7 @@ impl CheckpointBody {
         };
         let loaded = async move {
             on_disk(&offload, load).await.unwrap_or_else(|error| {
-                tracing::warn!(error = blixard_types::chain(&error), "cannot send a checkpoint");
+                tracing::warn!(error = blixard_model::chain(&error), "cannot send a checkpoint");
                 Vec::new()
             })
         };

@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftLogStorageExt};
@@ -18,8 +18,6 @@ use super::engine::{EngineError, LogEngine, Slot, Write};
 use super::store::{FoundLog, LogOpenError, LogStore};
 use super::tail::Readable;
 use super::{LogFile, WriterHandle};
-use crate::DiskFile as _;
-use crate::alive;
 use crate::checkpoint::CheckpointStore;
 use crate::compaction::Compaction;
 use crate::database::DatabaseError;
@@ -28,10 +26,10 @@ use crate::files::RealFiles;
 use crate::machine::Machine;
 use crate::offload::Offload;
 use crate::options::RaftOptions;
-use crate::record;
 use crate::stop::StopCause;
 use crate::testing::{Disk, Keep, Recorder};
 use crate::types::{Cmd, Entry, StoredMembership, TypeConfig, Vote, log_id};
+use crate::{DiskFile as _, alive, record};
 
 struct Builder;
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
-use blixard_types::LogPosition;
+use blixard_model::LogPosition;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::{Consensus, ProposeError, RaftStatus};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tokio::task::JoinSet;
 
 use super::{OpenError, RaftNode};

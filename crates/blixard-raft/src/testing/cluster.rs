@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_core::ports::consensus::{Consensus as _, ProposeError, RaftStatus};
 use blixard_core::ports::members::Membership as _;
 use blixard_fakes::peers::PeerHub;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::StreamExt as _;
 use futures_util::stream::select_all;
 use tempfile::TempDir;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
-use blixard_types::LogPosition;
+use blixard_model::LogPosition;
 use parking_lot::{Mutex, MutexGuard};
 
 /// A command that this state machine cannot apply.

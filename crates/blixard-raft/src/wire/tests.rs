@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::*;
 use crate::types::{Membership, Peer};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_api::v1::audit_peer_service_client::AuditPeerServiceClient;
 use blixard_api::v1::{AuditBatch, FollowAuditRequest};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use blixard_core::model::access::{Grants, TenantRole};
-use blixard_types::{NodeId, TenantName};
+use blixard_model::{NodeId, TenantName};
 
 use super::record::{OBJECT_SEPARATOR, Record, tenant_of};
 use super::{AuditResult, files};

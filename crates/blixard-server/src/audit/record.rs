@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::TenantName;
+use blixard_model::TenantName;
 use serde::{Deserialize, Serialize};
 
 use super::{AuditEntry, AuditResult};

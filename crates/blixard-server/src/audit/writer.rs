@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use blixard_api::v1::AuditBatch;
 use blixard_core::time::UnixMillis;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::files::{self, Appender};

@@ -6,7 +6,7 @@ use std::pin::pin;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::VmDefinition;
 use blixard_core::store::gc_roots::build_root;
-use blixard_types::{DeploymentId, StorePath};
+use blixard_model::{DeploymentId, StorePath};
 use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
 use tokio::sync::mpsc;

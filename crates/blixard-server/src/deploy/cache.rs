@@ -6,8 +6,8 @@ use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{Evaluated, NixCommandError, NixProgress, Recalled};
 use blixard_core::store::gc_roots::build_root;
+use blixard_model::StorePath;
 use blixard_model::settings::OnFailure;
-use blixard_types::StorePath;
 
 use super::{DeployProgress, Resolved};
 use crate::{Builder, Server};

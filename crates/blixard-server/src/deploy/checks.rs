@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use blixard_core::access::redact::redact;
-use blixard_core::deploy::refusals::specs;
+use blixard_core::deploy::refusals::{self, specs};
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{
-    declaring_host, defaults, dry_run, features, older_commit, references, refusals, replicas,
-    uncovered_shares,
+    declaring_host, defaults, dry_run, features, older_commit, references, replicas, uncovered_shares,
 };
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::{Grants, TenantRole};
@@ -17,7 +16,7 @@ use blixard_core::rules::groups::workloads_of;
 use blixard_core::rules::refuse_first;
 use blixard_core::schedule::cron::DueTimes;
 use blixard_model::settings::{Backup, HttpRoute, Protection, Route};
-use blixard_types::{Domain, VmId};
+use blixard_model::{Domain, VmId};
 
 use super::{DeployError, DeployProgress, Evaluated, Flake, Resolved, prune, secrets, size, to_status};
 use crate::gate::Caller;

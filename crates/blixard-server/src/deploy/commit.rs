@@ -6,7 +6,7 @@ use blixard_core::deploy::plan_id::plan_id;
 use blixard_core::model::Vm;
 use blixard_core::model::command::{Command, Deploy, DeployedVm, Outcome};
 use blixard_core::model::signature::{BuilderSignature, statement};
-use blixard_types::{DeploymentId, Revision, VmId};
+use blixard_model::{DeploymentId, Revision, VmId};
 
 use super::prune::{self, Fate, Unlisted};
 use super::{Built, DeployError, Resolved};
@@ -107,7 +107,7 @@ mod tests {
     use std::assert_matches;
 
     use blixard_core::model::command::VmChange;
-    use blixard_types::GenerationNumber;
+    use blixard_model::GenerationNumber;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployData, Note};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::Selection;
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{DeployError, Flake, Resolved};
 

@@ -13,7 +13,7 @@ use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{DeployedVm, VmChange, VmDefinition};
 use blixard_core::store::gc_roots::{RootName, build_root};
-use blixard_types::{ClosureRef, DeploymentId, StorePath, VmId};
+use blixard_model::{ClosureRef, DeploymentId, StorePath, VmId};
 
 use super::DeployError;
 use crate::{Builder, Server};
@@ -138,9 +138,9 @@ async fn list(builder: &Builder, outs: Vec<StorePath>) -> Result<Vec<(StorePath,
         return Ok(Vec::new());
     }
     let manifests = builder.store.closures(outs).await?;
-    let reference = |manifest: blixard_types::Manifest| {
+    let reference = |manifest: blixard_model::Manifest| {
         let reference =
-            manifest.closure_ref().map_err(|error| DeployError::Internal(blixard_types::chain(&error)))?;
+            manifest.closure_ref().map_err(|error| DeployError::Internal(blixard_model::chain(&error)))?;
         Ok((reference.root.clone(), reference))
     };
     manifests.into_iter().map(reference).collect()

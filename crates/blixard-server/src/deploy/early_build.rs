@@ -9,7 +9,7 @@ use blixard_core::deploy::refusals::specs;
 use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::ports::nix::EvaluatedVm;
-use blixard_types::{DeploymentId, StorePath};
+use blixard_model::{DeploymentId, StorePath};
 use tokio::sync::mpsc;
 
 use super::{DeployError, Resolved, checks, size};

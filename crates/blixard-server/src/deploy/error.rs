@@ -13,7 +13,7 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_core::schedule::cron::ScheduleError;
-use blixard_types::{Sha256Hash, StorePath, VmId};
+use blixard_model::{Sha256Hash, StorePath, VmId};
 
 use super::size::VMS_MAX;
 use crate::proposer::ProposeFailure;
@@ -29,7 +29,7 @@ pub(crate) enum DeployError {
     SourceHash { path: StorePath, found: Sha256Hash, locked: Sha256Hash },
     #[error(transparent)]
     Evaluate(#[from] EvaluateError),
-    #[error("cannot use the flake: {}", blixard_types::chain(.0))]
+    #[error("cannot use the flake: {}", blixard_model::chain(.0))]
     Lock(LockError),
     #[error("the flake's `microvms` is empty")]
     NoVms,

@@ -2,19 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::deploy::defaults;
-use blixard_core::deploy::features;
-use blixard_core::deploy::generated_secrets;
-use blixard_core::deploy::host_settings;
 use blixard_core::deploy::older_commit::commit_of;
-use blixard_core::deploy::replicas;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
+use blixard_core::deploy::{defaults, features, generated_secrets, host_settings, replicas};
 use blixard_core::model::command::DeployRollout;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{FlakeName, NamedFlake};
 use blixard_core::ports::nix::{self, EvaluateError, EvaluatedVm, EvaluationOptions, PartialResult};
+use blixard_model::StorePath;
 use blixard_model::definition::UpdateStrategy;
-use blixard_types::StorePath;
 use tokio::sync::mpsc;
 
 use super::cache::Validated;

@@ -11,7 +11,7 @@ use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::DeployData;
 use blixard_core::model::data::Backend;
 use blixard_core::ports::copies::BackupQuery;
-use blixard_types::{NodeId, RepositoryName, VmId};
+use blixard_model::{NodeId, RepositoryName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Status};
 

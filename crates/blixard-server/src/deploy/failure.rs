@@ -6,8 +6,8 @@ use std::time::Duration;
 use blixard_core::model::command::{AutomationCommand, Command, Outcome};
 use blixard_core::model::{ClusterState, EventKind, FailedBuild};
 use blixard_core::ports::nix::{EvaluateError, NixProgress};
-use blixard_types::text::one_line;
-use blixard_types::{DeploymentId, chain};
+use blixard_model::text::one_line;
+use blixard_model::{DeploymentId, chain};
 use parking_lot::Mutex;
 
 use super::{DeployError, DeployProgress, Resolved};
@@ -131,7 +131,7 @@ impl Resolved {
 }
 
 /// The number of the failed build that a revision has recorded.
-fn failed_build_at(state: &ClusterState, revision: blixard_types::Revision) -> Option<u64> {
+fn failed_build_at(state: &ClusterState, revision: blixard_model::Revision) -> Option<u64> {
     state.history().rev().find_map(|event| match event.kind {
         EventKind::BuildFailed { number, .. } if event.revision == revision => Some(number),
         _ => None,

@@ -10,7 +10,7 @@ use blixard_core::deploy::host_paths::NewPaths;
 use blixard_core::deploy::live_copies::{LiveCopy, Obstacles};
 use blixard_core::deploy::notes::Notes;
 use blixard_core::deploy::unkept_files::EndingGuest;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::StreamExt as _;
 
 use super::data::HOSTS_AT_ONCE;

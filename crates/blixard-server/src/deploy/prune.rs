@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::dry_run::{self, Absence};
 use blixard_core::model::ClusterState;
 use blixard_core::ports::nix::Selection;
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{Flake, Resolved};
 

@@ -6,7 +6,7 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, Deploy, DeployData, DeployRollout, Outcome, VmDefinition};
 use blixard_core::model::signature::{BuilderSignature, statement};
 use blixard_core::rules::groups::workloads_of;
-use blixard_types::{DeploymentId, VmId};
+use blixard_model::{DeploymentId, VmId};
 
 use super::{Built, DeployError, Resolved};
 

@@ -9,7 +9,7 @@ use blixard_core::model::command::{Command, SecretCommand, ValueCommand};
 use blixard_core::model::rejection::{Rejection, SecretRejection};
 use blixard_core::model::{ClusterState, KeyPurpose, Secret};
 use blixard_core::time::UnixMillis;
-use blixard_types::{SecretId, chain};
+use blixard_model::{SecretId, chain};
 
 use super::{DeployError, Flake, Resolved};
 

@@ -9,11 +9,10 @@ use blixard_core::model::command::{Command, Deploy, Envelope, VmDefinition};
 use blixard_core::model::signature::BuilderSignature;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_core::time::UnixMillis;
-use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
+use blixard_model::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
 
 use super::{DeployError, DeployOrder, Flake};
-use crate::proposer;
-use crate::proposer::ProposeFailure;
+use crate::proposer::{self, ProposeFailure};
 
 /// Maximum number of VMs in one deployment. Each replica counts.
 pub(crate) const VMS_MAX: usize = 5000;
@@ -79,7 +78,7 @@ mod tests {
     use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
-    use blixard_types::{ClusterId, LogPosition, RequestId};
+    use blixard_model::{ClusterId, LogPosition, RequestId};
 
     use super::*;
     use crate::StateStore;

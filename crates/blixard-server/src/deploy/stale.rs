@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::model::StaleEvaluation;
 use blixard_core::model::command::Command;
 use blixard_core::ports::nix::{Selection, StaleResult};
-use blixard_types::text::one_line;
+use blixard_model::text::one_line;
 
 use super::Resolved;
 use crate::Server;

@@ -1,16 +1,14 @@
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::model::Role;
-use blixard_core::model::StaleEvaluation;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
 use blixard_core::model::signature::NodeKey;
 use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::model::{Role, StaleEvaluation};
 use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;
 use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
-use blixard_model::Definition;
-use blixard_types::ClusterId;
+use blixard_model::{ClusterId, Definition};
 use ed25519_dalek::{Signer as _, SigningKey};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;

@@ -3,14 +3,12 @@
 use blixard_api::hint::with_hint;
 use blixard_core::deploy::validate::ValidationError;
 use blixard_core::model::access::TenantRole;
-use blixard_types::chain;
+use blixard_model::chain;
 use tonic::{Code, Status};
 
 use crate::deploy::DeployError;
 use crate::gate::Caller;
-use crate::status;
-use crate::status::SPLIT_HINT;
-use crate::status::listed;
+use crate::status::{self, SPLIT_HINT, listed};
 
 /// The hint for a missing role depends on the roles that `caller` has.
 pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {

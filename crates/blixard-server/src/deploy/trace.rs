@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use blixard_core::fencing::assignment::trace::{ROOT_SPAN, TRACE_TARGET};
 use blixard_core::model::{ClusterState, DeploymentResult};
-use blixard_types::DeploymentId;
+use blixard_model::DeploymentId;
 use tracing::Span;
 use tracing::field::Empty;
 
@@ -37,7 +37,7 @@ impl Stage {
     /// Records `result` if it is a failure, and returns it.
     pub(super) fn check<T>(&self, result: Result<T, DeployError>) -> Result<T, DeployError> {
         result.inspect_err(|error| {
-            self.0.record("error", blixard_types::chain(error));
+            self.0.record("error", blixard_model::chain(error));
         })
     }
 

@@ -8,7 +8,7 @@ use blixard_core::access::redact::redact;
 use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::exit::split_console;
 use blixard_core::model::{ClusterState, Principal};
-use blixard_types::{Sha256Hash, TenantName, VmId};
+use blixard_model::{Sha256Hash, TenantName, VmId};
 use tonic::{Extensions, Request, Status};
 
 use super::record::Record;

@@ -10,8 +10,8 @@ use blixard_core::access::methods::{Method, Need};
 use blixard_core::model::access::{Grants, UserName};
 use blixard_core::model::{ClusterState, Principal, Role};
 use blixard_core::time::UnixMillis;
+use blixard_model::{NodeId, Sha256Hash};
 use blixard_pki::AccessToken;
-use blixard_types::{NodeId, Sha256Hash};
 use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderValue, Request};
@@ -20,8 +20,7 @@ use tonic::metadata::MetadataMap;
 use super::Listener;
 use super::limits::Account;
 use crate::Server;
-use crate::principal::acting_for;
-use crate::principal::{CallingNode, LocalUser};
+use crate::principal::{CallingNode, LocalUser, acting_for};
 
 /// The gRPC metadata key under which a host names the Unix account of the user that it acts for.
 pub const LOGIN: &str = "blixard-login";

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_core::access::methods::Method;
 use blixard_core::model::Principal;
 use blixard_core::model::access::UserName;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::token_id;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use blixard_api::v1::{self, guest_input::Input};
+use blixard_api::v1;
+use blixard_api::v1::guest_input::Input;
 use blixard_convert::{secret_id, vm_id, volume_id};
 use blixard_core::access::methods::Method;
-use blixard_types::{GitopsName, NodeName};
+use blixard_model::{GitopsName, NodeName};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 use tonic::body::Body;

@@ -16,8 +16,8 @@ use blixard_core::access::methods::METHODS;
 use blixard_core::model::access::{API_TOKEN_USE_INTERVAL_MS, Grants, Policy, RateLimit, TenantRole};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_model::definition::Definition;
+use blixard_model::{NodeId, Sha256Hash};
 use blixard_pki::{AccessToken, KeyPin, TokenSecret};
-use blixard_types::{NodeId, Sha256Hash};
 use prost::Message as _;
 use tonic::transport::Channel;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use blixard_core::model::command::{AccessCommand, Command};
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};

@@ -1,8 +1,8 @@
 //! The key of the API listener.
 
 use blixard_core::model::KeyPurpose;
+use blixard_model::Sha256Hash;
 use blixard_pki::ApiTls;
-use blixard_types::Sha256Hash;
 use tonic::Status;
 
 use crate::Server;

@@ -12,15 +12,15 @@ use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_api::v1::{GetClusterKeyRequest, PutClusterKeyRequest};
 use blixard_core::model::KeyPurpose;
 use blixard_core::model::command::{Command, SecretCommand};
+use blixard_model::{NodeId, Sha256Hash, chain};
 use blixard_pki::ClusterKey;
-use blixard_types::{NodeId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::status::internal;
-use crate::{Server, status};
+use crate::Server;
+use crate::status::{self, internal};
 
 /// How long another server has to store or send a key.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);

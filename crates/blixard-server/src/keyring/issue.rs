@@ -1,8 +1,8 @@
 //! Issues the certificates of nodes.
 
 use blixard_core::model::command::{Command, MembershipCommand, Outcome};
+use blixard_model::{CertificateSerial, NodeId};
 use blixard_pki::{SigningRequest, Subject};
-use blixard_types::{CertificateSerial, NodeId};
 use tonic::Status;
 
 use crate::Server;
@@ -37,5 +37,5 @@ pub(crate) fn issue(server: &Server, outcome: &Outcome, request: &SigningRequest
     let subject = Subject { node: *node, cluster, serial: *serial, server: server.is_server(*node) };
     let authority = server.keyring.authority().ok_or_else(no_key)?;
     let issued = authority.issue(request, subject, server.clock.wall());
-    issued.map_err(|error| Status::invalid_argument(blixard_types::chain(&error)))
+    issued.map_err(|error| Status::invalid_argument(blixard_model::chain(&error)))
 }

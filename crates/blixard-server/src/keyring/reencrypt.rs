@@ -3,7 +3,7 @@
 
 use blixard_core::model::command::{Command, SecretCommand};
 use blixard_core::model::{Secret, Secrets};
-use blixard_types::{SecretId, Sha256Hash};
+use blixard_model::{SecretId, Sha256Hash};
 use tonic::{Code, Status};
 
 use super::FETCH_RETRY_DELAY;

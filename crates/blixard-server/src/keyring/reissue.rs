@@ -4,11 +4,10 @@
 //! to receive a certificate for that key. Everything else, including the new CA key, needs the new certificate.
 
 use blixard_api::v1::{RotationPhase, RotationRequest, RotationResponse};
-use blixard_core::model;
 use blixard_core::model::command::{Command, MembershipCommand, RotationReport};
-use blixard_core::model::{PeerStatus, Principal, Rotation};
+use blixard_core::model::{self, PeerStatus, Principal, Rotation};
+use blixard_model::Sha256Hash;
 use blixard_pki::{Authority, PeerIdentity, Root, SigningRequest, Subject};
-use blixard_types::Sha256Hash;
 use tonic::Status;
 
 use super::issue::no_key;
@@ -137,14 +136,14 @@ fn issue(
     let subject = Subject { node, cluster, serial, server: server.is_server(node) };
     let signing = SigningRequest(request.signing_request.to_vec());
     let issued = authority.ok_or_else(no_key)?.issue(&signing, subject, server.clock.wall());
-    issued.map_err(|error| Status::invalid_argument(blixard_types::chain(&error)))
+    issued.map_err(|error| Status::invalid_argument(blixard_model::chain(&error)))
 }
 
 #[cfg(test)]
 mod tests {
     use blixard_core::time::UnixMillis;
+    use blixard_model::{CertificateSerial, ClusterId};
     use blixard_pki::{Credentials, NodeKey};
-    use blixard_types::{CertificateSerial, ClusterId};
     use tonic::Code;
 
     use super::*;

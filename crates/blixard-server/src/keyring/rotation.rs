@@ -11,16 +11,16 @@ use blixard_api::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_core::model::Principal;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::ports::BoxFuture;
+use blixard_model::RequestId;
 use blixard_pki::{Authority, FileError, MutualTls, Root, TlsSetupError};
-use blixard_types::RequestId;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::issue::no_key;
 use super::reissue::answer_rotation;
 use super::{Keyring, request_key};
-use crate::status::internal;
-use crate::{Server, status};
+use crate::Server;
+use crate::status::{self, internal};
 
 /// Bounds of the delay between steps. It doubles while the phase stays the same, because a rotation may wait for an
 /// unreachable node for days.

@@ -7,8 +7,8 @@ use blixard_core::model::rejection::DataRejection;
 use blixard_core::model::{Secret, Secrets};
 use blixard_core::ports::copies::RepositoryAccess;
 use blixard_core::secret_formats::Format;
+use blixard_model::{Domain, SecretId, TenantName};
 use blixard_pki::{WebCertificate, WebCertificateError};
-use blixard_types::{Domain, SecretId, TenantName};
 use tonic::Status;
 
 use super::Encrypted;

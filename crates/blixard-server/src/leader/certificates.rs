@@ -12,8 +12,8 @@ use blixard_core::model::ingress::{Acme, CertificateSupply, IngressPolicy, Issue
 use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;
+use blixard_model::{Domain, NodeId, Revision, Sha256Hash};
 use blixard_pki::{ClusterKey, WebCertificate};
-use blixard_types::{Domain, NodeId, Revision, Sha256Hash};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::Status;

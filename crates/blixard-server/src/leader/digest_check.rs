@@ -29,7 +29,7 @@ mod tests {
     use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_types::{ClusterId, LogPosition, RequestId, Revision};
+    use blixard_model::{ClusterId, LogPosition, RequestId, Revision};
     use tokio::task::JoinSet;
 
     use super::*;

@@ -8,7 +8,7 @@ use blixard_api::hint::hint_of;
 use blixard_api::v1::PollGitopsRequest;
 use blixard_api::v1::gitops_peer_service_client::GitopsPeerServiceClient;
 use blixard_core::model::gitops::{AttemptStage, Obstacle, Tracker};
-use blixard_types::{GitopsName, Revision};
+use blixard_model::{GitopsName, Revision};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -69,7 +69,7 @@ async fn run(server: Server) -> Result<(), Status> {
 mod tests {
     use blixard_core::model::access::UserName;
     use blixard_core::model::command::AccessCommand;
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
 
     use super::*;
     use crate::leader::leases::tests::bench::Bench;

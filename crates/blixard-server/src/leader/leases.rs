@@ -24,7 +24,7 @@ use blixard_core::model::timings::LeaseTimings;
 use blixard_core::model::{ClusterState, LeaderStamp};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::time::BootMillis;
-use blixard_types::{Incarnation, NodeId, Revision};
+use blixard_model::{Incarnation, NodeId, Revision};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

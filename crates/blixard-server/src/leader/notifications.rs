@@ -13,7 +13,7 @@ use blixard_core::notify::message::{Message, render};
 use blixard_core::notify::{Findings, Outbox};
 use blixard_core::ports::webhook::{Webhook, WebhookError};
 use blixard_core::problems;
-use blixard_types::{ReceiverName, SecretId};
+use blixard_model::{ReceiverName, SecretId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tonic::Status;

@@ -10,7 +10,7 @@ use blixard_core::model::data::OperationPhase;
 use blixard_core::schedule::backups;
 use blixard_core::scheduler::Planner;
 use blixard_core::time::UnixMillis;
-use blixard_types::OperationId;
+use blixard_model::OperationId;
 use tokio::time::Instant;
 
 use crate::Server;

@@ -9,8 +9,8 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, TaskCommand};
 use blixard_core::schedule::cron::DueTimes;
 use blixard_core::time::UnixMillis;
+use blixard_model::VmId;
 use blixard_model::definition::Schedule;
-use blixard_types::VmId;
 use futures_util::future::join_all;
 
 use crate::Server;
@@ -103,9 +103,8 @@ impl Timetable {
 mod tests {
     use blixard_core::model::Trigger;
     use blixard_core::model::command::Envelope;
-    use blixard_model::Definition;
     use blixard_model::definition::VmKind;
-    use blixard_types::{LogPosition, RequestId};
+    use blixard_model::{Definition, LogPosition, RequestId};
 
     use super::*;
     use crate::leader::leases::tests::bench::Bench;

@@ -8,7 +8,7 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, PlacementCommand};
 use blixard_core::scheduler::{Planner, StandbyChange};
 use blixard_core::time::BootMillis;
-use blixard_types::{Revision, VmId};
+use blixard_model::{Revision, VmId};
 use futures_util::future::join_all;
 
 use crate::Server;

@@ -12,7 +12,7 @@ use blixard_core::model::data::{Attempt, Repository, UpkeepTask};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::upkeep::{self, UsedRepository};
 use blixard_core::time::UnixMillis;
-use blixard_types::{NodeId, TenantName};
+use blixard_model::{NodeId, TenantName};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;

@@ -7,7 +7,7 @@ use blixard_convert::encode_repository;
 use blixard_core::backups::{candidates, order_by_age};
 use blixard_core::model::command::{Command, DataCommand, Download, OperationRequest};
 use blixard_core::schedule::backups::due_verification;
-use blixard_types::{NodeId, RepositoryName, VmId};
+use blixard_model::{NodeId, RepositoryName, VmId};
 use tonic::Status;
 
 use super::duties::Duty;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::model::{ClusterState, Presence, Role};
 use blixard_core::time::BootMillis;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 /// A node is silent after this many missed heartbeats, but not before [`SILENT_AFTER_MIN_MS`].
 const MISSED_HEARTBEATS: u64 = 3;

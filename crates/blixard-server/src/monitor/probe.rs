@@ -11,7 +11,7 @@ use blixard_api::v1::{ListNodesRequest, ReplicationRequest, ReplicationResponse,
 use blixard_core::model::Role;
 use blixard_core::problems::Observation;
 use blixard_core::time::BootMillis;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};

@@ -3,7 +3,7 @@
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::store::gc_roots::{build_root, generation_root, upload_root};
-use blixard_types::{GenerationNumber, LogPosition};
+use blixard_model::{GenerationNumber, LogPosition};
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use tokio::time::Instant;

@@ -19,7 +19,7 @@ use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
 use blixard_core::model::{ClusterState, Feature, FlakeCommit, NamedFlake, Principal};
 use blixard_core::schedule::cron::DueTimes;
-use blixard_types::NodeAddress;
+use blixard_model::NodeAddress;
 use tonic::{Request, Response, Status};
 
 use super::cluster::require_root_or_admin;

@@ -5,7 +5,7 @@ use blixard_api::v1::audit_service_server::AuditService;
 use blixard_api::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRequest, ListAuditResponse};
 use blixard_core::model::PeerStatus;
 use blixard_core::model::access::TenantRole;
-use blixard_types::{NodeId, TenantName};
+use blixard_model::{NodeId, TenantName};
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::audit::AuditResult;

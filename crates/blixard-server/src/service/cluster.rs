@@ -22,16 +22,15 @@ use blixard_api::v1::{
 use blixard_convert::{host_loads, node_view_with};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Member, MemberRole};
-use blixard_types::{NodeId, NodeName};
+use blixard_model::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
-
-pub(super) use change::find;
-pub(super) use watch::visible as visible_event;
 
 use super::{ResponseStream, answers};
 use crate::audit::actions::admission_action;
 use crate::{Caller, Server};
+pub(super) use change::find;
 pub(super) use rotation::require_root_or_admin;
+pub(super) use watch::visible as visible_event;
 
 /// Responses buffered for a slow client that watches cluster events. A watcher that falls behind the retained events
 /// gets an error. It never blocks anything else.

@@ -24,7 +24,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, CopyRequest, DataCommand, OperationRequest, Outcome};
 use blixard_core::model::data::{CopySource, Operation, OperationKind};
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_types::{OperationId, VmId};
+use blixard_model::{OperationId, VmId};
 use tonic::{Request, Response, Status};
 
 use super::parse_optional;

@@ -18,18 +18,18 @@ use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::deploy::{remainder, waves};
 use blixard_core::frozen::rollout;
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::command::Note;
-use blixard_core::model::command::{Command, Control, DeployedVm, Outcome, RolloutCommand, VmChange};
+use blixard_core::model::command::{Command, Control, DeployedVm, Note, Outcome, RolloutCommand, VmChange};
 use blixard_core::model::{ClusterState, Failure, StepPhase};
 use blixard_model::settings::REPLICAS_MAX;
-use blixard_types::{DeploymentId, GenerationNumber, RequestId, VmId};
+use blixard_model::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Code, Request, Response, Status};
 
 use self::records::{audit_object, denied, find, in_progress, newest, require_deployer};
-pub(super) use self::records::{view, visible};
 use super::{ResponseStream, answers, deploy};
 use crate::{Caller, ConsoleAccess, Server};
+
+pub(super) use self::records::{view, visible};
 
 /// Number of progress events buffered for a slow caller.
 const EVENTS_QUEUED: usize = 1024;

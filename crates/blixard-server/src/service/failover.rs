@@ -7,7 +7,7 @@ use blixard_api::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::timings::timeout_ms;
 use blixard_core::model::{ClusterState, Fence, Node, Presence, Principal};
-use blixard_types::{NodeId, chain};
+use blixard_model::{NodeId, chain};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;

@@ -16,7 +16,7 @@ use blixard_core::model::command::{AutomationCommand, Command, GitopsControl};
 use blixard_core::model::gitops::Tracker;
 use blixard_core::model::rejection::GitopsRejection;
 use blixard_core::time::UnixMillis;
-use blixard_types::{GitopsName, NameError};
+use blixard_model::{GitopsName, NameError};
 use tonic::{Request, Response, Status};
 
 use super::deployment;

@@ -15,7 +15,7 @@ use blixard_api::v1::{
 use blixard_convert::vm_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, Instance};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status, Streaming};
 

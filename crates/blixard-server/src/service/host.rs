@@ -22,7 +22,7 @@ use blixard_core::model::command::Command;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, HostSession, Phase, Run, VmReport};
 use blixard_core::ports::consensus::LinearizeError;
-use blixard_types::{Incarnation, NodeId, Revision};
+use blixard_model::{Incarnation, NodeId, Revision};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;

@@ -10,8 +10,8 @@ use blixard_core::model::command::{AdmitNode, Command, MembershipCommand, Outcom
 use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, PeerStatus, Principal, Role};
 use blixard_core::time::UnixMillis;
+use blixard_model::{CertificateSerial, NodeId, NodeName, Sha256Hash};
 use blixard_pki::{SigningRequest, TokenSecret};
-use blixard_types::{CertificateSerial, NodeId, NodeName, Sha256Hash};
 use tonic::{Request, Response, Status};
 
 use crate::keyring::issue::{issue, no_key};

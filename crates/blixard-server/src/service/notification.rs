@@ -11,7 +11,7 @@ use blixard_api::v1::{
 use blixard_core::model::notification::Receiver;
 use blixard_core::notify::message::render_test;
 use blixard_core::ports::webhook::Webhook;
-use blixard_types::{NameError, ReceiverName};
+use blixard_model::{NameError, ReceiverName};
 use futures_util::future::OptionFuture;
 use tonic::{Request, Response, Status};
 

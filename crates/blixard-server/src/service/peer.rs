@@ -13,8 +13,8 @@ use blixard_convert::{decode_envelope, directory_to, node_address, node_name};
 use blixard_core::cluster::directory::Directory;
 use blixard_core::model::Principal;
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
+use blixard_model::NodeId;
 use blixard_pki::{PeerIdentity, SigningRequest};
-use blixard_types::NodeId;
 use tonic::{Request, Response, Status};
 
 use crate::bootstrap::{Introduction, introduce};

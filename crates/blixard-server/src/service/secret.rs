@@ -16,7 +16,7 @@ use blixard_core::last_copy;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal};
-use blixard_types::{RequestId, SECRET_MAX_BYTES, SecretId};
+use blixard_model::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 
 use super::cluster::require_root_or_admin;

@@ -10,25 +10,22 @@ mod nodes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use blixard_api::v1::store_service_server::StoreService;
+use blixard_api::v1::store_service_server::{StoreService, StoreServiceServer};
 use blixard_api::v1::{
     CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
     ForgottenGeneration,
 };
 use blixard_core::model::command::Command;
 use blixard_core::model::{ClusterState, Principal};
+use blixard_core::ports::nix::{GarbageCollector, NixStore};
 use blixard_core::rules::retention::forgettable;
 use blixard_core::store::gc_roots::{RootName, build_root, generation_root};
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, NodeId, VmId};
 use tonic::{Request, Response, Status};
 
 use super::Bounded;
 use crate::Server;
 use crate::principal::CallingNode;
-
-use blixard_api::v1::store_service_server::StoreServiceServer;
-use blixard_core::ports::nix::{GarbageCollector, NixStore};
-use blixard_types::NodeId;
 use local::OwnStore;
 
 /// Which unreferenced Nix store paths a garbage collection removes.

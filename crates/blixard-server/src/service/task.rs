@@ -12,14 +12,14 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
 use blixard_core::model::rejection::TaskRejection;
 use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};
+use blixard_core::schedule::cron::DueTimes;
 use blixard_core::scheduler::{self, SchedulePlan};
 use blixard_core::time::UnixMillis;
+use blixard_model::VmId;
 use blixard_model::definition::arguments_problem;
-use blixard_types::VmId;
 use tonic::{Request, Response, Status};
 
 use crate::{Caller, Server, status};
-use blixard_core::schedule::cron::DueTimes;
 
 #[derive(Clone)]
 pub struct TaskApi {

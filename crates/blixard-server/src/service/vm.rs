@@ -24,7 +24,7 @@ use blixard_core::model::{
 };
 use blixard_core::scheduler;
 use blixard_core::scheduler::explain::explain;
-use blixard_types::{NodeId, Revision, TenantName, VmId};
+use blixard_model::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 

@@ -18,8 +18,7 @@ use blixard_core::model::data::LastBackup;
 use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Desired, Phase, Run};
-use blixard_model::Backing;
-use blixard_types::{Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 
 use super::cluster::change::find as find_node;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use blixard_core::fencing::assignment::{AffectedHosts, AssignmentSet, Index};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::Command;
-use blixard_types::{NodeId, Revision};
+use blixard_model::{NodeId, Revision};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -94,9 +94,9 @@ mod tests {
     use blixard_core::model::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_model::Definition;
-    use blixard_types::{
-        ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash, StorePath,
+    use blixard_model::{
+        ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash,
+        StorePath,
     };
 
     use super::super::{CHECKPOINT_VERSION, CheckpointFile, StateStore};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, Envelope};
 use blixard_core::model::version::{StateMachineVersion, SupportedVersions};
-use blixard_types::{LogPosition, Revision, Sha256Hash};
+use blixard_model::{LogPosition, Revision, Sha256Hash};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

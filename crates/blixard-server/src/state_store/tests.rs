@@ -2,7 +2,7 @@ use blixard_convert::{decode_outcome, encode_envelope};
 use blixard_core::model::Files;
 use blixard_core::model::command::{Command, Envelope};
 use blixard_core::time::UnixMillis;
-use blixard_types::{ClusterId, RequestId};
+use blixard_model::{ClusterId, RequestId};
 use futures_util::FutureExt as _;
 
 use super::*;

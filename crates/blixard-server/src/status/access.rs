@@ -3,7 +3,7 @@
 use blixard_api::hint::with_hint;
 use blixard_core::model::access::QuotaResource;
 use blixard_core::model::rejection::AccessRejection;
-use blixard_types::TenantName;
+use blixard_model::TenantName;
 use tonic::Status;
 
 pub(super) fn rejection(rejection: &AccessRejection) -> Status {

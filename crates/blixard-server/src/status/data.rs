@@ -2,7 +2,7 @@
 
 use blixard_api::hint::with_hint;
 use blixard_core::model::rejection::{DataRejection as Refused, RenameObstacle, Unmovable};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tonic::{Code, Status};
 
 pub(super) fn rejection(rejection: &Refused) -> Status {

@@ -9,7 +9,7 @@ use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
-use blixard_types::chain;
+use blixard_model::chain;
 use tonic::Status;
 
 pub(crate) fn evaluate(error: &EvaluateError) -> Status {
@@ -41,7 +41,7 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         EvaluateError::NoSuchVm { existing, output, attribute } => {
             // Only the name of a configuration is mapped to a valid VM name.
             let invalid =
-                attribute.parse::<blixard_types::VmName>().err().filter(|_| output.name() == "microvms");
+                attribute.parse::<blixard_model::VmName>().err().filter(|_| output.name() == "microvms");
             let text = invalid.map_or_else(|| text.clone(), |rule| format!("{text}, and {rule}"));
             let select = references(existing).map(|guests| format!("select a guest, such as {guests}, or "));
             let hint = select.unwrap_or_default() + "run `nix flake show` to list the flake's outputs";

@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use std::str::FromStr;
 
 use blixard_api::hint::hint_of;
-use blixard_types::{GenerationNumber, NodeId};
+use blixard_model::{GenerationNumber, NodeId};
 use tonic::Code;
 
 use super::*;

@@ -5,7 +5,7 @@
 //! later epoch and stops before its guest can use the image.
 
 use blixard_core::ports::copies::CopyError;
-use blixard_types::Epoch;
+use blixard_model::Epoch;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
 

@@ -9,7 +9,7 @@ use blixard_core::model::Creation;
 use blixard_core::ports::sandbox::{SandboxError, Service};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage};
 use blixard_fakes::sandbox::ChildProcesses;
-use blixard_types::Epoch;
+use blixard_model::Epoch;
 
 use super::*;
 

@@ -26,22 +26,21 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::places::{MountTable, SHARES};
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::Image;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_core::time::UnixMillis;
+use blixard_model::VolumeName;
 use blixard_model::codec::HasBacking;
-use blixard_types::VolumeName;
 use serde::{Deserialize, Serialize};
 
 use super::shares::files_in;
 use super::{DiskCopies, file, repository_of};
 use crate::disk::{blocking, failed, make_dir, names, read_json, remove, set_mode, sync, write_json};
-use crate::restic::MountedShare;
-use crate::restic::NewBackup;
+use crate::places::{MountTable, SHARES};
+use crate::restic::{MountedShare, NewBackup};
 use changes::Attempt;
 use delta::NeedsBase;
 use manifest::{MANIFEST, Manifest};
@@ -223,7 +222,7 @@ impl DiskCopies {
         let (root, is_extra, vm) = (self.root(), upload.history.is_extra, job.vm.clone());
         blocking(move || {
             if !is_extra && let Err(error) = make_dir(&root, &kept).and_then(|()| keep(&record, &work, &kept)) {
-                tracing::warn!(%vm, error = blixard_types::chain(&error), "the next backup may need a new base");
+                tracing::warn!(%vm, error = blixard_model::chain(&error), "the next backup may need a new base");
             }
             Ok(record.result.unwrap_or_default())
         })

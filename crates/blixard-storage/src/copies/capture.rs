@@ -16,7 +16,7 @@ use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 

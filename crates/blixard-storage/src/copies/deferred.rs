@@ -21,7 +21,7 @@ use blixard_core::model::data::{Image, SnapshotKey};
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::mirror::DiskFiles;
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
-use blixard_types::{VmId, VolumeName, chain};
+use blixard_model::{VmId, VolumeName, chain};
 use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Extent, ImageReader, ProgressSink};
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 use reflink_copy::ReflinkBlockBuilder;
 use rustix::fs::{Advice, FallocateFlags, Mode, OFlags};
 

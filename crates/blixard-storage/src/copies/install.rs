@@ -13,7 +13,7 @@ use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 
 use super::capture::open_own;
 use super::deferred::{self, is_deferred};

@@ -20,7 +20,7 @@ use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::moves::{MoveTarget, Moves, Transfer};
 use blixard_core::ports::volumes::{IMPORT_SUFFIX, ImageOrigin, VolumeImage};
-use blixard_types::{Sha256Hash, VmId};
+use blixard_model::{Sha256Hash, VmId};
 
 use super::DiskCopies;
 use crate::Work;

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::pause::Pauses;
+use blixard_model::VolumeName;
 use blixard_model::codec::HasBacking;
-use blixard_types::VolumeName;
 use rustix::fs::{Mode, OFlags};
 
 use super::capture::open_image;

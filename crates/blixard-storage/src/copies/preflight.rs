@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::model::data::Image;
 use blixard_core::ports::copies::{CopyError, Job};
+use blixard_model::VolumeName;
 use blixard_model::codec::HasBacking;
-use blixard_types::VolumeName;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 use super::DiskCopies;

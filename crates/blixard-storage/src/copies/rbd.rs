@@ -7,7 +7,7 @@ use std::sync::Arc;
 use blixard_core::fencing::assignment::data::Kept;
 use blixard_core::host::unit::RBD_DIR;
 use blixard_core::ports::copies::{CopyError, Job};
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 
 use super::capture::Disk;
 use super::file::{self, Pair};

@@ -7,7 +7,7 @@ use blixard_core::host::shares::share_name;
 use blixard_core::model::data::{Image, Rename};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_model::codec::HasBacking;
-use blixard_types::{Epoch, VolumeId};
+use blixard_model::{Epoch, VolumeId};
 
 use super::DiskCopies;
 use super::install::{copy_in, is_other_file_system};

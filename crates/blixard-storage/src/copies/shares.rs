@@ -15,7 +15,7 @@ use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::InPause;
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;

@@ -15,7 +15,7 @@ use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_core::time::UnixMillis;
 use blixard_fakes::migration::FakeMigrations;
 use blixard_fakes::sandbox::ChildProcesses;
-use blixard_types::{Epoch, OperationId};
+use blixard_model::{Epoch, OperationId};
 
 use super::backup::manifest::Manifest;
 use super::*;

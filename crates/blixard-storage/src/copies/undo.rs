@@ -8,7 +8,7 @@ use blixard_core::model::command::PhaseResult;
 use blixard_core::model::data::{Image, SnapshotKey};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_model::codec::HasBacking;
-use blixard_types::{VolumeId, VolumeName};
+use blixard_model::{VolumeId, VolumeName};
 
 use super::install::{lost_marker, move_image_in};
 use super::shares::is_complete;

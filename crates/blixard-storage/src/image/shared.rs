@@ -1,15 +1,17 @@
 //! Links from a VM's directory to files that are elsewhere, and the owner of a shared volume.
 
-use super::{Owner, VmDir, unlink};
+use std::fs::metadata;
+use std::io::Error;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::OwnNumber;
 use rustix::fs::{CWD, Mode, OFlags, Uid, fchown, openat, readlinkat, symlinkat};
 use rustix::io::Errno;
-use std::fs::metadata;
-use std::io::Error;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+
+use super::{Owner, VmDir, unlink};
 
 const LENT: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 
@@ -38,7 +40,7 @@ impl VmDir {
 
     pub(crate) fn symlink(
         &self,
-        volume: &blixard_types::VolumeName,
+        volume: &blixard_model::VolumeName,
         image: &str,
         path: &str,
         owner: Option<Owner>,

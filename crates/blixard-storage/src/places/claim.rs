@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use blixard_core::ports::volumes::{Loss, VolumeError};
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::paths_overlap;
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::fingerprint::Fingerprint;

@@ -55,7 +55,7 @@ pub(crate) struct FileError {
 /// A guest's path for a message.
 pub(crate) fn shown(path: &[u8]) -> String {
     let text: Vec<char> =
-        blixard_types::text::one_line(&format!("./{}", String::from_utf8_lossy(path))).chars().collect();
+        blixard_model::text::one_line(&format!("./{}", String::from_utf8_lossy(path))).chars().collect();
     match text.len().checked_sub(SHOWN_CHARS).filter(|tail| *tail > SHOWN_CHARS) {
         Some(tail) => text.iter().take(SHOWN_CHARS).chain(&['…']).chain(text.iter().skip(tail)).collect(),
         None => text.into_iter().collect(),

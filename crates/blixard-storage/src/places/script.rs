@@ -87,7 +87,7 @@ impl Script {
         let command = programs.command("share", argv.iter().map(ToString::to_string).collect(), access);
         let mut reason = None;
         let read = |line: &str| {
-            reason.get_or_insert_with(|| blixard_types::text::one_line(&with_host_paths(line, &mounts)));
+            reason.get_or_insert_with(|| blixard_model::text::one_line(&with_host_paths(line, &mounts)));
         };
         match programs.run(program, command, &[], read).await {
             Ok((0, output)) => Ok(output),
@@ -119,7 +119,7 @@ impl Script {
         let request = serde_json::to_string(request).map_err(invalid)?;
         let output = self.run(HELPER, &[&self.daemon, "inspect-files", &request], path, access).await?;
         let result: Result<T, String> = serde_json::from_slice(&output).map_err(invalid)?;
-        result.map_err(|reason| refused(path, blixard_types::text::one_line(&reason)))
+        result.map_err(|reason| refused(path, blixard_model::text::one_line(&reason)))
     }
 
     pub(crate) async fn survey(
@@ -246,7 +246,7 @@ impl Script {
 
 pub(super) fn check_nested(share: &Path, layout: &Layout) -> Result<(), VolumeError> {
     layout.nested.as_ref().map_or(Ok(()), |nested| {
-        let nested = blixard_types::text::one_line(nested);
+        let nested = blixard_model::text::one_line(nested);
         let reason = format!("it contains the file system or subvolume {nested}, which a snapshot would omit; move that out of it");
         Err(refused(&share.to_string_lossy(), reason))
     })

@@ -10,9 +10,8 @@ use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::meter::{Inodes, Space};
 use blixard_core::ports::places::{PlaceUsage, Places};
 use blixard_core::ports::volumes::{Loss, VolumeError};
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_types::{VmId, VolumeId, VolumeName, chain};
+use blixard_model::{Backing, VmId, VolumeId, VolumeName, chain};
 
 use super::mounts::MountTable;
 use super::script::check_nested;

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_core::ports::volumes::VolumeError;
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 use serde::{Deserialize, Serialize};
 
 use super::{Register, refused};
@@ -123,7 +123,7 @@ mod tests {
     use std::fs;
     use std::time::{Duration, SystemTime};
 
-    use blixard_types::Epoch;
+    use blixard_model::Epoch;
 
     use super::*;
     use crate::register::{Entry, Kind};

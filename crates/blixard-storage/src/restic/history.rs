@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn backup_after_the_clock_was_set_back_is_still_the_newest() {
         let upload = |taken| Upload {
-            cluster: blixard_types::ClusterId([1; 16]),
+            cluster: blixard_model::ClusterId([1; 16]),
             taken: UnixMillis(taken),
             keep: blixard_model::settings::Keep::default(),
             initializes: false,

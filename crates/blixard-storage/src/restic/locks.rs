@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use blixard_core::ports::copies::{CopyError, RepositoryAccess};
-use blixard_types::chain;
+use blixard_model::chain;
 use tokio::time::Instant;
 
 use super::Restic;

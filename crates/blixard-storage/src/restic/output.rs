@@ -2,7 +2,7 @@
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::CopyError;
-use blixard_types::text::one_line;
+use blixard_model::text::one_line;
 use serde::Deserialize;
 
 use super::session::{DIRECTORY, FILES};

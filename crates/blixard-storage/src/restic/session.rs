@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use blixard_core::model::data::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
-use blixard_core::ports::sandbox::Privilege;
-use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, SandboxedProgram};
+use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, Privilege, SandboxedProgram};
 use blixard_core::secret_formats::{self, FormatError};
 use blixard_launcher::SecretFile;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use tokio::sync::Notify;
 
 use super::Restic;

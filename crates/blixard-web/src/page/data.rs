@@ -4,7 +4,7 @@ use blixard_api::v1::{
     BackupStatus, BackupStatusRequest, BackupStatusResponse, ListOperationsRequest, ListSnapshotsRequest,
     Operation, OperationStatus, Snapshot,
 };
-use blixard_view::{Label as _, operation_note, operation_status, snapshot_note, snapshot_size};
+use blixard_api::view::{Label as _, operation_note, operation_status, snapshot_note, snapshot_size};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};

@@ -5,7 +5,7 @@ use blixard_api::v1::{
     DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
     VmSummary,
 };
-use blixard_view::{Label as _, flake_of, short_commit, time_taken};
+use blixard_api::view::{Label as _, flake_of, short_commit, time_taken};
 use maud::{Markup, html};
 use tonic::Status;
 

@@ -1,7 +1,7 @@
 //! The domains of the ingress.
 
 use blixard_api::v1::{IngressDomain, ListDomainsRequest};
-use blixard_view::{Label as _, domain_clients};
+use blixard_api::view::{Label as _, domain_clients};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};

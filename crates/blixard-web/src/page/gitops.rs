@@ -4,7 +4,7 @@ use axum::extract::Path;
 use blixard_api::v1::{
     BuildLogRequest, FailedBuild, GitopsRepository, GitopsStatus, ListFailedBuildsRequest, ListGitopsRequest,
 };
-use blixard_view::{lines, short_commit};
+use blixard_api::view::{lines, short_commit};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult, Visit};

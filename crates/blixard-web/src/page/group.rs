@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use blixard_api::v1::{GetVmRequest, GroupSummary, SearchGroupsRequest, Vm};
+use blixard_api::view::short_commit;
+use blixard_model::VmId;
 use blixard_model::legacy::labels::is_reserved;
-use blixard_types::VmId;
-use blixard_view::short_commit;
 use maud::{Markup, html};
 use serde_json::Value;
 use tonic::Status;

@@ -2,8 +2,8 @@
 
 use axum::extract::Path;
 use blixard_api::v1::{Node, NodeOverview, NodeState, OverviewRequest, OverviewResponse, Role, UsageRequest};
+use blixard_api::view::{Label as _, size, size_of_mib};
 use blixard_model::{HostSettings, codec};
-use blixard_view::{Label as _, size, size_of_mib};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -115,7 +115,7 @@ pub(super) async fn show(visit: Context, Path(name): Path<String>) -> PageResult
         _ => Vec::new(),
     };
     let labels = facts.terms.as_ref().map_or_default(|terms| terms.labels.clone());
-    let settings = blixard_view::host_settings(&HostSettings::decode(&labels));
+    let settings = blixard_api::view::host_settings(&HostSettings::decode(&labels));
     let content = html! {
         header.heading { a.parent href="nodes" { "Nodes" } h1 { (name) } (status::node(&overview)) (actions(&visit, &node)) }
         @if !staying.is_empty() { .notice.warning { strong { "These VMs cannot restart on another host" } @for line in &staying { p { (line) } } } }

@@ -2,8 +2,8 @@
 
 use blixard_api::v1::problem::Subject;
 use blixard_api::v1::{Allocation, ClusterHealth, ClusterHealthRequest, NodeOverview, Problem};
+use blixard_api::view::{group_problems, mebibytes, problem_subject, size_of_mib};
 use blixard_model::alike::Alike;
-use blixard_view::{group_problems, mebibytes, problem_subject, size_of_mib};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult, node};

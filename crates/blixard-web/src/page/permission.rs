@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use blixard_api::hint::with_hint;
 use blixard_api::v1::{DeploymentRecord, GetDeploymentRequest, ListGitopsRequest};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use maud::{Markup, html};
 use tonic::Status;
 

@@ -6,10 +6,10 @@ use blixard_api::v1::{
     ExplainVmRequest, GenerationOutcome, GetDeploymentRequest, GetVmRequest, MoveVmRequest,
     MoveVolumesRequest, Restore, RestoreSnapshotRequest, SearchVmsRequest, Vm,
 };
-use blixard_types::VmId;
-use blixard_view::{
+use blixard_api::view::{
     backups_left_behind, drain_target, flake_of, move_route, restore_preview, rollback_preview,
 };
+use blixard_model::VmId;
 use tonic::{Response, Status};
 
 use super::Visit;

@@ -1,7 +1,7 @@
 //! The list of tasks, and the runs of one.
 
 use blixard_api::v1::{ListTasksRequest, TaskInfo, TaskRun};
-use blixard_view::time_taken;
+use blixard_api::view::time_taken;
 use maud::{Markup, html};
 use tonic::Status;
 

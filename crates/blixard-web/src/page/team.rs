@@ -5,7 +5,7 @@ use blixard_api::v1::{
     Allocation, ApiToken, ListSecretsRequest, ListTenantsRequest, ListUsersRequest, QuotaUse, SecretInfo,
     User,
 };
-use blixard_view::{size_of_mib, user_roles};
+use blixard_api::view::{size_of_mib, user_roles};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};

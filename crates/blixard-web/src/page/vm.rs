@@ -12,7 +12,7 @@ use axum::RequestPartsExt as _;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use blixard_api::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus, VmSummary};
-use blixard_view::mebibytes;
+use blixard_api::view::mebibytes;
 use maud::{Markup, html};
 use serde_json::Value;
 use tonic::Status;

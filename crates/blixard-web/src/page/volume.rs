@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use blixard_api::v1::{
     Allocation, ListVolumesRequest, UsageRequest, UsageResponse, Volume, VolumeState, VolumeUsage,
 };
+use blixard_api::view::{Label as _, mebibytes, size, volume_usage, volume_use};
 use blixard_model::Backing;
-use blixard_view::{Label as _, mebibytes, size, volume_usage, volume_use};
 use maud::{Markup, html};
 
 use super::{Context, PART_TIMEOUT, Page, PageResult, Visit};

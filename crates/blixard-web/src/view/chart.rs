@@ -1,7 +1,7 @@
 //! Line charts of resource use, as SVG.
 
 use blixard_api::v1::UsageSample;
-use blixard_view::size;
+use blixard_api::view::size;
 use maud::{Markup, html};
 
 use super::format;

@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use blixard_api::view::{age, sanitize, utc};
 use blixard_model::codec::exit::split_console;
-use blixard_view::{age, sanitize, utc};
 use maud::{Markup, html};
 
 #[expect(clippy::disallowed_methods, reason = "the time is only displayed")]

@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
 use blixard_api::v1::WhoAmIResponse;
-use blixard_view::caller_roles;
-use blixard_view::sanitize::escape_bidi;
+use blixard_api::view::caller_roles;
+use blixard_api::view::sanitize::escape_bidi;
 use maud::{DOCTYPE, Markup, html};
 
 use super::format::message;

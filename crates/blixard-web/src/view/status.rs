@@ -1,7 +1,7 @@
 //! The badges of statuses. The colour is never the only difference between two of them.
 
 use blixard_api::v1::{Node, NodeOverview, NodeState, Severity, VmStatus};
-use blixard_view::{HOST_DOWN, Label, node_status};
+use blixard_api::view::{HOST_DOWN, Label, node_status};
 use maud::{Markup, Render, html};
 
 /// CSS classes.
@@ -57,7 +57,7 @@ pub(crate) const fn of_share(healthy: u64, replicas: u64) -> &'static str {
 }
 
 pub(crate) fn severity(severity: Severity) -> Badge {
-    named(blixard_view::severity(severity))
+    named(blixard_api::view::severity(severity))
 }
 
 pub(crate) fn vm(status: VmStatus, is_host_down: bool) -> Badge {

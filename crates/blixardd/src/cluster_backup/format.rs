@@ -9,7 +9,7 @@
 
 use blixard_core::hash::sha256;
 use blixard_core::time::UnixMillis;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
 pub(super) const MAGIC: &[u8; 16] = b"blixard-backup\n\0";

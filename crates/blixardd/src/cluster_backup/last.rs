@@ -57,7 +57,7 @@ impl LastBackup {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::{ClusterId, Incarnation};
+    use blixard_model::{ClusterId, Incarnation};
 
     use super::*;
 

@@ -17,15 +17,14 @@ use blixard_core::model::{ClusterState, Departure, Role};
 use blixard_core::ports::Entropy as _;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
+use blixard_model::{LogPosition, NodeId, NodeName, RequestId, chain};
 use blixard_pki::{Authority, ClusterKey, Root};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::StateStore;
-use blixard_types::{LogPosition, NodeId, NodeName, RequestId, chain};
 
-use super::encryption::decrypt;
-use super::format::{Backup, StoredAuthority};
+use super::encryption::{self, decrypt};
+use super::format::{self, Backup, StoredAuthority};
 use super::install::{Keys, install};
-use super::{encryption, format};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, new_node_name};
 use crate::system::KernelEntropy;

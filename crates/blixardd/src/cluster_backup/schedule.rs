@@ -11,9 +11,9 @@ use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::backups::is_due;
 use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
+use blixard_model::chain;
 use blixard_server::leader::duties::Duty;
 use blixard_storage::Restic;
-use blixard_types::chain;
 use tonic::Status;
 
 use super::BackupApi;

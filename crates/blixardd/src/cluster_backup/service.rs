@@ -8,9 +8,9 @@ use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
 use blixard_core::model::ClusterState;
 use blixard_core::ports::consensus::ReplicatedMachine as _;
 use blixard_core::time::UnixMillis;
+use blixard_model::chain;
 use blixard_pki::{Authority, ClusterKey};
 use blixard_server::{Server, StateStore, is_root_or_declared_admin};
-use blixard_types::chain;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::LastBackup;

@@ -10,10 +10,10 @@ use blixard_core::model::command::{Command, MembershipCommand, SecretCommand};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, PeerStatus, Role};
 use blixard_core::time::UnixMillis;
+use blixard_model::{CertificateSerial, ClusterId, NodeId, chain};
 use blixard_pki::{Authority, ClusterKey, KeyFiles};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::{LocalUser, StateStore};
-use blixard_types::{CertificateSerial, ClusterId, NodeId, chain};
 
 use super::restore::apply;
 use super::{RestoreOptions, format, restore, service};

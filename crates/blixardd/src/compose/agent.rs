@@ -15,20 +15,20 @@ use blixard_host::probe::NetworkProbe;
 use blixard_host::{Host, MoveLinks, Offload, ServerAccess};
 use blixard_linux::pci::VfioDevices;
 use blixard_linux::qmp::Qmp;
+use blixard_linux::systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
 use blixard_linux::tap::IpNetworks;
+use blixard_model::lease_watchdog::EPOCHS_DIR;
+use blixard_model::{DaemonId, NodeId, chain};
 use blixard_network::{LinuxNetwork, NetworkSettings};
 use blixard_nix::NixCli;
 use blixard_storage::Restic;
-use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
-use blixard_transport::mesh::Mesh;
-use blixard_types::lease_watchdog::EPOCHS_DIR;
-use blixard_types::{DaemonId, NodeId, chain};
 
 use super::RunError;
 use crate::config::Config;
 use crate::identity::node_name;
 use crate::net::cluster::ClosureAccess;
 use crate::system::KernelEntropy;
+use crate::transport::mesh::Mesh;
 use crate::{facts, importer};
 
 /// The host agent's dependencies that differ between servers and other hosts.

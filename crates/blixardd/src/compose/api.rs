@@ -9,11 +9,10 @@ use blixard_api::v1::join_service_server::{JoinService, JoinServiceServer};
 use blixard_api::v1::local_service_server::LocalServiceServer;
 use blixard_closure::ClosureServer;
 use blixard_host::{Host, console, guest, import};
+use blixard_linux::systemd::Journalctl;
+use blixard_model::NodeAddress;
 use blixard_raft::RaftNode;
 use blixard_server::{Gate, Listener, NotificationService, Server, Services, StoreService};
-use blixard_systemd::Journalctl;
-use blixard_transport::socket_listener::incoming;
-use blixard_types::NodeAddress;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::server::Router;
@@ -22,9 +21,9 @@ use super::RunError;
 use super::live_join::LocalApi;
 use super::metrics::UsageService;
 use crate::cluster_backup::{BackupApi, LastBackup};
-use crate::net::cluster;
-use crate::net::cluster::{StateGate, Tls, calling_node, servers_only};
+use crate::net::cluster::{self, StateGate, Tls, calling_node, servers_only};
 use crate::net::socket::{SocketAccess, admit_root};
+use crate::transport::socket_listener::incoming;
 
 /// Maximum size in bytes of a message from an unauthenticated peer. A join request holds only a token, a key and a few
 /// names.
@@ -107,7 +106,7 @@ pub(super) async fn local(
         .add_service(InterceptedService::new(network.service(), admit_root))
         .add_service(InterceptedService::new(usage, admit_root))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir));
-    blixard_transport::http2::socket_server()
+    crate::transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .serve_with_incoming(gate.guard(Listener::Socket, routes), incoming(listener))
         .await?;
@@ -149,12 +148,15 @@ pub(super) async fn cluster(
         .add_service(operations.move_service())
         .add_service(closures.block_service())
         .add_service(closures.service())
-        .add_service(InterceptedService::new(blixard_peer::service(Arc::new(raft)), servers_only.clone()))
+        .add_service(InterceptedService::new(
+            blixard_raft::grpc::service(Arc::new(raft)),
+            servers_only.clone(),
+        ))
         .add_service(InterceptedService::new(network.service(), servers_only.clone()))
         .add_service(InterceptedService::new(usage, servers_only.clone()))
         .add_service(InterceptedService::new(guest::service(guests), servers_only.clone()))
         .add_service(InterceptedService::new(consoles, servers_only));
-    let members = blixard_peer::configure_server(tonic::transport::Server::builder())
+    let members = blixard_raft::grpc::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .serve_with_incoming(gate.guard(Listener::Nodes, routes), incoming.members);
     let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(incoming.unauthenticated);

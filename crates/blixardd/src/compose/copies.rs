@@ -5,12 +5,11 @@ use std::sync::Arc;
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_linux::systemd::{Systemd, SystemdSandbox, UserRecords};
 use blixard_linux::tap::IpNetworks;
 use blixard_linux::vmm_api::ApiPauses;
-use blixard_storage::ListedPaths;
-use blixard_storage::{Ceph, DiskCopies, DiskVolumes, Programs, Restic};
-use blixard_systemd::{Systemd, SystemdSandbox, UserRecords};
-use blixard_types::chain;
+use blixard_model::chain;
+use blixard_storage::{Ceph, DiskCopies, DiskVolumes, ListedPaths, Programs, Restic};
 
 use super::nix::sandbox;
 use crate::config::{Config, directories};

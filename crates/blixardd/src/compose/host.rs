@@ -29,12 +29,10 @@ use blixard_api::v1::volume_service_server::VolumeServiceServer;
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
 use blixard_host::{Host, console, guest, import};
+use blixard_linux::systemd::{Journalctl, Systemd};
+use blixard_model::NodeAddress;
 use blixard_pki::KeyFiles;
 use blixard_server::{CallingNode, Keyring, NoticeRelay, StoreApi, auto_gc, host_store_service};
-use blixard_systemd::{Journalctl, Systemd};
-use blixard_transport::mesh::Mesh;
-use blixard_transport::socket_listener::incoming;
-use blixard_types::NodeAddress;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::service::InterceptorLayer;
@@ -52,12 +50,13 @@ use super::{RunError, background, log};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
-use crate::net::cluster;
-use crate::net::cluster::{Tls, calling_node};
+use crate::net::cluster::{self, Tls, calling_node};
 use crate::net::servers::{AdminsOnly, Forwarded, Here, NodeDirectoryCache, Servers};
 use crate::net::socket::{SocketAccess, listen};
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
+use crate::transport::mesh::Mesh;
+use crate::transport::socket_listener::incoming;
 
 /// Runs the node until shutdown.
 pub(super) async fn run(
@@ -163,7 +162,7 @@ async fn local(
     socket_access: SocketAccess,
 ) -> Result<(), RunError> {
     let servers = &servers.reporting(host.stopped.subscribe());
-    blixard_transport::http2::socket_server()
+    crate::transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
         .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))
@@ -222,7 +221,7 @@ async fn peers(
         _ => Err(Status::permission_denied("only servers may call this service")),
     };
     let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir);
-    let members = blixard_peer::configure_server(tonic::transport::Server::builder())
+    let members = blixard_raft::grpc::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.closures.block_service())
         .add_service(services.closures.service())

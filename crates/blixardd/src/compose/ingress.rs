@@ -6,8 +6,8 @@ use blixard_core::network::haproxy::ProxySettings;
 use blixard_core::ports::ingress::{AcmeClient, Proxy};
 use blixard_core::ports::webhook::Webhook;
 use blixard_launcher::Launcher;
+use blixard_linux::systemd::{Journalctl, Systemd, UNIT_PATH};
 use blixard_network::{Curl, HaProxy, Lego};
-use blixard_systemd::{Journalctl, Systemd, UNIT_PATH};
 
 use super::nix::sandbox;
 use crate::config::Config;

@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use blixard_core::ports::units::UnitManager as _;
+use blixard_linux::systemd::Systemd;
+use blixard_model::lease_watchdog::EPOCHS_DIR;
 use blixard_pki::KeyFiles;
-use blixard_systemd::Systemd;
-use blixard_types::lease_watchdog::EPOCHS_DIR;
 
 use super::RunError;
 use crate::config::Config;

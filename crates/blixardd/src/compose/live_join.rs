@@ -15,9 +15,9 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::local_service_server::LocalService;
 use blixard_api::v1::{JoinClusterRequest, JoinClusterResponse};
 use blixard_convert::random_id;
+use blixard_model::{ClusterId, chain};
 use blixard_pki::{JoinToken, KeyFiles};
 use blixard_server::{LocalUser, StateStore};
-use blixard_types::{ClusterId, chain};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 use tonic::{Request, Response, Status};
@@ -187,8 +187,8 @@ fn status(error: RunError) -> Status {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use blixard_model::Sha256Hash;
     use blixard_pki::TokenSecret;
-    use blixard_types::Sha256Hash;
 
     use super::*;
 

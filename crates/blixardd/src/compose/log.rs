@@ -9,16 +9,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus;
+use blixard_model::NodeId;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, OpenError, Place, RaftNode, RaftOptions};
 use blixard_server::StateStore;
-use blixard_transport::mesh::Mesh;
-use blixard_types::NodeId;
 use futures_util::StreamExt;
 
 use super::RunError;
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate, lost_log_hint};
+use crate::transport::mesh::Mesh;
 
 const LOG: &str = "log";
 /// Name of the file that marks that this node's Raft log has been created.

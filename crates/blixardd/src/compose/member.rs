@@ -5,17 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::model::{ClusterState, Role};
+use blixard_model::chain;
 use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::StateStore;
-use blixard_transport::mesh::Addresses;
-use blixard_types::chain;
 
 use super::live_join::PendingJoin;
 use super::{RunError, leftovers, log};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, new_node_name};
 use crate::net::join::{Applicant, join};
+use crate::transport::mesh::Addresses;
 
 /// Prefix of the directory to which an unused single-node cluster is moved.
 const ASIDE: &str = "founded-";
@@ -160,7 +160,7 @@ mod tests {
     use blixard_core::model::{Creation, Volume, VolumeDisposition};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
+    use blixard_model::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
 
     use super::*;
 

@@ -8,19 +8,19 @@ use blixard_api::v1::host_monitoring_service_server::HostMonitoringServiceServer
 use blixard_core::ports::ingress::Proxy;
 use blixard_host::Host;
 use blixard_linux::meter::KernelMeter;
-use blixard_metrics::node::FileSystems;
-use blixard_metrics::{
-    ApiMetrics, ListNodes, MeteredFetcher, MeteredUnits, MeteredWatchdog, ProxySource, Sources, Targets,
-    UsageMonitor,
-};
+use blixard_linux::systemd::Systemd;
+use blixard_model::{NodeId, NodeName, STORE_DIR};
 use blixard_server::{Gate, Keyring, Server};
 use blixard_storage::DATA_DIRECTORIES;
-use blixard_systemd::Systemd;
-use blixard_types::{NodeId, NodeName, STORE_DIR};
 use futures_util::future::{OptionFuture, join};
 
 use crate::cluster_backup::LastBackup;
 use crate::config::Config;
+use crate::metrics::node::FileSystems;
+use crate::metrics::{
+    ApiMetrics, ListNodes, MeteredFetcher, MeteredUnits, MeteredWatchdog, ProxySource, Sources, Targets,
+    UsageMonitor,
+};
 use crate::net::metrics_listener;
 use crate::system::SystemClock;
 use sources::{ApiObserver, ClusterSource, DaemonSource, ServerSource};

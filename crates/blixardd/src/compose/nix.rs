@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::sandbox::Sandbox;
+use blixard_linux::systemd::{SandboxOptions, Systemd, SystemdSandbox};
 use blixard_nix::{CacheOptions, NixCli, NixCliOptions};
-use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 
 use crate::config::Config;
 

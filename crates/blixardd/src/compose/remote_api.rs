@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use blixard_model::{NodeAddress, Sha256Hash};
 use blixard_pki::ApiTls;
 use blixard_server::{ApiClient, Guarded, Server};
-use blixard_transport::api_listener::incoming;
-use blixard_transport::http2::api_server;
-use blixard_types::{NodeAddress, Sha256Hash};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::RunError;
+use crate::transport::api_listener::incoming;
+use crate::transport::http2::api_server;
 
 /// The file in the data directory from which generic clients get the listener's certificate.
 pub(super) const CERTIFICATE_FILE: &str = "api.crt";

@@ -3,10 +3,9 @@
 
 use blixard_api::hint::with_hint;
 use blixard_core::model::Role;
+use blixard_model::chain;
 use blixard_pki::RecoveryNotice;
 use blixard_server::ReplacementCheck;
-use blixard_transport::socket_listener::incoming;
-use blixard_types::chain;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::{Request, Status};
 
@@ -15,6 +14,7 @@ use crate::config::Config;
 use crate::drain::end_all_guests;
 use crate::net::socket::listen;
 use crate::notify;
+use crate::transport::socket_listener::incoming;
 
 pub(super) async fn run(
     config: &Config,
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let (listener, _) = listen(&config.api.socket, &config.api.group)?;
     let refuse =
         move |_: Request<()>| Err::<Request<()>, _>(with_hint(Status::failed_precondition(&text), &hint));
-    let api = blixard_transport::http2::socket_server()
+    let api = crate::transport::http2::socket_server()
         .layer(InterceptorLayer::new(refuse))
         .serve_with_incoming(Routes::default(), incoming(listener));
     notify::ready();

@@ -5,39 +5,39 @@ use std::sync::Arc;
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::cluster::directory::Directory;
 use blixard_core::model::Role;
+use blixard_linux::systemd::Systemd;
+use blixard_model::NodeId;
 use blixard_nix::{LogFiles, NixCli};
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::leader::duties::{self, DutyPorts};
-use blixard_server::roots::BuildsInFlight;
+use blixard_server::leader::{self};
+use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, ReplacementCheck, Server, Services,
-    StateStore, access_service, auto_gc, bootstrap, fetch_authority, leader, roots, run_certificate_renewal,
-    services, store_service,
+    StateStore, access_service, auto_gc, bootstrap, fetch_authority, run_certificate_renewal, services,
+    store_service,
 };
-use blixard_systemd::Systemd;
-use blixard_transport::mesh::Mesh;
-use blixard_types::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::agent::{AgentDeps, agent};
-use super::api::PeerTls;
+use super::api::{self, PeerTls};
 use super::live_join::LocalApi;
 use super::metrics::NodeMetrics;
 use super::nix::nix;
 use super::shutdown::Shutdown;
-use super::{Next, RunError, api, background, log, member, remote_api, replaced, standard_services, web};
+use super::{Next, RunError, background, log, member, remote_api, replaced, standard_services, web};
 use crate::binary_cache::BinaryCache;
 use crate::cluster_backup::{self, LastBackup};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
-use crate::net::cluster;
-use crate::net::cluster::{ClusterAccess, MeshChannels, StateGate};
+use crate::net::cluster::{self, ClusterAccess, MeshChannels, StateGate};
 use crate::net::servers::NodeDirectoryCache;
 use crate::net::socket::listen;
 use crate::notify;
 use crate::system::{DataDisk, KernelEntropy, SystemClock};
+use crate::transport::mesh::Mesh;
 
 /// Runs the node until shutdown.
 pub(super) async fn run(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use blixard_core::model::version::StateMachineVersion;
-use blixard_types::{NodeAddress, NodeName};
+use blixard_model::{NodeAddress, NodeName};
 use serde::Deserialize;
 
 use super::{InvalidKey, ensure_absolute, invalid};

@@ -1,6 +1,6 @@
 //! Keeps configuration errors short, however long the input is.
 
-use blixard_types::text::one_line;
+use blixard_model::text::one_line;
 
 /// Maximum length of a configuration line or key that an error quotes, in bytes.
 const QUOTE_MAX: usize = 160;

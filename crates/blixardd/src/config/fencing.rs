@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use blixard_core::model::timings::{LeaseTimings, Profile, RESTART_LEASE_MAX_MS, RESTART_LEASE_MS};
-use blixard_peer::Keepalive;
 use blixard_raft::ElectionTiming;
+use blixard_raft::grpc::Keepalive;
 use serde::Deserialize;
 
 use super::{InvalidKey, ensure};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use blixard_metrics::cluster::label_name;
-use blixard_types::NodeAddress;
+use blixard_model::NodeAddress;
 use serde::Deserialize;
 
 use super::{Config, InvalidKey, ensure, ensure_absolute};
+use crate::metrics::cluster::label_name;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use blixard_model::definition::{LAN_NAME_RULE, is_lan_name};
-use blixard_types::network::TUNNEL_PORT;
+use blixard_model::network::TUNNEL_PORT;
 use serde::Deserialize;
 
 use super::{InvalidKey, ensure};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use blixard_core::model::Role;
-use blixard_types::NodeAddress;
+use blixard_model::NodeAddress;
 use blixard_web::PublicUrl;
 use serde::{Deserialize, Deserializer};
 

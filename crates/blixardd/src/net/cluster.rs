@@ -8,14 +8,13 @@ mod gate;
 use std::io;
 use std::sync::Arc;
 
+use blixard_model::NodeAddress;
 use blixard_pki::{FileError, MutualTls, PeerGate, TlsSetupError};
 use blixard_server::{Keyring, TrustError};
-use blixard_transport::peer_listener;
-use blixard_transport::peer_listener::Incoming;
-use blixard_types::NodeAddress;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::transport::peer_listener::{self, Incoming};
 pub(crate) use access::{ClosureAccess, ClusterAccess, MeshChannels};
 pub(crate) use gate::{StateGate, caller, calling_node, servers_only};
 

@@ -10,11 +10,11 @@ use blixard_api::v1::join_service_client::JoinServiceClient;
 use blixard_api::v1::{JoinRequest, JoinResponse, Rejoin};
 use blixard_convert::{node_address, random_id, roles_to};
 use blixard_core::model::Roles;
+use blixard_model::{ClusterId, NodeAddress, NodeId, NodeName};
 use blixard_pki::{
     Credentials, CredentialsError, FileError, JoinToken, JoiningError, KeyFiles, NodeKey, Root, RootError,
     joining_client,
 };
-use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::transport::{Endpoint, Uri};
@@ -161,7 +161,7 @@ async fn ask(
 }
 
 fn handshake(error: &JoiningError) -> String {
-    let mut text = blixard_types::chain(error);
+    let mut text = blixard_model::chain(error);
     if text.contains("UnknownIssuer") {
         text += " (the server does not belong to the token's cluster, or the token is older than a rotation of the CA)";
     }

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_metrics::{Endpoint, Sources, Targets, Token};
-use blixard_transport::connection_limit::{ConnectionLimit, Limits};
-use blixard_types::chain;
+use blixard_model::chain;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -16,6 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+
+use crate::metrics::{Endpoint, Sources, Targets, Token};
+use crate::transport::connection_limit::{ConnectionLimit, Limits};
 
 const CONNECTIONS: Limits = Limits { total: 64, per_address: 16 };
 /// A connection carries one request. This is twice Prometheus's default scrape timeout.
@@ -101,7 +102,7 @@ async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, endpoint: &Endpoin
 #[cfg(test)]
 mod tests {
     use blixard_core::cluster::directory::Directory;
-    use blixard_types::NodeId;
+    use blixard_model::NodeId;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
 

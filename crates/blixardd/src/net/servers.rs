@@ -22,15 +22,16 @@ use blixard_convert::{ConvertError, directory_from};
 use blixard_core::cluster::directory::{LeaderHint, Listed, agreed_leader, likely_leader};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_host::{AccessError, ServerAccess};
+use blixard_model::{NodeAddress, NodeId, NodeName, VmId};
 use blixard_pki::SigningRequest;
 use blixard_server::{Keyring, RotationServers, follow_rotation, run_certificate_renewal_with};
-use blixard_transport::mesh::Mesh;
-use blixard_types::{NodeAddress, NodeId, NodeName, VmId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tonic::transport::Channel;
+
+use crate::transport::mesh::Mesh;
 
 pub(crate) use admins_only::AdminsOnly;
 pub(crate) use forward::Forwarded;
@@ -244,7 +245,7 @@ impl Servers {
         }
         let DirectoryResponse { directory: Some(directory), digest, .. } = answer else { return Ok(()) };
         let directory = directory_from(directory).map_err(|error: ConvertError| error.to_string())?;
-        self.node_directory.keep(directory, digest.to_vec()).map_err(|error| blixard_types::chain(&error))
+        self.node_directory.keep(directory, digest.to_vec()).map_err(|error| blixard_model::chain(&error))
     }
 
     /// Renews this node's certificate before it expires, and follows CA rotations. Never returns.

@@ -6,7 +6,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use blixard_types::NodeName;
+use blixard_model::NodeName;
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::{WithExportConfig as _, WithTonicConfig as _};
 use opentelemetry_sdk::Resource;

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use blixard_core::fencing::assignment::trace::{ROOT_SPAN, TRACE_TARGET};
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_types::{DeploymentId, Sha256Hash};
+use blixard_model::{DeploymentId, Sha256Hash};
 use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue, Value};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Seek as _};
 
 use blixard_core::fencing::assignment::trace::ROOT_SPAN;
-use blixard_types::DeploymentId;
+use blixard_model::DeploymentId;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::{SpanId, Status};
 use opentelemetry_sdk::error::OTelSdkResult;

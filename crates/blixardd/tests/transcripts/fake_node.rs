@@ -27,27 +27,28 @@ use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeProgram;
 use blixard_fakes::webhook::FakeWebhook;
 use blixard_launcher::Launcher;
+use blixard_model::unit::RunUnitName;
+use blixard_model::{ClusterId, NodeId, Sha256Hash, VmId};
 use blixard_network::Lego;
 use blixard_nix::LogFiles;
 use blixard_pki::KeyFiles;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::leader::duties::{self, DutyPorts};
+use blixard_server::leader::{self};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, CallingNode, Forwarding, Gate, Keyring, LeaseManagerHandle, Listener, LocalLogin,
-    LocalUser, PeerCertificate, PeerChannels, Server, Services, StateStore, bootstrap, leader,
+    LocalUser, PeerCertificate, PeerChannels, Server, Services, StateStore, bootstrap,
 };
-use blixard_types::unit::RunUnitName;
-use blixard_types::{ClusterId, NodeId, Sha256Hash, VmId};
 use futures_util::StreamExt as _;
+use host::{FakeHost, Sockets};
+use system::{DataDisk, KernelEntropy, SystemClock};
 use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
 
 use crate::HOME;
-use host::{FakeHost, Sockets};
-use system::{DataDisk, KernelEntropy, SystemClock};
 
 const FIRST: NodeId = NodeId(1);
 const FIRST_ROLES: [Role; 3] = [Role::Server, Role::Host, Role::Builder];
@@ -136,8 +137,8 @@ impl FakeNode {
             request.extensions_mut().extend(identity.clone());
             Ok(request)
         };
-        let connections = blixard_transport::socket_listener::incoming(UnixListener::bind(path).unwrap());
-        let server = blixard_transport::http2::socket_server().layer(InterceptorLayer::new(identify));
+        let connections = blixardd::transport::socket_listener::incoming(UnixListener::bind(path).unwrap());
+        let server = blixardd::transport::http2::socket_server().layer(InterceptorLayer::new(identify));
         tokio::spawn(server.serve_with_incoming(self.gate.guard(listener, routes), connections));
     }
 

@@ -247,7 +247,7 @@ fn cluster_of_three(
 
 /// Returns the name of a host's current lease.
 fn lease_of(host: &Host) -> anyhow::Result<String> {
-    let status = host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS])?;
+    let status = host.run_ok(&["cat", blixard_model::lease_watchdog::WATCHDOG_STATUS])?;
     Ok(status.split(' ').next().unwrap_or_default().to_owned())
 }
 
@@ -295,7 +295,7 @@ fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
 
 /// Waits until every host's lease has been renewed, so that the next fault starts from a full lease.
 fn await_renewed(hosts: &[Host]) -> anyhow::Result<()> {
-    let status = |host: &Host| host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS]);
+    let status = |host: &Host| host.run_ok(&["cat", blixard_model::lease_watchdog::WATCHDOG_STATUS]);
     let before = hosts.iter().map(status).collect::<anyhow::Result<Vec<_>>>()?;
     hosts.iter().zip(before).try_for_each(|(host, before)| {
         wait::until("a lease to be renewed", LIMIT, || {

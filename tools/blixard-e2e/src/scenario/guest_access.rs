@@ -3,7 +3,7 @@
 //! The VMs are runners that only run the agent, so nothing boots. `guest_health` covers a real guest.
 
 use anyhow::{Context as _, ensure};
-use blixard_types::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
+use blixard_model::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
 
 use super::cluster::{Kind, LIMIT, bootstrap_config, join, text};
 use super::guest::Guest;

@@ -1,4 +1,4 @@
-//! Runs the tests in `crates/blixard-systemd/tests/real_systemd` on a test host, because they disrupt the machine that
+//! Runs the tests in `crates/blixard-linux/tests/real_systemd` on a test host, because they disrupt the machine that
 //! they run on.
 
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use blixard_core::ports::accounts::Accounts;
+use blixard_model::VmId;
 use blixard_model::definition::OwnNumber;
-use blixard_types::VmId;
 
 /// Runs the contract and returns the first violation.
 pub async fn keeps(accounts: &dyn Accounts) -> anyhow::Result<()> {

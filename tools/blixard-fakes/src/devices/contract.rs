@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use blixard_core::ports::devices::{DeviceError, Devices};
+use blixard_model::VmId;
 use blixard_model::definition::OwnNumber;
-use blixard_types::VmId;
 
 use super::Device;
 

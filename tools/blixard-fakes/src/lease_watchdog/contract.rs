@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use blixard_core::ports::Clock;
 use blixard_core::ports::lease_watchdog::LeaseWatchdog;
-use blixard_types::lease_watchdog::Until;
+use blixard_model::lease_watchdog::Until;
 
 /// Lease duration, much longer than a renewal takes.
 const LASTS_MS: u64 = 2000;

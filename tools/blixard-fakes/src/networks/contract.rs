@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use blixard_core::ports::taps::{NetworkError, Networks, Tap};
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 /// Interfaces that must exist beforehand.
 #[derive(Debug, Clone)]

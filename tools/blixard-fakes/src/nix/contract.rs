@@ -8,7 +8,7 @@ use blixard_core::ports::nix::{
     ProgramError, ProgressSink, Selection, Sharing,
 };
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 /// Fixtures that the implementation must provide.
 #[derive(Debug, Clone)]

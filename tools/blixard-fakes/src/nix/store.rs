@@ -5,7 +5,7 @@ use std::io;
 
 use blixard_core::ports::nix::{BuildError, ClosureError, RootError, Sharing};
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{Manifest, PathRecord, STORE_DIR, Sha256Hash, StorePath};
+use blixard_model::{Manifest, PathRecord, STORE_DIR, Sha256Hash, StorePath};
 
 use super::{FakeVm, record};
 

@@ -2,7 +2,7 @@
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
-use blixard_types::{PathRecord, Sha256Hash};
+use blixard_model::{PathRecord, Sha256Hash};
 
 use super::{FakeNix, ready};
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::sources::{ContentSource, TakeError, UploadSpool};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 
 /// The NAR of one file with this content, as Nix writes it.
 #[must_use]

@@ -2,7 +2,7 @@
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTransport};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::PeerHub;
 use super::contract::{self, Fixture};

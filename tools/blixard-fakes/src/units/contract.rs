@@ -11,8 +11,8 @@ use blixard_core::ports::BoxStream;
 use blixard_core::ports::units::{
     ObservedUnit, Readiness, RestartPolicy, TransientUnit, UnitChange, UnitError, UnitManager, UnitState,
 };
-use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, GenerationNumber, VmId};
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::StreamExt;
 
 /// Maximum wait for a change.

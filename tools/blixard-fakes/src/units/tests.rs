@@ -1,6 +1,6 @@
 //! Tests of the fake unit manager: the contract and fault injection.
 
-use blixard_types::unit::StopUnitName;
+use blixard_model::unit::StopUnitName;
 use futures_util::StreamExt;
 
 use super::contract::{Fixture, unit_manager_contract};

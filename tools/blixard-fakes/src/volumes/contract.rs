@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use blixard_core::model::Creation;
 use blixard_core::ports::volumes::{ImageOrigin, Import, VolumeError, VolumeImage, Volumes};
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 
 /// The content of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -5,7 +5,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_types::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeId, VolumeName};
 
 use super::contract::Content;
 use super::{FakeVolumes, State, entry};

@@ -7,7 +7,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::store::transfer::PeerFault;
-use blixard_types::{ClosureRef, NodeId, VmId};
+use blixard_model::{ClosureRef, NodeId, VmId};
 
 use super::SimMachine;
 use crate::net::Net;

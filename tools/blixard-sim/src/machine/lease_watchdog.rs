@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
-use blixard_types::lease_watchdog::{LeaseName, Until};
+use blixard_model::lease_watchdog::{LeaseName, Until};
 
 use super::SimMachine;
 use crate::profile::BrokenRule;

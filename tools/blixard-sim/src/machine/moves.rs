@@ -10,8 +10,7 @@ use blixard_core::backups::ListedBackup;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::FoundVolume;
-use blixard_core::model::data::{Images, MoveMethod, OperationPhase, SnapshotKey};
+use blixard_core::model::data::{FoundVolume, Images, MoveMethod, OperationPhase, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{
     BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,
@@ -20,7 +19,7 @@ use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, Runnin
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Moves, Pace, Transfer};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
 use blixard_fakes::volumes::contract::Fixture as _;
-use blixard_types::{Epoch, NodeId, Sha256Hash, VmId};
+use blixard_model::{Epoch, NodeId, Sha256Hash, VmId};
 
 use super::SimMachine;
 use crate::profile::BrokenRule;
@@ -102,7 +101,7 @@ impl Copies for Mover {
         Box::pin(ready(Ok(())))
     }
 
-    fn grow(&self, _: blixard_types::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
+    fn grow(&self, _: blixard_model::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
         Box::pin(async { Err(CopyError::NoSocket) })
     }
 

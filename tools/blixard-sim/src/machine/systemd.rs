@@ -12,9 +12,9 @@ use blixard_core::ports::units::{
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::FakeProgram;
-use blixard_types::lease_watchdog::{ENV_RESERVED, EPOCHS_LEASED, StartUnder};
-use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, GenerationNumber, VmId};
+use blixard_model::lease_watchdog::{ENV_RESERVED, EPOCHS_LEASED, StartUnder};
+use blixard_model::unit::RunUnitName;
+use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 

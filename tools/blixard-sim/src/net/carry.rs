@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_core::ports::peer::{Incoming, Outgoing};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::{mpsc, watch};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::ports::peer::{
     Incoming, PeerError, PeerRefusal, ReceivedMessages, SenderGone, SharedPeerEndpoint,
 };
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;

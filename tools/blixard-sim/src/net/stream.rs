@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use blixard_core::ports::peer::PeerAddress;
+use blixard_model::NodeId;
 use blixard_server::CallingNode;
-use blixard_types::NodeId;
 use bytes::Bytes;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex, split,

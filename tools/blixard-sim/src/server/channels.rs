@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_model::NodeId;
 use blixard_server::PeerChannels;
-use blixard_types::NodeId;
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;

@@ -3,8 +3,8 @@
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
+use blixard_model::NodeId;
 use blixard_server::{ConsoleAccess, Disk};
-use blixard_types::NodeId;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use blixard_convert::{decode_envelope, encode_envelope};
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxStream, Entropy};
+use blixard_model::{LogPosition, RequestId};
 use blixard_raft::RaftNode;
-use blixard_types::{LogPosition, RequestId};
 use futures_util::future::BoxFuture;
 
 use super::outside::Outside;

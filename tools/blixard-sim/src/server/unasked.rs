@@ -2,8 +2,8 @@
 
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
+use blixard_model::LogPosition;
 use blixard_raft::RaftNode;
-use blixard_types::LogPosition;
 use futures_util::future::BoxFuture;
 
 /// Linearizes from local state, even if another node has become leader.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Event, ListNodesRequest, WatchRequest};
-use blixard_types::{NodeId, Revision};
+use blixard_model::{NodeId, Revision};
 use parking_lot::{Mutex, MutexGuard};
 use tonic::transport::Channel;
 

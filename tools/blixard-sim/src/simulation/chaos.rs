@@ -1,6 +1,6 @@
 //! Selects and injects faults.
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::Simulation;
 use crate::disk::{Keep, Trouble};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus as _;
+use blixard_model::NodeId;
 use blixard_server::StateStore;
-use blixard_types::NodeId;
 
 use crate::invariants::Violation;
 use crate::shared::{Machine, Shared};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 const PERCENT_MIN: f64 = 90.0;
 /// The rows that must reach the minimum without scenarios.
-const REQUIRED: [&str; 4] = ["blixard-core", "blixard-convert", "blixard-types", TOTAL];
+const REQUIRED: [&str; 4] = ["blixard-core", "blixard-convert", "blixard-model", TOTAL];
 /// Names of files and directories that only tests compile.
 const TEST_MODULES: [&str; 11] = [
     "tests",
@@ -89,12 +89,12 @@ mod tests {
     fn only_shipped_lines_count() {
         let lcov = "SF:/crates/blixard-core/src/a.rs\nDA:1,7\nDA:2,0\nDA:4,1\n\
                     SF:/crates/blixard-core/src/a/tests.rs\nDA:1,1\n\
-                    SF:/crates/blixard-types/src/lib.rs\nDA:1,1\nDA:2,10\nSF:/tools/xtask/main.rs\nDA:1,0\n";
+                    SF:/crates/blixard-model/src/lib.rs\nDA:1,1\nDA:2,10\nSF:/tools/xtask/main.rs\nDA:1,0\n";
         let coverage = Coverage::parse(lcov, Path::new("/crates"), |_| {
             "a\nb\n#[cfg(test)]\nmod tests {\nc\n}".to_owned()
         });
         let table = coverage.table(None).split_whitespace().skip(6).collect::<Vec<_>>().join(" ");
-        assert_eq!(table, "blixard-core 2 50.0 % - blixard-types 2 100.0 % - total 4 75.0 % -");
+        assert_eq!(table, "blixard-core 2 50.0 % - blixard-model 2 100.0 % - total 4 75.0 % -");
         let error = coverage.check().unwrap_err().to_string();
         assert!(error.ends_with(": blixard-core, blixard-convert, total"), "{error}");
     }

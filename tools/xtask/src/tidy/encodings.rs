@@ -4,13 +4,12 @@
 use super::source::is_tests_file;
 use super::{Finding, Text};
 
-const ALLOWED: [&str; 5] = [
+const ALLOWED: [&str; 4] = [
     "crates/blixard-model/src/codec",
     "crates/blixard-model/src/legacy",
     // These define the labels that users may match, and the reserved prefix.
     "crates/blixard-model/src/definition/placement.rs",
     "crates/blixard-model/src/definition.rs",
-    "crates/blixard-types/",
 ];
 
 /// The code that may use the module `legacy`. docs/design/definition.md has the reason for each file of the core.

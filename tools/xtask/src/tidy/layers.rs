@@ -1,7 +1,7 @@
 //! Layering rules: dependencies point down only.
 //!
 //! ```text
-//! apps ──▶ services ──▶ adapters ──▶ core ──▶ model ──▶ types    tooling may use all layers and is never shipped
+//! apps ──▶ services ──▶ adapters ──▶ core ──▶ model    tooling may use all layers and is never shipped
 //! ```
 //!
 //! In addition, an adapter may depend only on the shared adapters, services may not depend on each other, and the core
@@ -13,7 +13,6 @@ use super::manifest::Manifest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Layer {
-    Types,
     Model,
     Core,
     Adapter,
@@ -24,30 +23,23 @@ enum Layer {
 
 /// The layer of each crate. A crate that is missing here is reported.
 const LAYERS: &[(&str, Layer)] = &[
-    ("base2histogram", Layer::Types),
-    ("blixard-types", Layer::Types),
+    ("base2histogram", Layer::Model),
     ("blixard-model", Layer::Model),
     ("blixard-core", Layer::Core),
     ("blixard-raft", Layer::Adapter),
     ("blixard-launcher", Layer::Adapter),
     ("blixard-linux", Layer::Adapter),
     ("blixard-storage", Layer::Adapter),
-    ("blixard-vm-shim", Layer::Adapter),
     ("blixard-network", Layer::Adapter),
     ("blixard-nix", Layer::Adapter),
     ("blixard-closure", Layer::Adapter),
-    ("blixard-systemd", Layer::Adapter),
     ("blixard-api", Layer::Adapter),
     ("blixard-convert", Layer::Adapter),
     ("blixard-pki", Layer::Adapter),
-    ("blixard-peer", Layer::Adapter),
     ("blixard-guest", Layer::Adapter),
-    ("blixard-view", Layer::Adapter),
     ("blixard-server", Layer::Service),
     ("blixard-host", Layer::Service),
-    ("blixard-metrics", Layer::Service),
     ("blixard-web", Layer::Service),
-    ("blixard-transport", Layer::Service),
     ("blixardd", Layer::App),
     ("blixard-cli", Layer::App),
     ("blixard-lease", Layer::App),
@@ -65,10 +57,9 @@ const SHARED_ADAPTERS: [&str; 3] = ["blixard-api", "blixard-convert", "blixard-l
 
 /// Crates that an edit of the core must not rebuild. They may depend only on each other and on the layers below the core,
 /// which also rules out an indirect dependency.
-const WITHOUT_CORE: [&str; 6] =
-    ["blixard-api", "blixard-cli", "blixard-guest", "blixard-pki", "blixard-view", "blixard-web"];
+const WITHOUT_CORE: [&str; 5] = ["blixard-api", "blixard-cli", "blixard-guest", "blixard-pki", "blixard-web"];
 
-/// Crates that core and types may not depend on.
+/// Crates that the core and the model may not depend on.
 const IMPURE: [&str; 8] = ["tokio", "rand", "getrandom", "fastrand", "uuid", "tonic", "zbus", "openraft"];
 
 fn layer_of(name: &str) -> Option<Layer> {
@@ -144,7 +135,7 @@ mod tests {
     #[test]
     fn upward_edge_error_names_crates_and_layers() {
         assert_eq!(
-            reasons("blixard-core", &["blixard-types", "blixard-raft"]),
+            reasons("blixard-core", &["blixard-model", "blixard-raft"]),
             ["blixard-core (Core) depends on blixard-raft (Adapter): dependencies point down only"]
         );
         assert_eq!(
@@ -155,7 +146,7 @@ mod tests {
 
     #[test]
     fn downward_edges_are_allowed() {
-        assert_eq!(reasons("blixard-core", &["blixard-types", "serde"]), [""; 0]);
+        assert_eq!(reasons("blixard-core", &["blixard-model", "serde"]), [""; 0]);
         assert_eq!(reasons("blixard-raft", &["blixard-core", "tokio", "openraft"]), [""; 0]);
         assert_eq!(reasons("blixardd", &["blixard-server", "blixard-host", "blixard-raft"]), [""; 0]);
         assert_eq!(reasons("xtask", &["blixard-fakes", "blixardd"]), [""; 0]);
@@ -164,7 +155,7 @@ mod tests {
     #[test]
     fn clients_cannot_reach_the_core() {
         assert_eq!(reasons("blixard-cli", &["blixard-model", "blixard-api", "blixard-pki"]), [""; 0]);
-        for client in ["blixard-api", "blixard-cli", "blixard-pki", "blixard-view", "blixard-web"] {
+        for client in ["blixard-api", "blixard-cli", "blixard-pki", "blixard-web"] {
             assert_eq!(reasons(client, &["blixard-core", "blixard-convert"]).len(), 2, "{client}");
         }
     }
@@ -183,14 +174,14 @@ mod tests {
 
     #[test]
     fn shipped_crates_cannot_depend_on_tooling() {
-        for shipped in ["blixard-types", "blixard-server", "blixardd"] {
+        for shipped in ["blixard-model", "blixard-server", "blixardd"] {
             assert_eq!(reasons(shipped, &["blixard-fakes"]).len(), 1, "{shipped}");
         }
     }
 
     #[test]
-    fn core_and_types_reject_impure_dependencies() {
-        for crate_name in ["blixard-core", "blixard-types"] {
+    fn core_and_model_reject_impure_dependencies() {
+        for crate_name in ["blixard-core", "blixard-model"] {
             assert_eq!(reasons(crate_name, &["tokio", "rand", "getrandom"]).len(), 3, "{crate_name}");
         }
     }

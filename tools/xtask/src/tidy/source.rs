@@ -82,9 +82,8 @@ const NONDETERMINISTIC: [(&str, &str); 7] = [
 ];
 
 /// All code that a log entry passes through, from its bytes to the state and its digest.
-const REPLICATED: [&str; 5] = [
+const REPLICATED: [&str; 4] = [
     "crates/blixard-model/src/",
-    "crates/blixard-types/src/",
     "crates/blixard-core/src/",
     "crates/blixard-convert/src/",
     "crates/blixard-server/src/state_store",

@@ -1,8 +1,8 @@
 //! Lists, pins, unpins and deletes the backups of one VM.
 
 use blixard_api::v1::{BackupDetails, ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
-use blixard_types::VmId;
-use blixard_view::{one_line, short_backup_id, size, utc};
+use blixard_api::view::{one_line, short_backup_id, size, utc};
+use blixard_model::VmId;
 use serde_json::{Value, json};
 
 use super::{NamedBackup, Place, REPOSITORY_WAIT};

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use blixard_api::v1::ApplyPolicyRequest;
 use blixard_api::v1::apply_policy_request::Commit;
-use blixard_view::{count, lines, one_line};
+use blixard_api::view::{count, lines, one_line};
 use clap::Args;
 use serde_json::json;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
-use blixard_view::{count, size};
+use blixard_api::view::{count, size};
 use clap::Args;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;

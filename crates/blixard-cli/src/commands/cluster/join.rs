@@ -4,7 +4,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use blixard_api::v1::{JoinClusterRequest, StatusRequest};
-use blixard_view::duration;
+use blixard_api::view::duration;
 
 use crate::connect::Target;
 use crate::error::{Failure, Result};

@@ -3,8 +3,8 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, EnableNetworkRequest, NetworkStatusRequest};
-use blixard_types::network::AddressRange;
-use blixard_view::one_line;
+use blixard_api::view::one_line;
+use blixard_model::network::AddressRange;
 use clap::Subcommand;
 use serde::Serialize;
 

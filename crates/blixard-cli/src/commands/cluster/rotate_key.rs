@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{RotateApiKeyRequest, RotateKeyRequest, RotateKeyResponse};
-use blixard_view::{count, one_line};
+use blixard_api::view::{count, one_line};
 use clap::Args;
 use data_encoding::HEXLOWER;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, StatusRequest};
-use blixard_view::{Label as _, mebibytes, one_line};
+use blixard_api::view::{Label as _, mebibytes, one_line};
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 

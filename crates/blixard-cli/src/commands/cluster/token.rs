@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use blixard_api::v1::{self, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role};
-use blixard_types::NodeName;
-use blixard_view::{Label as _, utc};
+use blixard_api::view::{Label as _, utc};
+use blixard_model::NodeName;
 use clap::{Subcommand, ValueEnum};
 use serde::Serialize;
 

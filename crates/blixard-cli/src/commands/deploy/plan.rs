@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use blixard_api::v1::deploy_event::Planned;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest, Fate, PlannedVm};
+use blixard_api::view::{Label as _, one_line};
 use blixard_model::alike::{self, Alike};
-use blixard_view::{Label as _, one_line};
 use clap::Args;
 use serde::Serialize;
 use tonic::{Status, Streaming};

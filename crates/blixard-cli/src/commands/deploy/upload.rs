@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use blixard_api::v1::upload_request::{NarEnd, Offer, Part};
 use blixard_api::v1::upload_response::Event;
 use blixard_api::v1::{OfferedSource, UploadRequest, UploadResponse};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};

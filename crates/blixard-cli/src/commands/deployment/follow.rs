@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{DeploymentRecord, DeploymentStatus, GetDeploymentRequest};
-use blixard_view::duration;
+use blixard_api::view::duration;
 use clap::Args;
 
 use super::{next_command, record_json, write_record};

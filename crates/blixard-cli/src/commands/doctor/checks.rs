@@ -7,7 +7,7 @@ pub(super) mod cluster;
 
 use std::io;
 
-use blixard_view::{one_line, size};
+use blixard_api::view::{one_line, size};
 use serde::Serialize;
 
 use crate::machine::{Disk, Machine};

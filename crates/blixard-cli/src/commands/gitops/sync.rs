@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_api::v1::{
     GetDeploymentRequest, GetGitopsRequest, GitopsRepository, GitopsStatus, SyncGitopsRequest,
 };
-use blixard_view::{Label as _, cell, duration, one_line, short_commit};
+use blixard_api::view::{Label as _, cell, duration, one_line, short_commit};
 use clap::Args;
 
 use super::{NameArg, repository_json};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use blixard_api::LOGGED_REQUESTS_MAX;
 use blixard_api::v1::{IngressRequest, ListRequestsRequest};
-use blixard_types::Domain;
-use blixard_view::{one_line, utc};
+use blixard_api::view::{one_line, utc};
+use blixard_model::Domain;
 use clap::Args;
 
 use crate::error::Result;

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, Admission, SetAdmissionRequest, SetAdmissionResponse};
-use blixard_view::{Label as _, count, node_status, one_line};
+use blixard_api::view::{Label as _, count, node_status, one_line};
 use serde::Serialize;
 
 use crate::error::Result;

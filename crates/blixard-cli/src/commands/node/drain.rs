@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_api::view::{cell, count, drain_target, duration};
 use blixard_model::alike;
-use blixard_view::{cell, count, drain_target, duration};
 use clap::Args;
 use serde::Serialize;
 use tokio::time::Instant;

@@ -3,8 +3,8 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::problem::Subject;
+use blixard_api::view::{group_problems, node_status, one_line, problem_subject};
 use blixard_model::{HostSettings, codec};
-use blixard_view::{group_problems, node_status, one_line, problem_subject};
 use serde::Serialize;
 
 use crate::args::selector::{Selector, label_list};
@@ -146,7 +146,7 @@ fn write_details(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     out.field("Raft role", or_nothing(node.raft_role))?;
     out.field("Address", or_nothing(node.address.as_deref().map(one_line)))?;
     out.field("Labels", label_list(&node.labels(), codec::host::is_reserved))?;
-    for (name, value) in blixard_view::host_settings(&HostSettings::decode(&node.labels())) {
+    for (name, value) in blixard_api::view::host_settings(&HostSettings::decode(&node.labels())) {
         out.field(name, value)?;
     }
     for (name, used) in ["vCPUs", "Memory", "Disk"].into_iter().zip(usage(node)) {

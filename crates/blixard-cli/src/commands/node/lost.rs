@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use blixard_api::v1::{self, DeclareLostRequest};
-use blixard_view::{count, one_line};
+use blixard_api::view::{count, one_line};
 use clap::Args;
 use serde::Serialize;
 

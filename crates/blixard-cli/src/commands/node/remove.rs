@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_api::v1::RemoveNodeRequest;
-use blixard_view::{count, duration};
+use blixard_api::view::{count, duration};
 use clap::Args;
 use serde::Serialize;
 

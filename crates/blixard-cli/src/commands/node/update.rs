@@ -12,7 +12,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use blixard_api::v1::{Admission, SetAdmissionRequest, StatusRequest};
-use blixard_view::{cell, count, duration, one_line};
+use blixard_api::view::{cell, count, duration, one_line};
 use clap::Args;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use blixard_api::v1::{DeploymentKind, DeploymentRecord, ListDeploymentsRequest};
-use blixard_view::{flake_of, one_line};
+use blixard_api::view::{flake_of, one_line};
 
 use super::RollbackArgs;
 use crate::error::{ErrorKind, Failure, Result};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_api::v1::{LogLine, LogLineKind, LogsRequest, TaskRun};
-use blixard_view::{one_line, sanitize};
+use blixard_api::view::{one_line, sanitize};
 use tokio::time::sleep;
 use tonic::{Status, Streaming};
 

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use blixard_api::v1;
-use blixard_view::Label as _;
+use blixard_api::view::Label as _;
 use serde::Serialize;
 
 use super::{Listing, SortKey, TopArgs};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blixard_api::v1::{self, Desired, RestartVmRequest, SetDesiredRequest};
-use blixard_view::{indent_below, one_line};
+use blixard_api::view::{indent_below, one_line};
 use tonic::Status;
 
 use super::targets::{self, ChangeArgs, Target};

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use blixard_api::v1::{DeleteVmRequest, DeleteVmResponse};
-use blixard_model::Backing;
+use blixard_api::view::one_line;
 use blixard_model::codec::HasBacking;
-use blixard_types::VmId;
-use blixard_view::one_line;
+use blixard_model::{Backing, VmId};
 use clap::Args;
 use serde::Serialize;
 

@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use blixard_api::v1::{self, ExplainVmRequest, node_verdict};
-use blixard_types::VmId;
-use blixard_view::{Label as _, mebibytes, one_line, score_reasons, utc};
+use blixard_api::view::{Label as _, mebibytes, one_line, score_reasons, utc};
+use blixard_model::VmId;
 use serde::Serialize;
 
 use crate::error::Result;

@@ -19,7 +19,7 @@ use blixard_api::v1::guest_input::Input;
 use blixard_api::v1::guest_open::Operation;
 use blixard_api::v1::guest_output::Output;
 use blixard_api::v1::{GuestEof, GuestInput, GuestOpen, GuestOutput};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use bytes::Bytes;
 use clap::Subcommand;
 use tokio::signal::unix::{SignalKind, signal};

@@ -2,8 +2,8 @@
 
 use std::io::{self, Write as _};
 
-use blixard_types::VmId;
-use blixard_view::{cell, short_commit};
+use blixard_api::view::{cell, short_commit};
+use blixard_model::VmId;
 use serde::Serialize;
 
 use crate::error::Result;

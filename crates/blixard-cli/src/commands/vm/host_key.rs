@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use blixard_api::v1::{HostKeyRequest, HostKeyResponse};
-use blixard_types::VmId;
-use blixard_view::one_line;
+use blixard_api::view::one_line;
+use blixard_model::VmId;
 use serde_json::{Value, json};
 use tonic::Status;
 

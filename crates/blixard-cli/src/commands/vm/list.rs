@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use blixard_api::v1::VmStatus;
-use blixard_types::{TenantName, VmId};
-use blixard_view::Label as _;
+use blixard_api::view::Label as _;
+use blixard_model::{TenantName, VmId};
 use clap::Args;
 
 use crate::args::StaleArg;

@@ -7,8 +7,8 @@ mod resume;
 use std::io::Write as _;
 
 use blixard_api::v1::{LogLine, LogLineKind, LogsRequest};
-use blixard_types::{TenantName, VmId};
-use blixard_view::{one_line, sanitize, utc};
+use blixard_api::view::{one_line, sanitize, utc};
+use blixard_model::{TenantName, VmId};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;

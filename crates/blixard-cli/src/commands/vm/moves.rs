@@ -6,8 +6,8 @@ use blixard_api::v1::{
     BackupStatusRequest, CancelOperationRequest, ListOperationsRequest, MoveMethod, MoveVmRequest,
     MoveVmResponse, OperationKind,
 };
-use blixard_types::VmId;
-use blixard_view::{backups_left_behind, mebibytes, move_downtime, move_route, one_line};
+use blixard_api::view::{backups_left_behind, mebibytes, move_downtime, move_route, one_line};
+use blixard_model::VmId;
 use clap::Args;
 use serde_json::json;
 

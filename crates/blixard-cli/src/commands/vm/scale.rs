@@ -1,7 +1,7 @@
 //! `blixard vm scale`.
 
+use blixard_model::VmId;
 use blixard_model::settings::REPLICAS_MAX;
-use blixard_types::VmId;
 use clap::Args;
 
 use crate::error::Result;

@@ -2,9 +2,9 @@
 
 use std::io::{self, Write as _};
 
+use blixard_api::view::{count, indent_below, mebibytes, one_line};
+use blixard_model::VmId;
 use blixard_model::legacy::labels::is_reserved;
-use blixard_types::VmId;
-use blixard_view::{count, indent_below, mebibytes, one_line};
 
 use crate::args::selector::label_list;
 use crate::error::Result;
@@ -68,7 +68,7 @@ fn write_text(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     let resources = resources.map(|(vcpus, memory)| format!("{}, {memory} of memory", count(vcpus, "vCPU")));
     out.field("Resources", or_nothing(resources))?;
     out.field("Interfaces", or_nothing(spec::interfaces(&vm.spec)))?;
-    for (name, value) in spec::definition(&vm.spec).iter().flat_map(blixard_view::vm_settings) {
+    for (name, value) in spec::definition(&vm.spec).iter().flat_map(blixard_api::view::vm_settings) {
         out.field(name, value)?;
     }
     out.field("Volumes", or_nothing(spec::volumes(&vm.spec)))?;
@@ -125,5 +125,5 @@ fn outbound(spec: &serde_json::Value) -> Option<String> {
     let allowed =
         spec.pointer("/network/allowTo").and_then(serde_json::Value::as_array).into_iter().flatten();
     let all: Vec<_> = std::iter::once(egress).chain(allowed.filter_map(serde_json::Value::as_str)).collect();
-    Some(blixard_view::one_line(&all.join(", ")))
+    Some(blixard_api::view::one_line(&all.join(", ")))
 }

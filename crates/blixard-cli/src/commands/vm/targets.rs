@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_api::view::{count, duration};
 use blixard_model::alike::{self, Alike};
-use blixard_types::{TenantName, VmId};
-use blixard_view::{count, duration};
+use blixard_model::{TenantName, VmId};
 use clap::Args;
 use serde::Serialize;
 use tokio::task::JoinSet;

@@ -2,7 +2,7 @@
 
 use blixard_api::v1::ChooseDataRequest;
 use blixard_api::v1::choose_data_request::Choice;
-use blixard_types::{NodeName, VmId};
+use blixard_model::{NodeName, VmId};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 

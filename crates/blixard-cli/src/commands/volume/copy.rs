@@ -1,7 +1,7 @@
 //! `blixard volume copy`.
 
 use blixard_api::v1::CopyVolumesRequest;
-use blixard_types::{NodeName, SnapshotName, VmId};
+use blixard_model::{NodeName, SnapshotName, VmId};
 use clap::Args;
 
 use super::VolumesOf;

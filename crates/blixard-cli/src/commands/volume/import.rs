@@ -8,10 +8,9 @@ use std::path::PathBuf;
 
 use blixard_api::v1::import_volume_request::{End, Header, Part};
 use blixard_api::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
-use blixard_model::Backing;
+use blixard_api::view::one_line;
 use blixard_model::definition::{Definition, VolumeKind};
-use blixard_types::{NameError, VolumeId};
-use blixard_view::one_line;
+use blixard_model::{Backing, NameError, VolumeId};
 use clap::Args;
 use serde::Serialize;
 use tokio::sync::mpsc;

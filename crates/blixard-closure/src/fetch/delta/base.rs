@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::delta::{BASE_BLOCKS_MAX, BaseIndex, base_paths, base_runners};
-use blixard_types::{PathRecord, VmId};
+use blixard_model::{PathRecord, VmId};
 
 use super::rebuild::{block_count, segments};
 use crate::block_file::BlockFile;

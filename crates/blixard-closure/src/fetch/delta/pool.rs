@@ -12,7 +12,7 @@ use blixard_api::v1::{BlockRequest, BlockResponse};
 use blixard_convert::manifest_request;
 use blixard_core::store::delta::{BLOCK_BYTES, LinkSpeed};
 use blixard_core::store::transfer::{PathIndex, PeerFault, PeerRetry};
-use blixard_types::{ClosureRef, NodeId};
+use blixard_model::{ClosureRef, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};

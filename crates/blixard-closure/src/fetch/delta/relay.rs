@@ -3,7 +3,7 @@
 use blixard_api::v1::block_request::{Blocks, Request};
 use blixard_core::store::relay::{RelayMonitor, Route};
 use blixard_core::store::transfer::PathIndex;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use blixard_api::v1::closure_service_server::{ClosureService, ClosureServiceServ
 use blixard_api::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_convert::manifest_parts;
 use blixard_core::ports::BoxFuture;
-use blixard_types::{Manifest, NodeId};
+use blixard_model::{Manifest, NodeId};
 use futures_util::{Stream, StreamExt as _, stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;

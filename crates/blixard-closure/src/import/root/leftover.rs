@@ -3,12 +3,11 @@
 //! A killed import or a build can leave complete trees behind. One is reused only if its hash matches and every mode,
 //! owner and timestamp is canonical for the Nix store.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::{fs, io};
 
-use blixard_types::PathRecord;
+use blixard_model::PathRecord;
 use nix_archive::nar::{CaseHack, hash_path};
 
 use crate::nar::DEPTH_MAX;
@@ -51,7 +50,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::time::{Duration, UNIX_EPOCH};
 
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
 
     use super::*;
 

@@ -3,13 +3,12 @@
 //! Tracks unfinished trees and the paths that are in place. Out of scope: Nix's database.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use blixard_core::store::disk_reserve::Space;
-use blixard_types::PathRecord;
+use blixard_model::PathRecord;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags};
 

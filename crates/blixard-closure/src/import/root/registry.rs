@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use blixard_types::{PathRecord, StorePath};
+use blixard_model::{PathRecord, StorePath};
 use data_encoding::HEXLOWER;
 
 /// Store paths per `nix-store` command line, far below the kernel's limit.
@@ -65,7 +65,7 @@ fn text(records: &[&PathRecord]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::Sha256Hash;
+    use blixard_model::Sha256Hash;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 
 use super::registry::nix;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::VmId;
 use blixard_model::settings::Protection;
-use blixard_types::VmId;
 
 use super::{ApplyContext, cut};
 use crate::model::command::Deploy;

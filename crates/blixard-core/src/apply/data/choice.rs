@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeId, VmId, VolumeId};
+use blixard_model::{NodeId, VmId, VolumeId};
 
 use crate::apply::ApplyContext;
 use crate::model::command::{DataChoice, Deploy, VmDefinition};

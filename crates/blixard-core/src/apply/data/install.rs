@@ -1,6 +1,6 @@
 //! The commit of a restore: the copies become the VM's volumes, and the replaced images a snapshot.
 
-use blixard_types::{Epoch, NodeId, VmId, VolumeName};
+use blixard_model::{Epoch, NodeId, VmId, VolumeName};
 
 use super::ApplyContext;
 use crate::model::data::{Hold, Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason};

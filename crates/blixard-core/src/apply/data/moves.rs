@@ -1,6 +1,6 @@
 //! The phases of a move, and its commit. [`crate::model::data::Move`] has a diagram.
 
-use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeName};
 
 use super::{ApplyContext, cut};
 use crate::model::command::Outcome;

@@ -1,6 +1,6 @@
 //! The phases of an operation. [`crate::model::data::Operation`] has a diagram.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::{ApplyContext, cut};
 use crate::model::command::{Outcome, PhaseResult, PhaseStatus};

@@ -1,12 +1,11 @@
 //! A recovered cluster knows an earlier time than its hosts' disks do. It must neither repeat old work on them, nor start a
 //! VM on an image that a newer one has replaced.
 
-use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::apply::ApplyContext;
 use crate::model::data::{FoundVolume, Hold, Operation, OperationKind, OperationResult, Rename};
-use crate::model::floor_of;
-use crate::model::{ClusterState, Creation, DataChange, Files, Volume, VolumeDisposition};
+use crate::model::{ClusterState, Creation, DataChange, Files, Volume, VolumeDisposition, floor_of};
 
 impl ClusterState {
     /// Ends the operations, trials and deletions that may have been completed since.

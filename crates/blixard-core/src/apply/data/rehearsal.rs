@@ -1,10 +1,9 @@
 //! The temporary VM of a rehearsal or a verification. It is an ordinary VM, so it is placed, checked and counted against
 //! the quota like any other.
 
-use blixard_model::Settings;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::VolumeKind;
-use blixard_types::{DeploymentId, GenerationNumber, NodeId, Revision, VmId};
+use blixard_model::{DeploymentId, GenerationNumber, NodeId, Revision, Settings, VmId};
 
 use super::ApplyContext;
 use crate::apply::deploy::new_vm;

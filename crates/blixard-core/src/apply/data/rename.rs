@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 
 use crate::apply::ApplyContext;
 use crate::model::data::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use crate::apply::ApplyContext;
 use crate::model::rejection::{DataRejection as Refused, Rejection};

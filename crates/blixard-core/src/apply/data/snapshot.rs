@@ -1,6 +1,6 @@
 //! Adds and deletes the records of snapshots.
 
-use blixard_types::{NodeId, SnapshotName, VmId};
+use blixard_model::{NodeId, SnapshotName, VmId};
 
 use super::ApplyContext;
 use crate::model::command::Outcome;

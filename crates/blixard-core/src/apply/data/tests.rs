@@ -18,9 +18,8 @@ mod upkeep;
 
 use std::assert_matches;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Hypervisor, VolumeKind};
-use blixard_types::{NodeId, OperationId};
+use blixard_model::{Definition, NodeId, OperationId};
 
 use crate::fencing::assignment::data::{DataOrders, Step};
 use crate::fencing::assignment::{Index, assignments_of};
@@ -129,7 +128,7 @@ impl Cluster {
         self.ok(policy(
             r#"{"backupRepositories":{"default":{"offsite":{"url":"/srv/b","secret":"restic"}}}}"#,
         ));
-        self.ok(Command::Secret(SecretCommand::AdoptKey { fingerprint: blixard_types::Sha256Hash([1; 32]) }));
+        self.ok(Command::Secret(SecretCommand::AdoptKey { fingerprint: blixard_model::Sha256Hash([1; 32]) }));
         self.ok(Command::Secret(SecretCommand::Set {
             id: "restic".parse().unwrap(),
             ciphertext: "x".to_owned(),

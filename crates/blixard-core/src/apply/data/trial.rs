@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{GenerationNumber, SnapshotName, VmId};
+use blixard_model::{GenerationNumber, SnapshotName, VmId};
 
 use super::ApplyContext;
 use crate::model::data::{

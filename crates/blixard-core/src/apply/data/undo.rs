@@ -1,7 +1,7 @@
 //! Ends a committed restore that its host cannot finish. Its VM starts only on the whole earlier data, or on an operator's
 //! choice.
 
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 
 use super::ApplyContext;
 use crate::model::ClusterState;

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use blixard_model::Settings;
-use blixard_types::{GenerationNumber, Sha256Hash, VmId};
+use blixard_model::{GenerationNumber, Settings, Sha256Hash, VmId};
 
 use super::{add_generation, new_vm};
 use crate::apply::ApplyContext;

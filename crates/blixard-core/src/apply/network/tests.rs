@@ -6,10 +6,9 @@ mod reports;
 use std::assert_matches;
 use std::net::Ipv4Addr;
 
-use blixard_model::Definition;
 use blixard_model::definition::{CheckTarget, Identity, Network, NetworkMode, Port, Protocol};
-use blixard_types::network::{DNS_PORT, TUNNEL_PORT};
-use blixard_types::{ClusterId, Incarnation};
+use blixard_model::network::{DNS_PORT, TUNNEL_PORT};
+use blixard_model::{ClusterId, Definition, Incarnation};
 
 use super::*;
 use crate::fencing::assignment::{Attachment, Intent, assignments_of};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{Deploy, TakeOver};

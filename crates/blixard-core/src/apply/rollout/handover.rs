@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use crate::apply::ApplyContext;
 use crate::model::data::{Trial, TrialStage};

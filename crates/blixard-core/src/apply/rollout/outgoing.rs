@@ -4,8 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use blixard_model::Definition;
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{Definition, VmId, VolumeName};
 
 use crate::apply::ApplyContext;
 use crate::model::command::{Deploy, DeployData, DeployRollout};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use blixard_model::settings::OnFailure;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use crate::model::command::{Deploy, DeployedVm, VmChange};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Settings;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, Settings, VmId};
 
 use super::record::new_step;
 use crate::apply::ApplyContext;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::TenantName;
+use blixard_model::TenantName;
 
 use crate::model::{
     ClusterState, DEPLOYMENTS_KEPT, DEPLOYMENTS_KEPT_PER_FLAKE, Deployment, Feature, STEPS_KEPT,
@@ -56,7 +56,7 @@ impl ClusterState {
         match &record.named {
             Some(named) => {
                 let first = record.vms().next().filter(|_| self.access.policy.is_some());
-                (named.name.as_str(), first.map(blixard_types::VmId::tenant))
+                (named.name.as_str(), first.map(blixard_model::VmId::tenant))
             }
             None => (record.source.as_str(), None),
         }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::VmId;
 use blixard_model::settings::OnFailure;
-use blixard_types::VmId;
 
 use super::ApplyContext;
 use crate::model::{ClusterState, Deletion, Deployment, DeploymentResult, Files, Step, StepPhase};

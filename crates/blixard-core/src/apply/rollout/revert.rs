@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::settings::OnFailure;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use super::undo::has_succeeded;
 use crate::model::ingress::Cover;

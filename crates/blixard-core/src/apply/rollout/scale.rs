@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_model::settings::REPLICAS_MAX;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use super::record::{new_record, new_step};

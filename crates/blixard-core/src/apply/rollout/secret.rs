@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::settings::OnFailure;
-use blixard_types::{GenerationNumber, SecretId, TenantName, VmId};
+use blixard_model::{GenerationNumber, SecretId, TenantName, VmId};
 
 use super::ApplyContext;
 use super::record::{new_record, new_step};
@@ -64,7 +64,7 @@ impl ClusterState {
             return None;
         }
         let after = (*reason == Reason::Set).then_some(self.data.last_operation);
-        let is_recovered = after.is_some() && self.incarnation() > blixard_types::Incarnation(1);
+        let is_recovered = after.is_some() && self.incarnation() > blixard_model::Incarnation(1);
         value.origin.or(Some(SecretOrigin {
             at: value.at,
             after,

@@ -2,7 +2,7 @@
 
 use std::mem::swap;
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use crate::apply::deploy::new_vm;
@@ -70,7 +70,7 @@ impl ClusterState {
         self.note(context, EventKind::GenerationAdded { vm: name, generation: number });
     }
 
-    fn is_draining(&self, node: blixard_types::NodeId) -> bool {
+    fn is_draining(&self, node: blixard_model::NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| matches!(node.eligibility, Eligibility::Draining { .. }))
     }
 

@@ -1,7 +1,7 @@
 //! Makes a stored generation the target of its VM. The cluster may have changed since the generation was deployed, so
 //! the checks of a deployment run again.
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use super::super::fence::set_partition_rule;
 use super::ApplyContext;

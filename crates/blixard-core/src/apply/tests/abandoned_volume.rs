@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use blixard_model::definition::{Definition, VolumeKind};
-use blixard_types::{Epoch, NodeId};
+use blixard_model::{Epoch, NodeId};
 
 use super::no_room_on_n1;
 use crate::fencing::assignment::assignments_of;

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::collections::BTreeSet;
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 use crate::deploy::dry_run::{Absence, in_other_tenants, unlisted};
 use crate::fixture::{Cluster, SOURCE, definition, deploy, policy, spec, vm};

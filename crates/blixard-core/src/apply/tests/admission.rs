@@ -1,8 +1,7 @@
 //! Names that the policy reserves, labels that it fixes, and the return of a node after a recovery.
 
-use blixard_model::Definition;
 use blixard_model::definition::{OnPartition, VolumeKind};
-use blixard_types::{Incarnation, NodeId, Sha256Hash};
+use blixard_model::{Definition, Incarnation, NodeId, Sha256Hash};
 
 use crate::access::changes::policy_warnings;
 use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, volume};

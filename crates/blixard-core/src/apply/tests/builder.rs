@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{DeploymentId, NodeId};
+use blixard_model::{DeploymentId, NodeId};
 use ed25519_dalek::{Signer as _, SigningKey};
 
 use crate::fixture::{Cluster, SOURCE, closure, definition, register, spec};

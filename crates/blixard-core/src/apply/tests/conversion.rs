@@ -1,7 +1,6 @@
 //! The switch to version 13 converts the stored specs.
 
-use blixard_model::Definition;
-use blixard_types::NodeId;
+use blixard_model::{Definition, NodeId};
 use serde_json::json;
 
 use crate::fencing::assignment::assignments_of;

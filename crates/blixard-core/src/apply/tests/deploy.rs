@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{GenerationNumber, NodeId, Revision};
+use blixard_model::{GenerationNumber, NodeId, Revision};
 
 use super::scene;
 use crate::fixture::{Cluster, definition, deploy, facts, place, report, running, session, spec, vm};

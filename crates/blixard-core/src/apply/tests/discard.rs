@@ -1,6 +1,6 @@
 //! Deleting a VM with its files, which the host must confirm.
 
-use blixard_types::{Epoch, NodeId};
+use blixard_model::{Epoch, NodeId};
 
 use super::scene;
 use crate::fencing::assignment::assignments_of;

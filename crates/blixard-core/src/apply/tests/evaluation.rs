@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
+use blixard_model::Sha256Hash;
 use blixard_model::settings::{DataSettings, OnFailure, Rollout};
-use blixard_types::Sha256Hash;
 
 use crate::fixture::{Cluster, delete, spec, store_path};
 use crate::model::command::{CacheEvaluation, Command, Outcome};

@@ -1,6 +1,6 @@
 //! The history of important events, behind the complete list that watchers follow.
 
-use blixard_types::{Epoch, GenerationNumber, LogPosition, Revision};
+use blixard_model::{Epoch, GenerationNumber, LogPosition, Revision};
 
 use crate::apply::ApplyContext;
 use crate::fixture::{Cluster, vm};

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{NodeId, Revision};
+use blixard_model::{NodeId, Revision};
 use serde_json::json;
 
 use crate::fixture::{Cluster, definition, deploy, place, policy, report, running, spec, starting, vm};

@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
+use blixard_model::NodeId;
 use blixard_model::definition::{Constraint, ConstraintOperator, Hypervisor, KvmUse};
-use blixard_types::NodeId;
 
 use crate::fixture::{Cluster, facts, place, session, spec, vm};
 use crate::model::NodeFacts;

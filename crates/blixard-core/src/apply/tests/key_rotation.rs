@@ -1,7 +1,6 @@
 //! Rotations of the cluster key and of the API's key.
 
-use blixard_model::Definition;
-use blixard_types::{Incarnation, NodeId, SecretId, Sha256Hash};
+use blixard_model::{Definition, Incarnation, NodeId, SecretId, Sha256Hash};
 
 use crate::fixture::{Cluster, place, register, spec};
 use crate::model::access::UserName;

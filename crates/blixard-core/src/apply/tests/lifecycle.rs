@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{Epoch, GenerationNumber, NodeId, RequestId};
+use blixard_model::{Epoch, GenerationNumber, NodeId, RequestId};
 
 use super::scene;
 use crate::fixture::{Cluster, delete, desired, failed, place, report, running, session, spec, starting, vm};

@@ -4,7 +4,7 @@ mod rotation;
 
 use std::assert_matches;
 
-use blixard_types::{CertificateSerial, Sha256Hash};
+use blixard_model::{CertificateSerial, Sha256Hash};
 
 use super::*;
 use crate::fixture::discard;

@@ -1,6 +1,6 @@
 //! The principal is recorded with each change, and does not affect it while there is no policy.
 
-use blixard_types::{GenerationNumber, NodeId};
+use blixard_model::{GenerationNumber, NodeId};
 
 use crate::fixture::{Cluster, desired, place, report, running, spec, vm};
 use crate::model::command::Command;

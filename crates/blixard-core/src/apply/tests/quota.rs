@@ -2,9 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Definition;
 use blixard_model::definition::{ShareProtocol, VolumeKind};
-use blixard_types::GenerationNumber;
+use blixard_model::{Definition, GenerationNumber};
 use proptest::prelude::*;
 use serde_json::json;
 

@@ -2,9 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Constraint, ConstraintOperator, VolumeKind};
-use blixard_types::{GenerationNumber, NodeId};
+use blixard_model::{Definition, GenerationNumber, NodeId};
 
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{Epoch, NodeId};
+use blixard_model::{Epoch, NodeId};
 
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{

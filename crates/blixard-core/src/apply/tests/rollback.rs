@@ -2,9 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Interface, InterfaceKind, VmKind, VolumeKind};
-use blixard_types::GenerationNumber;
+use blixard_model::{Definition, GenerationNumber};
 
 use crate::deploy::progress::{Stage, stages};
 use crate::fixture::{

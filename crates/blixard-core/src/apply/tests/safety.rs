@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{CertificateSerial, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
+use blixard_model::{CertificateSerial, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use proptest::prelude::*;
 
 use crate::fixture::{
@@ -404,7 +404,7 @@ fn run(ops: &[Op]) {
         };
         let state = cluster.state.clone();
         if let (Op::Duplicate, Some((_, outcome))) = (op, &last) {
-            let request = blixard_types::RequestId(u128::from(cluster.index).to_be_bytes());
+            let request = blixard_model::RequestId(u128::from(cluster.index).to_be_bytes());
             assert_eq!(cluster.apply_as(request, command.clone()), *outcome);
             assert_eq!(twin.apply_as(request, command), *outcome);
             assert!(unchanged_but_for_the_log(&state, &cluster.state));

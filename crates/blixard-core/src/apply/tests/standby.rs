@@ -2,9 +2,9 @@
 
 use std::assert_matches;
 
-use super::*;
-use blixard_types::GenerationNumber;
+use blixard_model::GenerationNumber;
 
+use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{copied, running, standby};
 use crate::model::{ClosurePresence, HealthStatus, Standby};

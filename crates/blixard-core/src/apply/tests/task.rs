@@ -2,9 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Restart, VmKind};
-use blixard_types::{Epoch, GenerationNumber, NodeId};
+use blixard_model::{Definition, Epoch, GenerationNumber, NodeId};
 
 use crate::deploy::progress::{Stage, stages};
 use crate::fixture::{Cluster, desired, failed, lost, place, report, restart, running, spec, vm};
@@ -12,8 +11,8 @@ use crate::model::command::{Command, FenceCommand, Outcome};
 use crate::model::pending::WaitingOn;
 use crate::model::rejection::Rejection;
 use crate::model::{Desired, Eligibility, HealthStatus, VmReport};
-use crate::scheduler;
 use crate::scheduler::drain::{self, DrainBlocker};
+use crate::scheduler::{self};
 use crate::time::UnixMillis;
 
 /// A task with three attempts, and delays of 2 s and 4 s.

@@ -1,8 +1,7 @@
 //! The runs of tasks: requests, cancellation and schedules.
 
-use blixard_model::Definition;
 use blixard_model::definition::{Identity, Restart, Schedule, VmKind};
-use blixard_types::{GenerationNumber, NodeId};
+use blixard_model::{Definition, GenerationNumber, NodeId};
 
 use crate::deploy::progress::{Stage, stages};
 use crate::fencing::assignment::{Intent, assignments_of};

@@ -1,6 +1,6 @@
 //! When a newer state machine version becomes active.
 
-use blixard_types::{ClusterId, Incarnation, NodeId};
+use blixard_model::{ClusterId, Incarnation, NodeId};
 
 use crate::fixture::{Cluster, register};
 use crate::model::Role;

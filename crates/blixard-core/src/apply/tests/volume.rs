@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use blixard_model::definition::{Definition, VolumeKind};
-use blixard_types::{Epoch, GenerationNumber, NodeId, VolumeId};
+use blixard_model::{Epoch, GenerationNumber, NodeId, VolumeId};
 
 use super::no_room_on_n1;
 use crate::fencing::assignment::{Intent, VolumeInstance, assignments_of};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::{Definition, VolumeKind};
-use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 use proptest::prelude::*;
 
 use crate::fencing::assignment::{Index, Intent, assignments_of};

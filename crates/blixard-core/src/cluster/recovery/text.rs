@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use blixard_types::text::count;
-use blixard_types::{NodeName, VmId, VolumeId};
+use blixard_model::text::count;
+use blixard_model::{NodeName, VmId, VolumeId};
 
 use super::{BackupSource, Recovery};
 use crate::model::data::LastBackup;

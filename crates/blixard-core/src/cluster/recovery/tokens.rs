@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use blixard_types::Sha256Hash;
-use blixard_types::text::count;
+use blixard_model::Sha256Hash;
+use blixard_model::text::count;
 
 use crate::model::ClusterState;
 use crate::model::access::{ApiToken, token_id};
@@ -61,7 +61,7 @@ impl fmt::Display for RecoveredTokens {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::NodeId;
+    use blixard_model::NodeId;
 
     use super::*;
     use crate::cluster::recovery::{Recovery, plan};

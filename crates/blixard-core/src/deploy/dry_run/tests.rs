@@ -1,7 +1,7 @@
 use std::assert_matches;
 
+use blixard_model::Revision;
 use blixard_model::definition::RunnerFacts;
-use blixard_types::Revision;
 
 use super::*;
 use crate::deploy::tests::validated;

@@ -165,7 +165,7 @@ fn parser_and_codec_give_the_released_results() {
             });
         }
     }
-    let hash = blixard_types::Sha256Hash::of(json!(results).to_string().as_bytes());
+    let hash = blixard_model::Sha256Hash::of(json!(results).to_string().as_bytes());
     insta::assert_snapshot!(hash, @"sha256-KlFvWHyblS5fhGOp8k3nNwX+E/zVot6rbbIkhkm81qo=");
 }
 

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
-use blixard_model::Definition;
-use blixard_types::{ClusterId, Sha256Hash};
+use blixard_model::{ClusterId, Definition, Sha256Hash};
 use serde_json::json;
 
 use super::*;

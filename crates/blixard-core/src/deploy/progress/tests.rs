@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
+use blixard_model::Epoch;
 use blixard_model::definition::OnPartition;
-use blixard_types::Epoch;
 
 use super::*;
 use crate::fixture::{

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
 
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking as _;
 use blixard_model::definition::VolumeKind;
 use blixard_model::settings::Keep;
-use blixard_types::{ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName};
+use blixard_model::{
+    Backing, ClusterId, Epoch, NodeId, OperationId, SnapshotName, VmId, VolumeId, VolumeName,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{
@@ -143,7 +144,7 @@ pub enum Step {
     /// Creates the empty images of a VM that moves to this host.
     Reserve,
     /// Reports the digest of this host's copy of the closure with this root.
-    DigestClosure(blixard_types::StorePath),
+    DigestClosure(blixard_model::StorePath),
     /// Serves the source of a move until its commit.
     Receive(Transfer),
     /// Executes all of the source's phases, because the mirrors must outlast each of them.

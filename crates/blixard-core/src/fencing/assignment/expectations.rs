@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::Definition;
 use blixard_model::definition::{CheckOptions, CheckTarget, Health, Protocol, VmKind};
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 
 use super::RunIntent;
 use crate::model::{ClusterState, Generation, HealthHistory, PORTS_CHECKED_MAX, StepPhase, Vm};

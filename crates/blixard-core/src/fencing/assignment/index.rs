@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{ClosureRef, NodeId, Revision, Sha256Hash, VmId};
+use blixard_model::{ClosureRef, NodeId, Revision, Sha256Hash, VmId};
 
 use crate::model::{ClusterState, Subject};
 

@@ -1,6 +1,6 @@
 //! What the target of a move gets before the commit: the VM's closure, and for a live move the reserved epoch.
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::{Assignment, Index, Intent, StandbyCopy, WantedClosure};
 use crate::model::ClusterState;

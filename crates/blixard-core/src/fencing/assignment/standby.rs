@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId};
+use blixard_model::{ClosureRef, Epoch, GenerationNumber, NodeId};
 
 use super::{Index, RunIntent};
 use crate::model::{ClusterState, Deletion, Vm};

@@ -2,7 +2,7 @@
 //!
 //! A deployment's ID is its trace ID, so nodes add spans without any trace context in the Raft log.
 
-use blixard_types::{DeploymentId, VmId};
+use blixard_model::{DeploymentId, VmId};
 
 use crate::model::{ClusterState, DeploymentKind, StepPhase};
 
@@ -33,7 +33,7 @@ pub fn deployment_of(state: &ClusterState, vm: &VmId) -> Option<DeploymentId> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_types::NodeId;
+    use blixard_model::NodeId;
 
     use super::*;
     use crate::fencing::assignment::assignments_of;

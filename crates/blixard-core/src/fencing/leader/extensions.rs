@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{NodeId, Revision};
+use blixard_model::{NodeId, Revision};
 
 use crate::model::{ClusterState, LeaseExtension};
 use crate::time::BootMillis;

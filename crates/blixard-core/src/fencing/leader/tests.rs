@@ -4,7 +4,7 @@ mod outages;
 
 use std::assert_matches;
 
-use blixard_types::{Epoch, Incarnation, NodeId, Revision};
+use blixard_model::{Epoch, Incarnation, NodeId, Revision};
 
 use super::*;
 use crate::fixture::{Cluster, daemon, facts, place, register, session, spec, vm};

@@ -1,7 +1,7 @@
 //! Pins the frozen decisions on random clusters. The digest is that of the scheduler of version 9, and must not change.
 
 use blixard_model::definition::VolumeKind;
-use blixard_types::{Epoch, Sha256Hash};
+use blixard_model::{Epoch, Sha256Hash};
 
 use super::*;
 use crate::fixture::{Cluster, facts, place, session, spec, vm, volume};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 
 use super::{Action, Planner};
 use crate::model::exit::without_console;

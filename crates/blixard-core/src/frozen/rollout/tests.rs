@@ -11,21 +11,19 @@ mod secrets;
 mod surge;
 mod switch;
 
-use blixard_model::Definition;
 use blixard_model::definition::{Identity, Network, Port, Protocol, VmKind};
 use blixard_model::settings::{OnFailure, Promote, Rollout};
-use blixard_types::{Epoch, GenerationNumber, NodeId};
+use blixard_model::{Definition, Epoch, GenerationNumber, NodeId};
 
 use super::*;
 use crate::deploy::waves;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{self, Cluster, definition, failed, report, running, spec, starting, vm};
-use crate::model::InstanceName;
 use crate::model::command::{
     Command, Control, Deploy, DeployRollout, NetworkCommand, Outcome, RolloutCommand,
 };
 use crate::model::rejection::Rejection;
-use crate::model::{DeploymentResult, HealthStatus, Phase, Run, VmReport};
+use crate::model::{DeploymentResult, HealthStatus, InstanceName, Phase, Run, VmReport};
 use crate::network::map::{MapTracker, NetworkMap};
 use crate::scheduler;
 
@@ -98,7 +96,7 @@ impl World {
     fn with(attributes: &[Attribute]) -> Self {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
         cluster.ok(Command::Network(NetworkCommand::Enable {
-            range: blixard_types::network::AddressRange::DEFAULT,
+            range: blixard_model::network::AddressRange::DEFAULT,
         }));
         let mut world = Self {
             cluster,

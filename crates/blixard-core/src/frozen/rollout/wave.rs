@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use blixard_model::VmId;
 use blixard_model::settings::Promote;
-use blixard_types::VmId;
 
 use super::judge::STUCK_MS;
 use super::{Action, GUARD_LEAD_MS, Planner, WITHDRAW_MS, Wait};
 use crate::model::{
     Budget, Cause, Deployment, DeploymentKind, Desired, HealthHistory, HealthStatus, Phase, Run, StepPhase,
 };
-use crate::rules::order;
-use crate::rules::order::Member;
+use crate::rules::order::{self, Member};
 
 /// The steps of one group or VM in one deployment.
 struct Workload<'a, 'm> {

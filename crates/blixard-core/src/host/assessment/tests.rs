@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use blixard_types::network::AddressRange;
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::network::AddressRange;
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::*;
 use crate::fencing::assignment::Attachment;

@@ -1,13 +1,12 @@
 //! When a host may start a VM, and which runs it treats as ended.
 
-use blixard_types::Epoch;
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::*;
 use crate::fencing::assignment::RunIntent;
 use crate::fixture::{closure, spec, vm};
 use crate::host::reconcile::Ended;
 use crate::ports::units::UnitState;
-use blixard_types::GenerationNumber;
 
 const END: LeaseDeadline = LeaseDeadline::Until(BootMillis(100));
 

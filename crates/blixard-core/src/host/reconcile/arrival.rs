@@ -1,8 +1,8 @@
 //! Plans for a guest that moves to this host live: its hypervisor waits in a reserved epoch, until a grant assigns that
 //! epoch (lease rule R17).
 
-use blixard_types::Epoch;
-use blixard_types::lease_watchdog::ENV_RESERVED;
+use blixard_model::Epoch;
+use blixard_model::lease_watchdog::ENV_RESERVED;
 
 use super::{Action, Checks, Ended, Started, Step, StopCause, VmMemory, report};
 use crate::fencing::assignment::RunIntent;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, VmId, VolumeName};
 
 use super::{Action, Step, VmMemory, report};
 use crate::fencing::assignment::AssignmentSet;

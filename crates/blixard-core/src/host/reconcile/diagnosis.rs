@@ -1,6 +1,6 @@
 //! Decides when a host reports a guest's diagnosis.
 
-use blixard_types::Epoch;
+use blixard_model::Epoch;
 
 use super::VmMemory;
 use crate::fencing::assignment::RunIntent;

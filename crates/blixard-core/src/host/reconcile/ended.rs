@@ -1,6 +1,6 @@
 //! How a VM's run on this host ended, and the report that follows from it.
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use crate::host::reconcile::StopCause;
 use crate::model::VmReport;

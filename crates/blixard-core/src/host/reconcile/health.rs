@@ -1,7 +1,7 @@
 //! Decides whether a running VM is healthy, according to its spec.
 
+use blixard_model::Epoch;
 use blixard_model::definition::VmKind;
-use blixard_types::Epoch;
 
 use super::lifecycle::stop;
 use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};

@@ -1,6 +1,6 @@
 //! Plans the next step of one VM from its assignment and its unit: fetch, start, report or stop.
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::health::{Health, health, restart};
 use super::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::definition::Health;
-use blixard_types::{Epoch, GenerationNumber, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, VolumeName};
 
 use super::health::has_checks;
 use super::{Checks, Ended, Monitor, Prefetch, ReportedDiagnosis, Work};

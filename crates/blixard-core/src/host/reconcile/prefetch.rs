@@ -4,7 +4,7 @@
 //! A prefetch does not affect the VM and runs concurrently with other actions on it. If it fails, the old generation
 //! keeps running, the host reports the error, and the prefetch is retried.
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::{Action, Step, VmMemory, is_wanted, report_then};
 use crate::fencing::assignment::{Assignment, RunIntent};

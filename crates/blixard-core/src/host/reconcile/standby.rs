@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, GenerationNumber, VmId};
+use blixard_model::{Epoch, GenerationNumber, VmId};
 
 use super::prefetch::retry;
 use super::{Action, HostPlan, PrefetchOutcome, Step, VmMemory, Work, report, report_then};

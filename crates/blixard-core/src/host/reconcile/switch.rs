@@ -1,7 +1,6 @@
 //! Plans the activation of another generation in a running guest. See docs/design/switching.md.
 
-use blixard_model::SwitchOrder;
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber, SwitchOrder};
 use serde::{Deserialize, Serialize};
 
 use super::health::Health;

@@ -2,7 +2,7 @@
 //! because of it, and the host reports the error. The epoch (placement number) can always be decoded, so placements
 //! still end as usual.
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::lifecycle::down;
 use super::{Action, Ended, Step, StopCause, VmMemory, report};

@@ -3,7 +3,7 @@
 //! Operations normally run to completion. But a fetch can take minutes, and a start whose guest never notifies takes
 //! its whole deadline, so these two are cancelled when the assignment changes.
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::{Action, is_wanted, unreadable};
 use crate::fencing::assignment::{Assignment, Intent};

@@ -1,8 +1,8 @@
 //! The units that specs result in.
 
 use blixard_model::definition::{Lan, Network, NetworkMode};
-use blixard_types::network::AddressRange;
-use blixard_types::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
+use blixard_model::network::AddressRange;
+use blixard_model::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::*;
 use crate::fencing::assignment::Attachment;

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use blixard_model::Definition;
 use blixard_model::definition::{
     Egress, InterfaceKind, LABEL_VM, NetworkMode, VolumeKind, is_pci_address, is_plain_directory,
 };
-use blixard_types::{Domain, Subnet, TenantName, VmId, VolumeName};
+use blixard_model::{Definition, Domain, Subnet, TenantName, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::{PolicyError, number};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_types::{NodeId, TenantName};
+use blixard_model::{NodeId, TenantName};
 use serde::{Deserialize, Serialize};
 
 use super::{RateLimit, UserName};

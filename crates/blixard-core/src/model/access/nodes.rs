@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use blixard_model::NodeName;
 use blixard_model::definition::LABEL_PREFIX;
-use blixard_types::NodeName;
 use serde::{Deserialize, Serialize};
 
 use super::{Policy, PolicyError};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use blixard_types::text::one_line;
-use blixard_types::{GitopsName, NodeName, ReceiverName, TenantName};
+use blixard_model::text::one_line;
+use blixard_model::{GitopsName, NodeName, ReceiverName, TenantName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

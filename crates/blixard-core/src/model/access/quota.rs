@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::VolumeKind;
-use blixard_types::text::count;
-use blixard_types::{TenantName, VmId};
+use blixard_model::text::count;
+use blixard_model::{Definition, TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::number;

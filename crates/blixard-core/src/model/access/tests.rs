@@ -1,6 +1,6 @@
 //! Parsing of policies, the grants that follow from one, and the description of changes.
 
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use proptest::prelude::*;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! The commands for the policy and for API tokens. They require state machine version 7, and never contain a token's
 //! secret.
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use serde::{Deserialize, Serialize};
 
 use crate::model::access::{Policy, UserName};

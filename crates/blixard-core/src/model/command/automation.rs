@@ -1,6 +1,6 @@
 //! The commands for GitOps, notifications and failed builds. They need state machine version 10.
 
-use blixard_types::{GitopsName, NodeId, ReceiverName, Revision};
+use blixard_model::{GitopsName, NodeId, ReceiverName, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::model::FailedBuild;

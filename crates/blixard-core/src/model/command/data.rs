@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{
+use blixard_model::{
     DaemonId, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
@@ -151,7 +151,7 @@ pub enum DataReport {
     },
     RbdGone {
         volume: VolumeId,
-        instance: blixard_types::Epoch,
+        instance: blixard_model::Epoch,
     },
     SnapshotGone {
         vm: VmId,
@@ -197,5 +197,5 @@ pub struct PhaseResult {
     pub downtime_ms: Option<u64>,
     /// The result of the phase `Comparing`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub closure_digest: Option<blixard_types::Sha256Hash>,
+    pub closure_digest: Option<blixard_model::Sha256Hash>,
 }

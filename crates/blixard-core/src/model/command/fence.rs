@@ -1,6 +1,6 @@
 //! Commands about leases, and about hosts that are lost, cordoned or draining.
 
-use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
+use blixard_model::{DaemonId, Incarnation, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::model::timings::LeaseTimings;

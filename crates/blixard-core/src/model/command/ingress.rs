@@ -1,6 +1,6 @@
 //! The commands for certificates. They need state machine version 10.
 
-use blixard_types::{Domain, Sha256Hash};
+use blixard_model::{Domain, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::model::ingress::{Issued, OrderFailure};

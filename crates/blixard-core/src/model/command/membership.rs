@@ -1,6 +1,6 @@
 //! Commands about cluster membership.
 
-use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
+use blixard_model::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::model::Roles;

@@ -1,7 +1,7 @@
 //! The commands of the cluster network. They require state machine version 5.
 
-use blixard_types::NodeId;
-use blixard_types::network::AddressRange;
+use blixard_model::NodeId;
+use blixard_model::network::AddressRange;
 use serde::{Deserialize, Serialize};
 
 use crate::model::NodeReport;

@@ -1,6 +1,6 @@
 //! Commands about VMs that are already placed: rebalancing, preemption and standby hosts.
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::Preemption;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::CheckOptions;
 use blixard_model::settings::{DataSettings, OnFailure, Protection, Rollout, Routes};
-use blixard_model::{GuardedPorts, Settings};
-use blixard_types::{GenerationNumber, VmId, VolumeId};
+use blixard_model::{GenerationNumber, GuardedPorts, Settings, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::time::UnixMillis;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{SecretId, Sha256Hash};
+use blixard_model::{SecretId, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::model::Generated;

@@ -1,6 +1,6 @@
 //! The commands for tasks. They require state machine version 8.
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::time::UnixMillis;

@@ -1,6 +1,6 @@
 //! Commands about volumes.
 
-use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 /// A change to a volume.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use blixard_model::settings::Protection;
-use blixard_types::{RepositoryName, VmId};
+use blixard_model::{RepositoryName, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{Identities, LocalBackup, Medium};

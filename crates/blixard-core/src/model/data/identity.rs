@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use blixard_model::Definition;
 use blixard_model::definition::Storage;
-use blixard_types::{ClusterId, Sha256Hash, SnapshotName, VmId, VolumeId, VolumeName};
+use blixard_model::{ClusterId, Definition, Sha256Hash, SnapshotName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::data::{Image, Images};

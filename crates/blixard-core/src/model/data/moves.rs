@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{DaemonId, Epoch, Incarnation, NodeId, Sha256Hash, VmId};
+use blixard_model::{DaemonId, Epoch, Incarnation, NodeId, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{Data, Operation, OperationKind, OperationPhase};

@@ -15,10 +15,9 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::Backing;
 use blixard_model::codec::HasBacking;
-use blixard_types::{
-    Epoch, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
+use blixard_model::{
+    Backing, Epoch, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 

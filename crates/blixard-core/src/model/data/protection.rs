@@ -1,6 +1,6 @@
 //! Decides whether a VM's last backup would survive the loss of its volumes, and whether a restore could reach it.
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ClusterState, Presence};

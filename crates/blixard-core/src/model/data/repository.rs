@@ -8,7 +8,7 @@ use std::num::NonZeroU32;
 
 use blixard_model::definition::{Schedule, is_plain_directory};
 use blixard_model::settings::Keep;
-use blixard_types::{RepositoryName, SecretId, TenantName};
+use blixard_model::{RepositoryName, SecretId, TenantName};
 use serde::{Deserialize, Serialize};
 
 /// The tenant that has the secrets of the cluster's own repository. While it is not declared, only admins can use it.

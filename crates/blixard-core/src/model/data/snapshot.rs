@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_types::{GenerationNumber, NodeId, OperationId, SnapshotName, VmId};
+use blixard_model::{GenerationNumber, NodeId, OperationId, SnapshotName, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::Images;

@@ -2,7 +2,7 @@
 //!
 //! These values become arguments of git and lines of ssh's files, so each has a narrow form.
 
-use blixard_types::SecretId;
+use blixard_model::SecretId;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::model::SourceId;

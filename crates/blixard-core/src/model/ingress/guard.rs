@@ -6,7 +6,7 @@ use std::fmt;
 use blixard_model::definition::PathPrefix;
 use blixard_model::path_set::{PathSet, is_below};
 use blixard_model::settings::Auth;
-use blixard_types::{Domain, Subnet, VmId};
+use blixard_model::{Domain, Subnet, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{Ingress, Site};

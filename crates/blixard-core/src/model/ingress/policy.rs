@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::settings::{DOMAINS_MAX, SUBNETS_MAX};
-use blixard_types::{Domain, NodeName, SecretId, Subnet};
+use blixard_model::{Domain, NodeName, SecretId, Subnet};
 use serde::{Deserialize, Serialize};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";

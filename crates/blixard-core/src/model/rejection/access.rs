@@ -1,6 +1,6 @@
 //! Why a command that the policy forbids, or a command for an API token, is rejected.
 
-use blixard_types::{TenantName, VmId};
+use blixard_model::{TenantName, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::Principal;

@@ -1,6 +1,6 @@
 //! Why a command for an operation, a snapshot or a backup is rejected.
 
-use blixard_types::{
+use blixard_model::{
     GenerationNumber, NodeName, OperationId, RepositoryName, SecretId, SnapshotName, TenantName, VmId,
     VolumeId,
 };

@@ -1,6 +1,6 @@
 //! Why a command for a Git repository is rejected.
 
-use blixard_types::GitopsName;
+use blixard_model::GitopsName;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

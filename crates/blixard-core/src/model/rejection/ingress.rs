@@ -1,7 +1,7 @@
 //! Why a domain or a command for a certificate is rejected.
 
 use blixard_model::settings::DOMAINS_MAX;
-use blixard_types::{Domain, SecretId, VmId};
+use blixard_model::{Domain, SecretId, VmId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Why a command that changes the membership is rejected.
 
-use blixard_types::NodeName;
+use blixard_model::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Role, Roles, TOKENS_MAX};
@@ -61,10 +61,10 @@ pub enum MembershipRejection {
     #[error("node {name} is the last server of the cluster")]
     LastServer { name: NodeName },
     /// The node cannot be removed, because it still has VMs.
-    #[error("node {name} still runs {}", blixard_types::text::count(.vms, "VM"))]
+    #[error("node {name} still runs {}", blixard_model::text::count(.vms, "VM"))]
     HostsVms { name: NodeName, vms: usize },
     /// The node cannot be removed, because it still has volumes.
-    #[error("node {name} still has {}", blixard_types::text::count(.volumes, "volume"))]
+    #[error("node {name} still has {}", blixard_model::text::count(.volumes, "volume"))]
     HasVolumes { name: NodeName, volumes: usize },
     /// No VM is placed on a node that is being removed.
     #[error("node {name} is leaving the cluster")]

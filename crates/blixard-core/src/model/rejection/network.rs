@@ -1,8 +1,8 @@
 //! Why a command for the cluster network is rejected.
 
 use blixard_model::definition::Protocol;
-use blixard_types::network::AddressRange;
-use blixard_types::{NodeId, VmId};
+use blixard_model::network::AddressRange;
+use blixard_model::{NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 /// Why the state machine rejects a command that affects the cluster network.

@@ -1,8 +1,8 @@
 //! Why a deployment with replicas or an order, or a command for a deployment, is rejected.
 
 use blixard_model::settings::REPLICAS_MAX;
-use blixard_types::text::count;
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::text::count;
+use blixard_model::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::AccessRejection;

@@ -1,6 +1,6 @@
 //! Why a command for a secret or a key is rejected.
 
-use blixard_types::{NodeName, SecretId, VmId};
+use blixard_model::{NodeName, SecretId, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{SECRETS_MAX, SECRETS_MAX_BYTES};

@@ -1,6 +1,6 @@
 //! Why a command for a task is rejected.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 use serde::{Deserialize, Serialize};
 
 /// Why the state machine rejects a command for a task.

@@ -1,6 +1,6 @@
 //! Why a command that affects a volume is rejected.
 
-use blixard_types::{Epoch, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 /// Why the state machine rejects a command that affects a volume.

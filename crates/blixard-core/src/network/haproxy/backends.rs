@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_model::definition::{HeaderName, PathPrefix};
 use blixard_model::settings::{Auth, Speaks};
-use blixard_types::{Domain, TenantName, VmId};
+use blixard_model::{Domain, TenantName, VmId};
 use data_encoding::BASE64;
 
 use super::scope::{self, ADMITTED};

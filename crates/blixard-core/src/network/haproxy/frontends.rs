@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::Domain;
+use blixard_model::Domain;
 use data_encoding::BASE64URL_NOPAD;
 
 use super::backends::{Backends, SIGN_IN_SOCKET};

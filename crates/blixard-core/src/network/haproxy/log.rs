@@ -1,6 +1,6 @@
 //! The access log: the lines that the proxy writes to the journal, and their meaning.
 
-use blixard_types::{Domain, TenantName};
+use blixard_model::{Domain, TenantName};
 
 use crate::time::UnixMillis;
 

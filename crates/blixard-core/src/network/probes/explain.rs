@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_model::definition::Protocol;
-use blixard_types::network::{AddressRange, DNS_PORT};
+use blixard_model::network::{AddressRange, DNS_PORT};
 
 use super::{DUMMY_ADDRESS, Origin, Probe, Traffic};
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};

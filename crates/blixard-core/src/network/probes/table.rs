@@ -1,6 +1,6 @@
 //! The nftables table that notes and drops the probes.
 
-use blixard_types::network::DNS_PORT;
+use blixard_model::network::DNS_PORT;
 
 use super::{FAR_ADDRESSES, Place, ROUTED_REPLY_PORTS, SOURCE_PORTS};
 use crate::model::PROXY_PORTS;

@@ -1,6 +1,6 @@
 //! Evaluating flakes.
 
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use serde_json::Value;
 
 use super::{BuildError, NixCommandError, ProgressSink};

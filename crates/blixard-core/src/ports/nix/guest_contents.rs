@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 /// What a runner exposes about its guest, in addition to its own closure.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -1,6 +1,6 @@
 //! Building in the local Nix store, querying it, and its GC roots.
 
-use blixard_types::{Manifest, ManifestError, Sha256Hash, StorePath};
+use blixard_model::{Manifest, ManifestError, Sha256Hash, StorePath};
 
 use super::{GuestContents, NixCommandError, ProgressSink};
 use crate::ports::BoxFuture;

@@ -231,7 +231,7 @@ fn vm_keeps_its_claims_between_two_attempts() {
     for name in ["a", "b"] {
         cluster.deploy(name, "r1", declared_in(name));
     }
-    cluster.state.vms.get_mut(&vm("b")).unwrap().last_host = Some(blixard_types::NodeId(1));
+    cluster.state.vms.get_mut(&vm("b")).unwrap().last_host = Some(blixard_model::NodeId(1));
     let plan = crate::scheduler::plan(&cluster.state, UnixMillis(0));
     let placed: Vec<_> = plan.placements.into_iter().map(|placement| placement.vm).collect();
     assert_eq!(placed, [vm("b")]);
@@ -247,7 +247,7 @@ fn vm_keeps_no_claims_on_a_host_that_it_may_no_longer_use() {
     elsewhere.placement.constraints.push(zone);
     cluster.deploy("a", "r1", declared_in("a"));
     cluster.deploy("b", "r1", elsewhere);
-    cluster.state.vms.get_mut(&vm("b")).unwrap().last_host = Some(blixard_types::NodeId(1));
+    cluster.state.vms.get_mut(&vm("b")).unwrap().last_host = Some(blixard_model::NodeId(1));
     let plan = crate::scheduler::plan(&cluster.state, UnixMillis(0));
     let placed: Vec<_> = plan.placements.into_iter().map(|placement| placement.vm).collect();
     assert_eq!(placed, [vm("a")]);

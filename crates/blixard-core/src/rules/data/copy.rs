@@ -1,6 +1,6 @@
 //! Plans a copy between two VMs: an export of one, and a restore of the other that reads it.
 
-use blixard_types::{VmId, VolumeId};
+use blixard_model::{VmId, VolumeId};
 
 use crate::model::ClusterState;
 use crate::model::command::CopyRequest;

@@ -1,6 +1,6 @@
 //! By how much the automatic volume of a guest grows.
 
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 
 use crate::model::data::{Operation, OperationPhase};
 use crate::model::{ClusterState, Feature, Volume};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use blixard_types::{VmId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 
 use crate::model::ClusterState;
 use crate::model::data::Images;

@@ -1,10 +1,9 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
-use blixard_model::Definition;
 use blixard_model::codec::HasBacking;
 use blixard_model::codec::reason::MoveFailure;
 use blixard_model::definition::{Hypervisor, MovePolicy, VolumeKind};
-use blixard_types::{NodeId, VmId, VolumeName};
+use blixard_model::{Definition, NodeId, VmId, VolumeName};
 
 use crate::model::command::MoveRequest;
 use crate::model::data::{
@@ -302,7 +301,7 @@ const fn live_by_policy(spec: &Definition) -> Option<bool> {
 }
 
 /// The epoch of a VM that runs its target generation, and is not about to stop.
-fn running_epoch(vm: &Vm) -> Option<blixard_types::Epoch> {
+fn running_epoch(vm: &Vm) -> Option<blixard_model::Epoch> {
     match vm.run {
         Run::Placed { epoch, phase: Phase::Running { generation, .. }, .. } => {
             (generation == vm.target && vm.should_keep_placement()).then_some(epoch)

@@ -3,8 +3,7 @@
 use blixard_model::definition::{
     Check, CheckTarget, Identity, InterfaceKind, Placement, ShareProtocol, VolumeKind,
 };
-use blixard_model::{Definition, Settings};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{Definition, NodeId, Settings, VmId};
 
 use crate::model::command::{Download, VmDefinition};
 use crate::model::data::{CopySource, Operation, OperationKind, OperationPhase};
@@ -30,7 +29,7 @@ impl ClusterState {
         self.check_idle(id)?;
         self.check_volumes(std::slice::from_ref(definition))?;
         let kind = OperationKind::Rehearsal { clone: None };
-        let is_used = |name: &blixard_types::VolumeName| {
+        let is_used = |name: &blixard_model::VolumeName| {
             definition.spec.volumes_of(VolumeKind::Local).any(|(used, _)| used == *name)
         };
         let operation = match self.plan_capture(id, kind.clone(), is_used) {

@@ -1,9 +1,8 @@
 //! Plans the restore of a snapshot or a backup.
 
-use blixard_model::Definition;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Volume as Disk, VolumeKind};
-use blixard_types::{GenerationNumber, NodeId, SnapshotName, VmId, VolumeId, VolumeName};
+use blixard_model::{Definition, GenerationNumber, NodeId, SnapshotName, VmId, VolumeId, VolumeName};
 
 use crate::model::command::Download;
 use crate::model::data::{
@@ -194,7 +193,7 @@ impl ClusterState {
             }
         }
         for (name, restored) in &mut images {
-            let named = |name: &blixard_types::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
+            let named = |name: &blixard_model::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
             if let Some(wanted) = spec.and_then(|spec| spec.volume(name)) {
                 if !matches!(wanted.kind, VolumeKind::Local | VolumeKind::Rbd) {
                     return Err(VolumeRejection::IsLocal { id: named(name) }.into());

@@ -1,6 +1,6 @@
 //! Which updates have a [trial](crate::model::data::Trial), and what a trial in progress prevents.
 
-use blixard_types::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, VmId};
 
 use crate::model::data::{Operation, OperationPhase, TrialStage};
 use crate::model::rejection::DataRejection;

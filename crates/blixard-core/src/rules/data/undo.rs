@@ -1,6 +1,6 @@
 //! The way out of a committed restore that its host cannot finish.
 
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use crate::model::data::{CopySource, Operation, OperationKind, OperationPhase};
 use crate::model::{ClusterState, Feature};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use blixard_model::codec::reason::MoveFailure;
 use blixard_model::definition::MovePolicy;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::{DrainBlocker, DrainPlan};
 use crate::model::ClusterState;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::VmId;
-use blixard_types::network::AddressRange;
+use blixard_model::VmId;
+use blixard_model::network::AddressRange;
 
 use super::Planner;
 use crate::model::ClusterState;

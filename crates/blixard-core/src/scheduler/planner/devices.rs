@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::definition::Claim;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::{Known, Planner};
 use crate::model::{ClusterState, NoDevice, Vm};

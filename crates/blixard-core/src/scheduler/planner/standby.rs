@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use super::{Planner, score};
 use crate::model::{ClosurePresence, ClusterState, Phase, Run, Vm};

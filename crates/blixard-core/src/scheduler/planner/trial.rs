@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use blixard_model::definition::Strategy;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::{Host, Planner};
 use crate::model::pending::RefusalReason;

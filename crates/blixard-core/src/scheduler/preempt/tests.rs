@@ -1,6 +1,6 @@
 //! Which VMs are preempted, and for which VM.
 
-use blixard_types::GenerationNumber;
+use blixard_model::GenerationNumber;
 use proptest::prelude::*;
 
 use super::*;

@@ -10,10 +10,9 @@
 //! A VM leaves once its destination has its closure. Each move names the epoch that it ends. A move is skipped if its
 //! VM has been placed again, should no longer run, or has no other eligible host.
 
-use blixard_types::{Epoch, VmId};
+use blixard_model::{Epoch, VmId};
 
-use crate::model::{Budgets, ClusterState, Phase, Run};
-use crate::model::{Movement, Vm};
+use crate::model::{Budgets, ClusterState, Movement, Phase, Run, Vm};
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
 

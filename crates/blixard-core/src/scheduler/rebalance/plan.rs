@@ -14,12 +14,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use blixard_model::definition::Strategy;
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId};
 
 use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Eligibility, HealthStatus, MOVES_MAX, Phase, Run, Vm};
-use crate::rules::host;
-use crate::rules::host::Gate;
+use crate::rules::host::{self, Gate};
 use crate::scheduler::planner::Planner;
 use crate::scheduler::score;
 

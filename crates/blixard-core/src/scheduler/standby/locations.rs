@@ -1,6 +1,6 @@
 //! Which nodes have a VM's closure, and why there is no second copy.
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use crate::model::{ClusterState, HealthStatus, Phase, Presence, Run, Unplaced, Vm};
 

@@ -4,7 +4,7 @@
 //! Out of scope: which VMs move ([`crate::scheduler::drain`], [`crate::scheduler::rebalance::execute`]) and where they
 //! go ([`crate::scheduler`]).
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use crate::model::{ClosurePresence, Vm};
 use crate::scheduler::StandbyChange;
@@ -39,7 +39,7 @@ impl Destination {
 #[cfg(test)]
 mod tests {
     use blixard_model::definition::OnPartition;
-    use blixard_types::{Epoch, Incarnation};
+    use blixard_model::{Epoch, Incarnation};
 
     use super::*;
     use crate::fixture::{Cluster, place, report, running, spec, vm};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 
 use super::locations::holders;
 use crate::model::{ClusterState, Deletion, Desired, Eligibility, Node, Presence, Role, Vm};

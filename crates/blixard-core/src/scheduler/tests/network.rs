@@ -1,8 +1,7 @@
 //! Placement of VMs that need a host's LAN interface, or an address from a full range.
 
-use blixard_model::Definition;
 use blixard_model::definition::{Identity, LABEL_LAN, Network, NetworkMode};
-use blixard_types::{ClusterId, NodeId};
+use blixard_model::{ClusterId, Definition, NodeId};
 
 use super::shown;
 use crate::fixture::{

@@ -47,7 +47,7 @@ mod tests {
     use blixard_core::ports::units::UnitState;
     use blixard_fakes::units::contract::Fixture;
     use blixard_fakes::units::{FakeProgram, FakeUnits};
-    use blixard_types::VmId;
+    use blixard_model::VmId;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{ClosureRef, VmId};
+use blixard_model::{ClosureRef, VmId};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -94,7 +94,7 @@ async fn add_all(store: &dyn NixStore, batch: &[WantedRoot]) -> Result<Vec<Roote
 mod tests {
     use blixard_core::store::gc_roots::generation_root;
     use blixard_fakes::nix::{FakeNix, fake_store_path};
-    use blixard_types::GenerationNumber;
+    use blixard_model::GenerationNumber;
     use futures_util::FutureExt as _;
     use futures_util::future::join_all;
     use tokio::time::Instant;

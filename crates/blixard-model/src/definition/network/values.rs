@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use blixard_types::Subnet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::Subnet;
 
 /// The machines outside the cluster network to which a VM may connect. A larger value allows more.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

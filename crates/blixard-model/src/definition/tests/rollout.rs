@@ -2,11 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::settings::{Promote, Rollout, UpdateStrategy};
-use crate::{Definition, SpecError};
-use blixard_types::VmId;
-
 use super::encoded;
+use crate::settings::{Promote, Rollout, UpdateStrategy};
+use crate::{Definition, SpecError, VmId};
 
 fn parse(keys: &Value) -> Result<(Definition, Rollout), SpecError> {
     let mut json = json!({ "schema": 1, "tenant": "shop", "resources": { "vcpus": 1, "memoryMib": 64 } });

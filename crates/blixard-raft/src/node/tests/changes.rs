@@ -2,7 +2,7 @@
 
 use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{Change, MemberRole, Membership as _, MembershipError};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use crate::testing::{Cluster, until, voters};
 

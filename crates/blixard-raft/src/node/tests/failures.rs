@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::{Consensus, LinearizeError, ProposeError};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::StreamExt;
 
 use super::{leader, leader_on, options, propose_many};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::members::Membership as _;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::StreamExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout};

@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use blixard_core::ports::consensus::{Consensus as _, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::peer::PeerCall;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use crate::testing::{Cluster, Keep, Killed, until};
 

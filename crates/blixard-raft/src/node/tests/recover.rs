@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::options;
 use crate::node::open::{LOG_FILE, OpenError};

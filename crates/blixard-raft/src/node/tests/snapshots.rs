@@ -1,13 +1,12 @@
 //! Tests that snapshots are transferred and installed atomically.
 
-use std::assert_matches;
-use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{assert_matches, fs};
 
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::peer::{PeerEndpoint as _, PeerRefusal, ReceivedMessages, SenderGone};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use openraft::async_runtime::watch::WatchReceiver as _;

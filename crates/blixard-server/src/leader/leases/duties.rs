@@ -7,7 +7,7 @@ use blixard_core::model::LeaderStamp;
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::timings::LeaseTimings;
 use blixard_core::ports::consensus::ProposeError;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -111,7 +111,7 @@ async fn propose_until_known(proposer: &Proposer, duty: &FenceCommand) {
             Err(failure) => {
                 return tracing::info!(
                     ?duty,
-                    reason = blixard_types::chain(&failure),
+                    reason = blixard_model::chain(&failure),
                     "fencing command failed"
                 );
             }

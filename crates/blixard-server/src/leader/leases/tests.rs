@@ -8,7 +8,7 @@ use std::sync::Arc;
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::timings::Profile;
 use blixard_core::model::{Presence, Role};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::*;
 use bench::{Bench, HERE, HOST, OPEN, ProposalResult, heartbeat, settle};

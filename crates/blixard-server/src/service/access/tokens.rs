@@ -5,8 +5,8 @@ use blixard_api::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, Renew
 use blixard_core::model::access::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_core::model::{ClusterState, KeyPurpose, Principal, Role};
+use blixard_model::{NodeAddress, NodeId, Sha256Hash};
 use blixard_pki::{AccessToken, TokenSecret};
-use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use tonic::Status;
 
 use super::AccessApi;

@@ -17,8 +17,8 @@ use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, Departure, Node, Presence, Principal, Role, Roles};
 use blixard_core::time::UnixMillis;
+use blixard_model::{NodeAddress, NodeId, Sha256Hash};
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
-use blixard_types::{NodeAddress, NodeId, Sha256Hash};
 use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
 

@@ -6,13 +6,12 @@ use blixard_api::v1::{
 };
 use blixard_convert::{eligibility_from, node_state};
 use blixard_core::fencing::declare_lost::{Objection, Reachability, objections};
-use blixard_core::model;
 use blixard_core::model::command::{Command, FenceCommand};
-use blixard_core::model::{ClusterState, Principal};
+use blixard_core::model::{self, ClusterState, Principal};
 use blixard_core::scheduler::drain;
 use blixard_core::scheduler::standby::spare::{SoleCopy, sole_copies};
 use blixard_core::time::UnixMillis;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tonic::Status;
 
 use super::ClusterApi;
@@ -99,7 +98,7 @@ fn sole_copy_view(copy: &SoleCopy) -> StayingVm {
 
 fn admitted(state: &ClusterState, id: NodeId, now: UnixMillis) -> SetAdmissionResponse {
     let node = state.nodes.get(&id);
-    let here = |vm: &blixard_types::VmId| state.vms.get(vm).is_some_and(|vm| vm.run.host() == Some(id));
+    let here = |vm: &blixard_model::VmId| state.vms.get(vm).is_some_and(|vm| vm.run.host() == Some(id));
     let staying = drain::plan(state, now).staying.into_iter().filter(|(vm, _)| here(vm));
     let sole = sole_copies(state, id);
     SetAdmissionResponse {

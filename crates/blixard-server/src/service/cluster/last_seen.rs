@@ -2,7 +2,7 @@
 
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::{ListNodesRequest, Node};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::ClusterApi;
 use super::status::in_time;

@@ -78,7 +78,7 @@ fn progress(state: &ClusterState) -> RotateCaResponse {
 mod tests {
     use blixard_api::hint::hint_of;
     use blixard_core::model::version::StateMachineVersion;
-    use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
+    use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 
     use super::*;
     use crate::LocalUser;

@@ -6,7 +6,7 @@ use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::{MemberReport, MemberStatus, StatusRequest, StatusResponse, StorageUse};
 use blixard_core::model::{ClusterState, HealthStatus, Phase, Preemption, Run};
 use blixard_core::ports::members::Member;
-use blixard_types::{LogPosition, NodeId};
+use blixard_model::{LogPosition, NodeId};
 use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
 

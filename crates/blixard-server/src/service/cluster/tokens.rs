@@ -6,8 +6,8 @@ use blixard_convert::roles_to;
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::{ClusterState, Principal, Token};
 use blixard_core::time::UnixMillis;
+use blixard_model::Sha256Hash;
 use blixard_pki::JoinToken;
-use blixard_types::Sha256Hash;
 use tonic::Status;
 
 use super::ClusterApi;

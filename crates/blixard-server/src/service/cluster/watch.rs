@@ -4,10 +4,9 @@
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
 use blixard_convert::event_view;
-use blixard_core::model::Audience;
 use blixard_core::model::access::TenantRole;
-use blixard_core::model::{self, ClusterState, Compacted};
-use blixard_types::{Incarnation, Revision};
+use blixard_core::model::{self, Audience, ClusterState, Compacted};
+use blixard_model::{Incarnation, Revision};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -199,7 +198,7 @@ mod tests {
     use blixard_core::model::command::{Command, FenceCommand};
     use blixard_core::model::{EVENTS_KEPT, Eligibility};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_types::NodeId;
+    use blixard_model::NodeId;
     use futures_util::FutureExt as _;
 
     use super::*;

@@ -12,7 +12,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::StoredBackup;
 use blixard_core::ports::copies::BackupQuery;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tonic::{Request, Response, Status};
 
 use super::repository::repository_of;

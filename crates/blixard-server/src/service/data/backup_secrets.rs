@@ -9,7 +9,7 @@ use blixard_core::model::command::{Command, SecretCommand, ValueCommand};
 use blixard_core::model::data::OperationKind;
 use blixard_core::model::rejection::SecretRejection;
 use blixard_core::model::{Generated, KeyPurpose};
-use blixard_types::{OperationId, SECRET_MAX_BYTES, SecretId, VmId};
+use blixard_model::{OperationId, SECRET_MAX_BYTES, SecretId, VmId};
 use tonic::Status;
 
 use super::repository::Reader;

@@ -8,7 +8,7 @@ use blixard_convert::volume_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::{OperationKind, OperationPhase};
-use blixard_types::{NodeId, OperationId, VmId, VolumeId};
+use blixard_model::{NodeId, OperationId, VmId, VolumeId};
 use tokio::sync::mpsc::Sender;
 use tonic::{Code, Request, Status};
 

@@ -13,7 +13,7 @@ use blixard_core::model::access::TenantRole;
 use blixard_core::model::data::Images;
 use blixard_core::ports::files::{FilesQuery, FilesSource};
 use blixard_model::codec::HasBacking;
-use blixard_types::{NodeId, SnapshotName, VmId};
+use blixard_model::{NodeId, SnapshotName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 

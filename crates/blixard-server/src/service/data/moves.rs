@@ -14,7 +14,7 @@ use blixard_core::scheduler::Planner;
 use blixard_core::scheduler::drain::{self, DrainBlocker, DrainPlan, volumes};
 use blixard_core::scheduler::moves::{self, NoTarget};
 use blixard_core::time::UnixMillis;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use tonic::Status;
 
 use super::refused;

@@ -6,7 +6,7 @@ use blixard_core::model::command::OperationRequest;
 use blixard_core::model::data::CopySource;
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_core::ports::copies::CopyError;
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::repository::repository_of;
 

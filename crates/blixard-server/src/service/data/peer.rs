@@ -5,7 +5,7 @@ use blixard_api::v1::{OpenRepository, OperationReport, OperationReportResponse, 
 use blixard_convert::{decode_json, encode_repository, random_id};
 use blixard_core::model::command::{Command, DataCommand, DataReport};
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_types::{DaemonId, OperationId};
+use blixard_model::{DaemonId, OperationId};
 use tonic::{Request, Response, Status};
 
 use super::refused;

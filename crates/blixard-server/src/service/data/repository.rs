@@ -4,8 +4,7 @@ use blixard_api::hint::with_hint;
 use blixard_api::v1::host_data_service_client::HostDataServiceClient;
 use blixard_api::v1::{BackupSource, OpenRepository, VolumeBackup};
 use blixard_convert::{encode_repository, vm_id};
-use blixard_core::backups;
-use blixard_core::backups::ListedBackup;
+use blixard_core::backups::{self, ListedBackup};
 use blixard_core::model::command::Download;
 use blixard_core::model::data::{BackupStatus, NameSpan, StoredBackup};
 use blixard_core::model::pending::rough_age;
@@ -13,7 +12,7 @@ use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::time::UnixMillis;
-use blixard_types::{ClusterId, NodeId, NodeName, RepositoryName, VmId};
+use blixard_model::{ClusterId, NodeId, NodeName, RepositoryName, VmId};
 use tonic::Status;
 use tonic::transport::Channel;
 

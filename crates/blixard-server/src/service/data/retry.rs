@@ -3,7 +3,7 @@
 use blixard_api::v1::{MoveVmRequest, MoveVmResponse};
 use blixard_core::model::command::OperationRequest;
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tonic::{Code, Status};
 
 use super::DataApi;

@@ -12,7 +12,7 @@ use blixard_core::deploy::generated_secrets;
 use blixard_core::model::ClusterState;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, OperationRequest};
-use blixard_types::{GenerationNumber, SnapshotName, VmId};
+use blixard_model::{GenerationNumber, SnapshotName, VmId};
 use tonic::{Request, Response, Status};
 
 use super::{DataApi, refused};

@@ -9,7 +9,7 @@ use blixard_core::deploy::{history, spec_diff};
 use blixard_core::model::ClusterState;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::NixStore;
-use blixard_types::{ClosureRef, GenerationNumber, StorePath, VmId};
+use blixard_model::{ClosureRef, GenerationNumber, StorePath, VmId};
 use tonic::Status;
 
 use crate::{Server, status};

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use blixard_core::model::command::DeployedVm;
 use blixard_core::model::{ClusterState, Feature};
-use blixard_core::status::ingress::sign_in_problem;
-use blixard_core::status::ingress::{certificate_problem, ingress_problems};
-use blixard_types::Domain;
+use blixard_core::status::ingress::{certificate_problem, ingress_problems, sign_in_problem};
+use blixard_model::Domain;
 
 use super::events::{Events, emit_messages};
 use crate::Server;

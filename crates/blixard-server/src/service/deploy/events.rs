@@ -8,8 +8,7 @@ use blixard_core::deploy::dry_run::Absence;
 use blixard_core::model::ClusterState;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixProgress;
-use blixard_model::Definition;
-use blixard_types::VmId;
+use blixard_model::{Definition, VmId};
 use tokio::sync::mpsc;
 
 use crate::deploy::prune::{Fate, Unlisted};

@@ -14,7 +14,7 @@ use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
 use blixard_core::time::{BootMillis, UnixMillis};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use futures_util::StreamExt as _;
 use tonic::Status;
 
@@ -264,9 +264,8 @@ mod tests {
     use blixard_core::model::Desired;
     use blixard_core::model::command::{Command, MembershipCommand, VmChange};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_model::Definition;
     use blixard_model::definition::{Identity, Network, Port, Protocol};
-    use blixard_types::{GenerationNumber, NodeId};
+    use blixard_model::{Definition, GenerationNumber, NodeId};
     use tokio::sync::mpsc;
 
     use super::*;

@@ -5,7 +5,7 @@ use blixard_api::v1::deploy_service_client::DeployServiceClient;
 use blixard_api::v1::{ApplyPlanRequest, DeployEvent, DeployRequest};
 use blixard_convert::principal::{PRINCIPAL, principal_value};
 use blixard_core::model::Principal;
-use blixard_types::NodeName;
+use blixard_model::NodeName;
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 

@@ -8,7 +8,7 @@ use blixard_core::deploy::plan_id::plan_id;
 use blixard_core::model::Vm;
 use blixard_core::model::command::VmDefinition;
 use blixard_core::model::rejection::Rejection;
-use blixard_types::{DeploymentId, VmId};
+use blixard_model::{DeploymentId, VmId};
 use tonic::Status;
 
 use super::diff::{ClosurePair, compare_closures};

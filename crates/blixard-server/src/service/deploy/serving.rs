@@ -8,7 +8,7 @@ use blixard_core::fencing::assignment::Expectations;
 use blixard_core::model::command::DeployedVm;
 use blixard_core::model::{ClusterState, Diagnosis, Node, Presence, Role};
 use blixard_core::network::map::{MapChange, MapVm};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -14,7 +14,7 @@ use blixard_core::deploy::progress::Stage;
 use blixard_core::model::command::DeployedVm;
 use blixard_core::model::{ClusterState, Fence, Presence};
 use blixard_core::time::BootMillis;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;

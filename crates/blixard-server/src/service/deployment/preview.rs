@@ -9,7 +9,7 @@ use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::model::command::{RolloutCommand, ShownRollback};
 use blixard_core::model::rejection::{Rejection, RolloutRejection};
 use blixard_core::model::{ClusterState, Deployment, Feature};
-use blixard_types::RequestId;
+use blixard_model::RequestId;
 use tonic::Status;
 
 use super::{find, require_deployer, view};

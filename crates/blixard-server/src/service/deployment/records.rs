@@ -8,7 +8,7 @@ use blixard_convert::deployment_view;
 use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, Deployment};
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tonic::Status;
 
 use crate::Caller;
@@ -99,8 +99,8 @@ mod tests {
     use blixard_core::model::access::Grants;
     use blixard_core::model::{DeploymentEnd, DeploymentKind, DeploymentResult};
     use blixard_core::time::UnixMillis;
+    use blixard_model::Revision;
     use blixard_model::settings::OnFailure;
-    use blixard_types::Revision;
     use tonic::Code;
 
     use super::*;

@@ -5,7 +5,7 @@ use blixard_convert::vm_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::{ClusterState, Instance};
 use blixard_core::ports::changes::Changes;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use futures_util::{TryStreamExt as _, stream};
 use tonic::Status;
 

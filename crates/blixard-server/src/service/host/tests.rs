@@ -9,7 +9,7 @@ use blixard_core::model::{HostPolicy, NodeFacts, VmReport};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxFuture, BoxStream, Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
-use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
+use blixard_model::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
 use parking_lot::Mutex;
 

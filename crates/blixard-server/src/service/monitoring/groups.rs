@@ -7,7 +7,7 @@ use blixard_api::v1::{GroupSummary, SearchGroupsRequest, SearchGroupsResponse};
 use blixard_convert::vm_id;
 use blixard_core::problems::{ClusterView, VmRow};
 use blixard_core::status::vm::VmStatus;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use tonic::Status;
 
 use super::overview::vm_matches;

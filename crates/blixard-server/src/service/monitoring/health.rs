@@ -3,7 +3,7 @@
 use blixard_api::v1::{ClusterHealth, ClusterHealthRequest};
 use blixard_core::problems::{self, ClusterView, Measurements, VmRow, is_lost};
 use blixard_core::status::vm::VmStatus;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::view::Allocations;
 

@@ -8,8 +8,7 @@ use blixard_convert::{HostLoad, host_loads, node_view_with, vm_status_to};
 use blixard_core::model::{ClusterState, Node};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::problems::{ClusterView, VmRow};
-use blixard_model::Definition;
-use blixard_types::{Domain, NodeId, VmId};
+use blixard_model::{Definition, Domain, NodeId, VmId};
 use tonic::Status;
 
 use super::page::{Search, page};

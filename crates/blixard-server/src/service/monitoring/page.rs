@@ -24,7 +24,7 @@ pub(super) struct Search {
     pub(super) address: Option<Ipv4Addr>,
     pub(super) port: Option<u16>,
     /// Set for a text such as `shop/`, which then matches only that tenant.
-    pub(super) tenant: Option<blixard_types::TenantName>,
+    pub(super) tenant: Option<blixard_model::TenantName>,
 }
 
 impl Search {

@@ -15,8 +15,7 @@ use blixard_core::model::{
 use blixard_core::problems::{FAILURE_SHOWN_MS, Observation};
 use blixard_core::scheduler;
 use blixard_core::time::UnixMillis;
-use blixard_types::NodeId;
-use blixard_types::{Epoch, GenerationNumber, Revision};
+use blixard_model::{Epoch, GenerationNumber, NodeId, Revision};
 use tonic::Code;
 
 use super::*;

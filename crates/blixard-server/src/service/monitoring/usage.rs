@@ -11,7 +11,7 @@ use blixard_api::v1::{
 use blixard_convert::{host_loads, vm_status_to};
 use blixard_core::model::{NodeFacts, Role};
 use blixard_core::problems::ClusterView;
-use blixard_types::{NodeId, TenantName, VmId};
+use blixard_model::{NodeId, TenantName, VmId};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
 use tonic::{Response, Status};

@@ -12,19 +12,19 @@ use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::ingress::Origin;
 use blixard_core::model::rejection::IngressRejection;
 use blixard_core::status::ingress::ingress_problems;
-use blixard_types::{Domain, NodeId};
+use blixard_model::{Domain, NodeId};
 use tonic::Status;
 
 use super::NetworkApi;
-use crate::status::internal;
-use crate::{Caller, Server, status};
+use crate::status::{self, internal};
+use crate::{Caller, Server};
 
 /// How long a call waits for the order that it has asked for.
 const RENEWAL_WAIT: Duration = Duration::from_secs(45);
 const NAMES_MAX: usize = 100;
 
 pub(super) fn domain(text: &str) -> Result<Domain, Status> {
-    text.parse().map_err(|error: blixard_types::DomainError| Status::invalid_argument(error.to_string()))
+    text.parse().map_err(|error: blixard_model::DomainError| Status::invalid_argument(error.to_string()))
 }
 
 impl NetworkApi {

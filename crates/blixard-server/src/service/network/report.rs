@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_core::model::command::{Command, NetworkCommand};
 use blixard_core::model::{NodeReport, REPORT_ENTRIES_MAX};
 use blixard_core::ports::host_network::HostNetworkError;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use tonic::Status;
 
 use crate::Server;

@@ -7,7 +7,7 @@ use blixard_api::v1::{ListRequestsRequest, ListRequestsResponse, ReadRequestsReq
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::first_name;
 use blixard_core::model::rejection::IngressRejection;
-use blixard_types::{Domain, NodeId, TenantName};
+use blixard_model::{Domain, NodeId, TenantName};
 use futures_util::future::join_all;
 use tonic::Status;
 

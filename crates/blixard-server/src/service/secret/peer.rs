@@ -8,17 +8,16 @@ use blixard_api::v1::{
     GetClusterKeyRequest, GetClusterKeyResponse, PutClusterKeyRequest, PutClusterKeyResponse,
 };
 use blixard_convert::vm_id;
-use blixard_core::model::InstanceName;
 use blixard_core::model::data::MoveMethod;
 use blixard_core::model::rejection::SecretRejection;
-use blixard_core::model::{ClusterState, KeyPurpose};
+use blixard_core::model::{ClusterState, InstanceName, KeyPurpose};
+use blixard_model::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
 use blixard_pki::ClusterKey;
-use blixard_types::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};
 use tonic::{Request, Response, Status};
 
+use crate::Server;
 use crate::keyring::Encrypted;
-use crate::status::internal;
-use crate::{Server, status};
+use crate::status::{self, internal};
 
 #[derive(Clone)]
 pub struct SecretPeerApi {

@@ -1,8 +1,7 @@
 //! Which node may receive secrets and the cluster key, and how secrets affect VMs.
 
 use blixard_core::model::Restart;
-use blixard_model::Definition;
-use blixard_types::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
+use blixard_model::{Definition, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tonic::{Code, Extensions};
 
 use super::peer::{Release, SecretPeerApi, release};

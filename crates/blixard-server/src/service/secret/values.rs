@@ -8,7 +8,7 @@ use blixard_convert::secret_id;
 use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, KeyPurpose};
-use blixard_types::{SecretId, VmId};
+use blixard_model::{SecretId, VmId};
 use tonic::{Request, Status};
 
 use super::SecretApi;

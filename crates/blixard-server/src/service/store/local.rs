@@ -97,7 +97,7 @@ async fn remove(
     }
     collector.collect().await?;
     if let Err(error) = &counted {
-        tracing::warn!(error = %blixard_types::chain(error), "collected garbage, but cannot measure how much");
+        tracing::warn!(error = %blixard_model::chain(error), "collected garbage, but cannot measure how much");
     }
     Ok(counted.ok())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_api::v1::store_service_client::StoreServiceClient;
 use blixard_api::v1::{CollectStoreRequest, CollectStoreResponse, StoreGarbage};
 use blixard_core::model::Node;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::future::join_all;
 use tonic::{Request, Status};
 

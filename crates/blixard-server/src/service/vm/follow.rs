@@ -8,7 +8,7 @@ use std::time::Duration;
 use blixard_api::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_core::model::Instance;
 use blixard_core::ports::changes::Changes;
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_api::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_core::model::{ClusterState, EventKind, Presence, Role};
-use blixard_types::{GenerationNumber, NodeId, VmId};
+use blixard_model::{GenerationNumber, NodeId, VmId};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use blixard_api::v1::StateDirRequest;
 use blixard_core::model::{ClusterState, Files};
-use blixard_types::{NodeId, VmId};
+use blixard_model::{NodeId, VmId};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_api::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;

@@ -11,15 +11,13 @@ mod version_10;
 mod version_11;
 mod version_9;
 
-use blixard_core::model::access::Policy;
-use blixard_core::model::command::{AccessCommand, SecretCommand};
-use blixard_model::Definition;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use blixard_core::model::access::Policy;
 use blixard_core::model::command::{
-    AdmitNode, CacheEvaluation, Deploy, DeployRollout, FenceCommand, MembershipCommand, NetworkCommand,
-    PlacementCommand, TakeOver, VmDefinition, VolumeCommand,
+    AccessCommand, AdmitNode, CacheEvaluation, Deploy, DeployRollout, FenceCommand, MembershipCommand,
+    NetworkCommand, PlacementCommand, SecretCommand, TakeOver, VmDefinition, VolumeCommand,
 };
 use blixard_core::model::timings::Profile;
 use blixard_core::model::{
@@ -28,8 +26,9 @@ use blixard_core::model::{
 };
 use blixard_model::definition::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
 use blixard_model::settings::DataSettings;
-use blixard_types::{
-    ClosureRef, DaemonId, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash, StorePath,
+use blixard_model::{
+    ClosureRef, DaemonId, Definition, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash,
+    StorePath,
 };
 
 use super::*;

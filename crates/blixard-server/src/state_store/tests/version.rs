@@ -1,7 +1,7 @@
 //! Tests binaries whose state machine versions differ from the cluster's, and logs that predate versioning.
 
 use blixard_core::model::Role;
-use blixard_types::{NodeId, Sha256Hash};
+use blixard_model::{NodeId, Sha256Hash};
 
 use super::*;
 

@@ -4,7 +4,7 @@ use blixard_core::model::rejection::{
     AccessRejection, DataRejection, GitopsRejection, IngressRejection, MembershipRejection as Membership,
     NetworkRejection, RolloutRejection, SecretRejection, TaskRejection,
 };
-use blixard_types::SecretId;
+use blixard_model::SecretId;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Rejections of commands for volumes, snapshots, backups and moves.
 
 use blixard_core::model::rejection::{DataRejection as Data, RenameObstacle, Unmovable, VolumeRejection};
-use blixard_types::{Epoch, OperationId, VolumeId};
+use blixard_model::{Epoch, OperationId, VolumeId};
 
 use super::*;
 

@@ -9,7 +9,7 @@ use blixard_core::ports::nix::{
 };
 use blixard_core::ports::sandbox::LimitReached;
 use blixard_core::ports::sources::TakeError;
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 
 use super::*;
 use crate::deploy::{DeployError, to_status};

@@ -12,7 +12,7 @@ use std::{io, iter};
 
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::mirror::ChangeTarget;
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use blixard_types::{Sha256Hash, VolumeName};
+use blixard_model::{Sha256Hash, VolumeName};
 use reflink_copy::ReflinkBlockBuilder;
 
 use super::hashes::{Hash, Scan, ZERO, checksum, hash, read_list, write_list};

@@ -12,8 +12,8 @@ use std::path::Path;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::Privilege;
+use blixard_model::VolumeName;
 use blixard_model::codec::HasBacking;
-use blixard_types::VolumeName;
 use rustix::fs::{Mode, OFlags};
 
 use super::hashes::{Scan, checksum};

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use blixard_core::hash::sha256;
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 use super::qcow2::{BLOCK, ENTRIES, SECTION, SECTION_BYTES, length_before};
 use crate::copies::file::reopen_direct;

@@ -11,7 +11,7 @@ use std::io;
 use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::copies::CopyError;
 use blixard_model::definition::DIRECTORY_SIZE_MIB;
-use blixard_types::{Epoch, Sha256Hash, VolumeName};
+use blixard_model::{Epoch, Sha256Hash, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::qcow2::{Layer, ReadAt};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use blixard_core::ports::copies::{CopyError, Job};
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 
 use super::download::DOWNLOAD;
 use super::manifest::{Manifest, StoredShare};

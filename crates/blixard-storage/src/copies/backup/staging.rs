@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use blixard_core::ports::copies::{CopyError, Job};
+use blixard_model::VolumeName;
 use blixard_model::codec::HasBacking;
-use blixard_types::VolumeName;
 
 use super::manifest::Manifest;
 use crate::DiskCopies;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use blixard_core::model::data::Image;
 use blixard_core::ports::copies::CopyError;
-use blixard_types::{Sha256Hash, VmId, VolumeName};
+use blixard_model::{Sha256Hash, VmId, VolumeName};
 
 use crate::copies::file::{BLOCK_BYTES, CHUNK, CHUNK_BYTES, reopen_direct, runs};
 use crate::copies::sparse::DataRanges;

@@ -11,7 +11,7 @@ use std::os::unix::net::UnixStream;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, ImageReader as _, Job};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::task::JoinSet;

@@ -14,7 +14,7 @@ use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::mirror::{MirrorScope, MirrorSpeed, MirrorTarget, NO_DISK};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
 use blixard_model::codec::reason::MoveFailure;
-use blixard_types::{VolumeId, VolumeName};
+use blixard_model::{VolumeId, VolumeName};
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};

@@ -11,7 +11,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
-use blixard_types::{Sha256Hash, VolumeName, chain};
+use blixard_model::{Sha256Hash, VolumeName, chain};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use rustix::fs::Advice;

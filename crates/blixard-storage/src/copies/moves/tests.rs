@@ -1,10 +1,9 @@
 //! Moves between two directories, of volumes that no hypervisor has open. The scenarios run QEMU.
 
-use std::assert_matches;
-use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
+use std::{assert_matches, fs};
 
 use blixard_core::fencing::assignment::data::Transfer as Part;
 use blixard_core::model::data::MoveMethod;
@@ -13,7 +12,7 @@ use blixard_core::ports::copies::Copies as _;
 use blixard_core::ports::moves::MoveCall;
 use blixard_fakes::migration::FakeMigrations;
 use blixard_fakes::sandbox::ChildProcesses;
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 
 use super::*;
 use crate::copies::tests::{NoHypervisor, job, vm};

@@ -6,7 +6,7 @@ use axum::extract::Query;
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::IntoResponse;
 use blixard_api::v1::{GuestJournalEntry, JournalQuery, LogsRequest, WaitTaskRequest};
-use blixard_view::utc;
+use blixard_api::view::utc;
 use futures_util::TryStreamExt as _;
 use maud::{Markup, html};
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use blixard_api::v1::{
     BackupStatus, ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
 };
-use blixard_view::{short_backup_id, size, snapshot_note, snapshot_size, utc};
+use blixard_api::view::{short_backup_id, size, snapshot_note, snapshot_size, utc};
 use maud::{Markup, html};
 
 use super::VmPage;

@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use blixard_api::v1::{ClosureDiff, DiffRequest, DiffResponse, GenerationOutcome};
-use blixard_view::{short_commit, size};
+use blixard_api::view::{short_commit, size};
 use maud::{Markup, html};
 use serde::Deserialize;
 

@@ -2,7 +2,7 @@
 
 use blixard_api::v1::ExplainVmRequest;
 use blixard_api::v1::node_verdict::Verdict;
-use blixard_view::{mebibytes, score_reasons};
+use blixard_api::view::{mebibytes, score_reasons};
 use maud::html;
 
 use super::VmPage;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use blixard_api::v1::{Allocation, UsageHistoryRequest};
+use blixard_api::view::{mebibytes, short_commit, size};
 use blixard_model::definition::CheckOptions;
-use blixard_model::legacy::{self, labels::is_reserved};
-use blixard_view::{mebibytes, short_commit, size};
+use blixard_model::legacy;
+use blixard_model::legacy::labels::is_reserved;
 use maud::{Markup, html};
 
 use super::VmPage;
@@ -76,7 +77,7 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
         serde_json::from_value(page.spec("/labels").clone()).unwrap_or_default();
     let running = vm.running_generation.filter(|&running| running != vm.generation);
     let settings = serde_json::from_str::<legacy::Spec>(&vm.spec)
-        .map_or_default(|spec| blixard_view::vm_settings(&spec.into()));
+        .map_or_default(|spec| blixard_api::view::vm_settings(&spec.into()));
     widget::facts_and_settings(
         &[
             ("Node", &node_link(&vm.node)),

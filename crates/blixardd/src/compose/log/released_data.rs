@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt as _;
 
 use blixard_core::model::{ClusterState, Creation, Desired};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
+use blixard_model::{Epoch, VmId, VolumeName};
 use blixard_storage::DiskVolumes;
-use blixard_types::{Epoch, VmId, VolumeName};
 use tempfile::TempDir;
 
 use super::*;

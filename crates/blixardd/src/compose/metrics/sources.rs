@@ -7,13 +7,13 @@ use blixard_core::access::methods::Method;
 use blixard_core::model::access::Grants;
 use blixard_core::ports::BoxFuture;
 use blixard_core::problems;
-use blixard_metrics::node::{DaemonStatus, ServerStatus};
-use blixard_metrics::{ApiMetrics, SampleSource, Samples, cluster};
 use blixard_server::{CallObserver, Keyring, Monitor, Server};
 use tokio::time::timeout;
 use tonic::Code;
 
 use crate::cluster_backup::LastBackup;
+use crate::metrics::node::{DaemonStatus, ServerStatus};
+use crate::metrics::{ApiMetrics, SampleSource, Samples, cluster};
 
 /// How long a scrape waits for a quorum. It covers an election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);

@@ -18,9 +18,8 @@ use blixard_closure::{FetchLimits, PeerAccess};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
+use blixard_model::NodeId;
 use blixard_server::{ConsoleAccess, PeerChannels, leader_other_than, succession};
-use blixard_transport::mesh::Mesh;
-use blixard_types::NodeId;
 use futures_util::TryFutureExt as _;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -28,6 +27,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::transport::mesh::Mesh;
 
 /// How long the host agent's connection attempt waits for a Raft leader to be elected. An election takes a third of a
 /// second, and the caller times out after one second.

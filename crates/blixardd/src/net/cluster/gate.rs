@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use blixard_core::model::{PeerStatus, Role, incarnation_of};
+use blixard_model::{CertificateSerial, Incarnation, NodeId};
 use blixard_pki::{FileError, KeyFiles, PeerGate, PeerIdentity, PeerRefusal};
 use blixard_server::{CallingNode, PeerCertificate, StateStore};
-use blixard_transport::peer_listener::PeerInfo;
-use blixard_types::{CertificateSerial, Incarnation, NodeId};
 use tonic::{Extensions, Request, Status};
 
 use crate::identity::NodeFile;
+use crate::transport::peer_listener::PeerInfo;
 
 #[derive(Debug, Default)]
 pub(crate) struct StateGate {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use blixard_api::v1::deploy_service_server;
 use blixard_convert::principal::PRINCIPAL;
 use blixard_core::ports::BoxFuture;
+use blixard_model::NodeId;
 use blixard_server::{LOGIN, LocalLogin, LocalUser};
-use blixard_types::NodeId;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -97,7 +97,7 @@ async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Respon
     let lost = |error| {
         blixard_api::restart::stopping(format!(
             "lost the connection to server {server}: {}",
-            blixard_types::chain(&error)
+            blixard_model::chain(&error)
         ))
     };
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(lost)?;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use blixard_convert::directory_to;
 use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_core::model::{PeerStatus, Role};
+use blixard_model::{NodeAddress, NodeId, NodeName};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
-use blixard_types::{NodeAddress, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -169,11 +169,10 @@ fn step(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeDirect
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
-    use std::fs;
+    use std::{assert_matches, fs};
 
     use blixard_core::time::UnixMillis;
-    use blixard_types::{CertificateSerial, ClusterId, Sha256Hash};
+    use blixard_model::{CertificateSerial, ClusterId, Sha256Hash};
 
     use super::*;
 

@@ -10,7 +10,7 @@ use blixard_core::ports::nix::{
     EvaluateError, Evaluated, FlakeEvaluator, LockedSource, ProgressSink, Selection,
 };
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm};
-use blixard_types::{Sha256Hash, StorePath};
+use blixard_model::{Sha256Hash, StorePath};
 use serde_json::{Value, json};
 
 /// Writes the files that `bin/nix` prints for the flake `./NAME`.

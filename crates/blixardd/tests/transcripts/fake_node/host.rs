@@ -36,10 +36,10 @@ use blixard_host::guest::{self, Guests};
 use blixard_host::network::ClusterNetwork;
 use blixard_host::probe::NetworkProbe;
 use blixard_host::{AccessError, Host, Offload, RestartLease, ServerAccess, console, import};
-use blixard_metrics::{MeteredUnits, UsageMonitor};
+use blixard_model::{ClosureRef, DaemonId, NodeId, VmId};
 use blixard_network::{HaProxy, LinuxNetwork, NetworkSettings};
 use blixard_server::ConsoleAccess;
-use blixard_types::{ClosureRef, DaemonId, NodeId, VmId};
+use blixardd::metrics::{MeteredUnits, UsageMonitor};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -216,7 +216,7 @@ fn network(node: NodeId, state_dir: &Path) -> ClusterNetwork {
         services.clone(),
         "/run/test/ingress-bin",
         ProxySettings::default(),
-        Arc::new(blixard_systemd::Journalctl::new("journalctl")),
+        Arc::new(blixard_linux::systemd::Journalctl::new("journalctl")),
     ));
     let proxy = Path::new("ingress-bin").exists().then_some(proxy as _);
     ClusterNetwork::new(node, None, Arc::new(LinuxNetwork::new(settings, services)), proxy)

@@ -9,10 +9,10 @@ use blixard_core::ports::moves::Pace;
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_launcher::Launcher;
 use blixard_linux::qmp::{Qmp, QmpMirrors};
+use blixard_model::NodeId;
 use blixard_model::codec::host::encode_image_directory;
 use blixard_server::CallingNode;
 use blixard_storage::{DiskCopies, DiskVolumes, ListedPaths, Programs, Restic};
-use blixard_types::NodeId;
 use tonic::Extensions;
 
 use super::host;

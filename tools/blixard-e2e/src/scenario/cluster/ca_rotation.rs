@@ -1,7 +1,7 @@
 //! Rotating the certificate authority (CA) locks out a removed server, and disturbs no VM.
 
 use anyhow::{Context as _, ensure};
-use blixard_types::lease_watchdog::WATCHDOG_STATUS;
+use blixard_model::lease_watchdog::WATCHDOG_STATUS;
 
 use super::{
     Kind, LIMIT, await_voters, bootstrap_config, cluster_status, join, leadership_after, text, token,

@@ -219,7 +219,7 @@ fn await_no_taps(host: &Host) -> anyhow::Result<()> {
 fn deadline(trio: &Trio, host: &Host) -> anyhow::Result<Duration> {
     // Let a renewal that is in flight arrive.
     await_instant(trio, trio.watch.now() + Duration::from_millis(200))?;
-    let status = std::fs::read_to_string(host.see(blixard_types::lease_watchdog::WATCHDOG_STATUS)?)?;
+    let status = std::fs::read_to_string(host.see(blixard_model::lease_watchdog::WATCHDOG_STATUS)?)?;
     let until = status.trim().rsplit(' ').next().and_then(|ms| ms.parse().ok());
     let until = until.with_context(|| format!("invalid lease watchdog status {status:?}"))?;
     Ok(trio.watch.at_boot_time(Duration::from_millis(until)))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use blixard_types::lease_watchdog::{Until, WATCHDOG_STATUS, WatchdogStatus};
+use blixard_model::lease_watchdog::{Until, WATCHDOG_STATUS, WatchdogStatus};
 use serde_json::Value;
 
 use super::LIMIT;

@@ -1,16 +1,9 @@
 //! TLS clients of the API listener and of etcd.
 
-use std::path::Path;
-use std::sync::Arc;
-
 use anyhow::Context as _;
 use blixard_pki::{AccessToken, api_client};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};

@@ -13,7 +13,7 @@ use blixard_core::fencing::assignment::{AssignmentSet, Intent};
 use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
 use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HealthStatus, HostPolicy, NodeFacts, VmReport};
-use blixard_types::{DaemonId, NodeId};
+use blixard_model::{DaemonId, NodeId};
 use clap::Args;
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -203,7 +203,7 @@ fn reports(held: &AssignmentSet, new: &AssignmentSet, sequence: &mut u64) -> Vec
 }
 
 fn running(held: &AssignmentSet) -> Vec<RunningVm> {
-    let of = |(vm, assignment): (&blixard_types::VmId, &blixard_core::fencing::assignment::Assignment)| {
+    let of = |(vm, assignment): (&blixard_model::VmId, &blixard_core::fencing::assignment::Assignment)| {
         let Intent::Run(run) = &assignment.intent else { return None };
         Some(RunningVm { vm: vm.clone(), epoch: assignment.epoch, generation: run.generation })
     };

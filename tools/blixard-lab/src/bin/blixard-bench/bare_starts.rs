@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use blixard_core::ports::accounts::Accounts as _;
 use blixard_core::ports::units::{Readiness, RestartPolicy, TransientUnit};
-use blixard_systemd::{UserRecords, run_unit_settings};
-use blixard_types::VmId;
-use blixard_types::unit::RunUnitName;
+use blixard_linux::systemd::{UserRecords, run_unit_settings};
+use blixard_model::VmId;
+use blixard_model::unit::RunUnitName;
 use futures_util::StreamExt as _;
 use systemd_zbus::{ManagerProxy, Mode};
 

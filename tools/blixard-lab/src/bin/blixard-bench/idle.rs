@@ -17,7 +17,7 @@ use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
-use blixard_model::Definition;
+use blixard_model::{ClosureRef, ClusterId, Definition, DeploymentId, NodeId, Sha256Hash, StorePath};
 use blixard_pki::KeyFiles;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
@@ -25,7 +25,6 @@ use blixard_server::{
     CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Server, StateStore, leader,
     services,
 };
-use blixard_types::{ClosureRef, ClusterId, DeploymentId, NodeId, Sha256Hash, StorePath};
 use clap::Args;
 use futures_util::future::BoxFuture;
 use serde::Serialize;

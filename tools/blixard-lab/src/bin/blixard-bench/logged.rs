@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use blixard_model::Sha256Hash;
 use blixard_raft::inspect;
-use blixard_types::Sha256Hash;
 
 pub(crate) fn print(file: &Path) -> anyhow::Result<()> {
     let entries = inspect::entries_of(file).with_context(|| format!("cannot read {}", file.display()))?;

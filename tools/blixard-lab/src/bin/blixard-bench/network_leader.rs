@@ -9,11 +9,10 @@ use anyhow::{Context as _, bail};
 use blixard_core::model::command::{Command, NetworkCommand, PlacementCommand};
 use blixard_core::model::{ClusterState, Run};
 use blixard_core::network::map::MapVm;
-use blixard_model::Definition;
 use blixard_model::definition::{Identity, Network};
+use blixard_model::network::TUNNEL_PORT;
+use blixard_model::{Definition, NodeId, VmId};
 use blixard_server::Server;
-use blixard_types::network::TUNNEL_PORT;
-use blixard_types::{NodeId, VmId};
 use tokio::time::timeout;
 
 use crate::idle::{self, Cluster, FIRST_HOST, propose, until};

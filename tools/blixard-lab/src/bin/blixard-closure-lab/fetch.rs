@@ -13,7 +13,7 @@ use blixard_closure::{
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher as _, FetchProgress};
 use blixard_core::store::gc_roots::RootName;
-use blixard_types::{ClosureRef, NodeId};
+use blixard_model::{ClosureRef, NodeId};
 use clap::Args;
 use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint, Server};

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use blixard_closure::{ImporterOptions, isolate, run_importer};
-use blixard_types::StorePath;
+use blixard_model::StorePath;
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]

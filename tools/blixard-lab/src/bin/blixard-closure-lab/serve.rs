@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_api::v1::block_service_server::BlockServiceServer;
 use blixard_api::v1::closure_service_server::ClosureServiceServer;
 use blixard_closure::{ClosureServer, ServeLimits};
-use blixard_types::NodeId;
+use blixard_model::NodeId;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Server;

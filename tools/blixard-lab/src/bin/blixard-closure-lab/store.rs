@@ -7,8 +7,8 @@ use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::sandbox::Sandbox;
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::sandbox::ChildProcesses;
+use blixard_model::StorePath;
 use blixard_nix::{NixCli, NixCliOptions};
-use blixard_types::StorePath;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the store, accessed through the Nix CLI. Nothing is evaluated or built.

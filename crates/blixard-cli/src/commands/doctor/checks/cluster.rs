@@ -1,7 +1,7 @@
 //! The checks of `blixard doctor` that concern the local daemon and the other nodes.
 
 use blixard_api::v1::{ListDomainsResponse, StatusResponse};
-use blixard_view::{count, one_line};
+use blixard_api::view::{count, one_line};
 
 use super::{Check, Status};
 use crate::error::{ErrorKind, Failure};

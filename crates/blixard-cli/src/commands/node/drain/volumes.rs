@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use blixard_api::v1::{Admission, MoveVolumesRequest, MoveVolumesResponse, Operation, RemainingVm};
-use blixard_view::{count, move_downtime, move_route, one_line};
+use blixard_api::view::{count, move_downtime, move_route, one_line};
 use serde_json::json;
 
 use super::{BLOCKED_POLLS, DrainArgs, await_copies};
@@ -135,7 +135,7 @@ fn print(session: &mut Session<'_>, node: &str, found: &MoveVolumesResponse, is_
         let (to, method) = vm
             .operation
             .as_ref()
-            .map(|open| (open.to_node.clone(), blixard_view::Label::label(open.method())))
+            .map(|open| (open.to_node.clone(), blixard_api::view::Label::label(open.method())))
             .unzip();
         json!({ "vm": vm.vm, "to": to.and_then(some), "method": method, "reason": some(vm.reason.clone()) })
     };

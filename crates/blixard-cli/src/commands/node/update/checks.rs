@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_api::v1::{MemberReport, MemberRole, StatusResponse};
-use blixard_view::count;
+use blixard_api::view::count;
 
 use crate::error::{Failure, Result};
 use crate::resources::node::Node;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_view::{cell, count, mebibytes, one_line};
+use blixard_api::view::{cell, count, mebibytes, one_line};
 
 use super::{Sample, Top};
 use crate::output::table::Table;

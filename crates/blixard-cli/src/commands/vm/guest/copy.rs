@@ -10,11 +10,11 @@ use std::str::FromStr;
 use blixard_api::v1::GuestUpload;
 use blixard_api::v1::guest_open::Operation;
 use blixard_api::v1::guest_output::Output;
+use blixard_api::view::one_line;
 use blixard_guest::archive::{
     self, Destination, EXIT_INCOMPLETE, Holes, Note, OUTSIDE_ERROR, Part, Unpacking,
 };
-use blixard_types::VmId;
-use blixard_view::one_line;
+use blixard_model::VmId;
 use clap::Args;
 use tonic::Status;
 

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use blixard_api::v1::GetVmRequest;
 use blixard_api::v1::guest_open::Operation;
 use blixard_api::v1::guest_output::Output;
-use blixard_types::VmId;
+use blixard_model::VmId;
 use bytes::Bytes;
 use clap::Args;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{GuestJournalEntry, LogLine, LogLineKind};
-use blixard_types::VmId;
-use blixard_view::one_line;
+use blixard_api::view::one_line;
+use blixard_model::VmId;
 use tokio_stream::{StreamExt as _, StreamMap};
 use tonic::Status;
 

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use blixard_api::hint::hint_of;
 use blixard_api::v1::{GuestJournalEntry, JournalQuery};
-use blixard_types::VmId;
-use blixard_view::{one_line, sanitize};
+use blixard_api::view::{one_line, sanitize};
+use blixard_model::VmId;
 use serde::Serialize;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};

@@ -203,7 +203,7 @@ fn archive(dir: &Path) -> io::Result<File> {
         .current_dir(dir)
         .stdout(file.try_clone()?)
         .output()?;
-    let reason = blixard_types::text::one_line(
+    let reason = blixard_model::text::one_line(
         String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("tar has failed"),
     );
     if output.status.success() { Ok(file) } else { Err(io::Error::other(reason)) }

@@ -4,9 +4,8 @@
 //! VM cannot start anywhere else: on another host it would get an empty volume.
 
 use blixard_api::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState};
-use blixard_model::Definition;
 use blixard_model::definition::VolumeKind;
-use blixard_types::VolumeId;
+use blixard_model::{Definition, VolumeId};
 
 use crate::error::{ErrorKind, Failure, Result};
 

@@ -1,7 +1,7 @@
 //! The default of `update.rollbackData`.
 
+use blixard_model::Epoch;
 use blixard_model::definition::RunnerFacts;
-use blixard_types::Epoch;
 
 use super::*;
 use crate::fencing::assignment::Intent;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VolumeId;
+use blixard_model::VolumeId;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::deploy::validate::ValidatedVm;
-use crate::deploy::{dry_run, losses, notes, references, renames, replicas, validate};
+use crate::deploy::validate::{self, ValidatedVm};
+use crate::deploy::{dry_run, losses, notes, references, renames, replicas};
 use crate::fixture::{SYSTEM, closure, store_path};
 use crate::model::command::{Deploy, RolloutCommand, VmDefinition};
 use crate::model::rejection::Rejection;

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{Epoch, Incarnation};
+use blixard_model::{Epoch, Incarnation};
 use serde_json::json;
 
 use super::handover::{running_with, with_volume};

@@ -9,18 +9,16 @@ mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::VolumeName;
+use blixard_model::VolumeName;
 
 use self::host::Host;
 use self::oracle::{Content, Oracle};
 use self::user::App;
 use crate::backups::ListedBackup;
 use crate::fixture::Cluster;
-use crate::model::ClusterState;
-use crate::model::Feature;
-use crate::model::command::Outcome;
-use crate::model::command::{Command, DataCommand, OperationRequest, RolloutCommand};
+use crate::model::command::{Command, DataCommand, OperationRequest, Outcome, RolloutCommand};
 use crate::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
+use crate::model::{ClusterState, Feature};
 
 /// The commands of one sequence. Short ones keep a failure readable.
 const STEPS_PER_SEED: u64 = 40;

@@ -2,10 +2,10 @@
 
 use std::assert_matches;
 
+use blixard_model::Epoch;
 use blixard_model::codec::reason::MoveFailure;
 use blixard_model::definition::{MovePolicy, RunnerFacts, ShareProtocol};
 use blixard_model::settings::Rollout;
-use blixard_types::Epoch;
 
 use super::*;
 use crate::fencing::assignment::Intent;
@@ -397,7 +397,7 @@ fn with_different_closures(spec: Definition, live: Option<bool>) -> Cluster {
     for node in [1, 1, 2] {
         assert_eq!((cluster.operation().phase, cluster.intent(2)), (Comparing, None));
         let result = PhaseResult {
-            closure_digest: Some(blixard_types::Sha256Hash([node; 32])),
+            closure_digest: Some(blixard_model::Sha256Hash([node; 32])),
             ..PhaseResult::default()
         };
         cluster.ok(cluster.move_report(node.into(), PhaseStatus::Done(result)));

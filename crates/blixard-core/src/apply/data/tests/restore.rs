@@ -1,6 +1,6 @@
 //! Restores of snapshots and backups.
 
-use blixard_types::Epoch;
+use blixard_model::Epoch;
 
 use super::*;
 use crate::fixture::forget_volumes;

@@ -4,10 +4,9 @@ use std::assert_matches;
 
 use serde_json::{Value, json};
 
+use super::*;
 use crate::model::command::{FenceCommand, MoveRequest};
 use crate::model::{DataChange, DirectoryUse, EventKind, InPartition};
-
-use super::*;
 
 fn portable(node: u64, directories: &[&str]) -> Command {
     let report = DataReport::Portable(directories.iter().map(|&directory| directory.to_owned()).collect());
@@ -158,7 +157,7 @@ fn copy_cannot_choose_a_path_of_the_host() {
         let image = |image: &str| crate::model::data::Image {
             image: image.to_owned(),
             size_mib: 1,
-            instance: blixard_types::Epoch(0),
+            instance: blixard_model::Epoch(0),
         };
         let stored =
             [("a".parse().unwrap(), image(first)), ("b".parse().unwrap(), image("/etc/shadow"))].into();

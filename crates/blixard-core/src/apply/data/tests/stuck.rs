@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use blixard_types::{GenerationNumber, VolumeName};
+use blixard_model::{GenerationNumber, VolumeName};
 
 use super::*;
 use crate::model::data::Hold;

@@ -1,6 +1,6 @@
 //! The rollback of a generation together with its data.
 
-use blixard_types::GenerationNumber;
+use blixard_model::GenerationNumber;
 
 use super::*;
 use crate::rules::retention::forgettable;

@@ -6,7 +6,7 @@ mod sequences;
 
 use std::collections::BTreeSet;
 
-use blixard_types::{DeploymentId, NodeId};
+use blixard_model::{DeploymentId, NodeId};
 
 use super::handover::Written;
 use crate::deploy::dry_run::{self, DryRunOptions, VmPreview};

@@ -4,7 +4,7 @@ mod routes;
 
 use blixard_model::definition::Egress;
 use blixard_model::settings::Route;
-use blixard_types::{Domain, Sha256Hash};
+use blixard_model::{Domain, Sha256Hash};
 
 use super::*;
 use crate::fixture::policy;

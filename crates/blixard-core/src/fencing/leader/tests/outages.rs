@@ -145,7 +145,7 @@ fn placed(policy: OnPartition, version: StateMachineVersion) -> (Cluster, OnPart
     }
     cluster.deploy("db", "a", spec);
     cluster.ok(place("db", 1, 1));
-    let starting = VmReport::Starting { generation: blixard_types::GenerationNumber(1) };
+    let starting = VmReport::Starting { generation: blixard_model::GenerationNumber(1) };
     cluster.ok(crate::fixture::report(1, "db", 1, starting));
     let set = assignments_of(&cluster.state, NodeId(1));
     let Intent::Run(run) = &set.assignments[&vm("db")].intent else { panic!("{set:?}") };

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use blixard_types::lease_watchdog::{self, Until};
-use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
+use blixard_model::lease_watchdog::{self, Until};
+use blixard_model::{DaemonId, Epoch, GenerationNumber, VmId};
 
 use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, node_id};

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::OnPartition;
-use blixard_types::{DaemonId, LogPosition, NodeId, RequestId, VmId};
+use blixard_model::{DaemonId, Definition, LogPosition, NodeId, RequestId, VmId};
 
 use super::Flaw;
 use super::agent::Agent;

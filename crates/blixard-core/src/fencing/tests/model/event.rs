@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use blixard_types::{DaemonId, Epoch, NodeId, VmId};
+use blixard_model::{DaemonId, Epoch, NodeId, VmId};
 
 use super::raft::RaftMessage;
 use crate::fencing::assignment::AssignmentSet;

@@ -1,6 +1,6 @@
 //! Injected faults and operator commands.
 
-use blixard_types::{Incarnation, NodeId};
+use blixard_model::{Incarnation, NodeId};
 
 use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, VMS, next_position, node_id};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, OperationId, VmId};
+use blixard_model::{Epoch, OperationId, VmId};
 
 use super::agent::Agent;
 use super::raft::{Disk, Raft};

@@ -1,6 +1,6 @@
 //! Models moves: the operator's requests, and both hosts' parts. The VMs have no volumes, so only memory is sent.
 
-use blixard_types::{Epoch, OperationId, VmId};
+use blixard_model::{Epoch, OperationId, VmId};
 
 use super::Flaw;
 use super::cluster::{MACHINES, Model, SECOND, VMS, node_id, node_index};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use blixard_types::LogPosition;
+use blixard_model::LogPosition;
 
 use crate::model::ClusterState;
 use crate::model::command::Envelope;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use blixard_types::{Incarnation, NodeId, Revision};
+use blixard_model::{Incarnation, NodeId, Revision};
 
 use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, hello, node_id, node_index, shown};

@@ -1,6 +1,6 @@
 //! The outcomes of generations, and the preview of a rollback.
 
-use blixard_types::RequestId;
+use blixard_model::RequestId;
 
 use super::*;
 use crate::deploy::history::{GenerationOutcome, added_by, outcome, replaced_by};

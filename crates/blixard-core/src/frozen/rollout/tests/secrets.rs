@@ -1,6 +1,6 @@
 //! Rollouts of secrets.
 
-use blixard_types::Sha256Hash;
+use blixard_model::Sha256Hash;
 
 use super::*;
 use crate::model::command::{SecretCommand, ValueCommand};
@@ -146,7 +146,7 @@ fn retiring_replica_shares_the_budget() {
 #[test]
 fn staged_values_are_applied_in_one_deployment() {
     let mut world = World::with(&[group("a")]);
-    let ids: BTreeSet<blixard_types::SecretId> = ["key", "other"].map(|id| id.parse().unwrap()).into();
+    let ids: BTreeSet<blixard_model::SecretId> = ["key", "other"].map(|id| id.parse().unwrap()).into();
     for id in ids.clone() {
         world.cluster.ok(change(ValueCommand::Stage { id, ciphertext: "second".to_owned(), key: KEY }));
     }

@@ -1,6 +1,6 @@
 //! The target of a live move.
 
-use blixard_types::lease_watchdog::ENV_RESERVED;
+use blixard_model::lease_watchdog::ENV_RESERVED;
 
 use super::*;
 

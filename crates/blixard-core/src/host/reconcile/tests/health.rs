@@ -1,7 +1,7 @@
 //! When a VM counts as healthy.
 
 use blixard_model::definition::CheckTarget;
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::{active, run, started, unit};
 use crate::fencing::assignment::{Assignment, Expectations, Intent};

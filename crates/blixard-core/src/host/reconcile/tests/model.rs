@@ -6,7 +6,7 @@
 
 mod host;
 
-use blixard_types::{DaemonId, NodeId, RequestId};
+use blixard_model::{DaemonId, NodeId, RequestId};
 use proptest::prelude::*;
 
 use self::host::Host;

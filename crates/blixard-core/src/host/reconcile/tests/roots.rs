@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, GenerationNumber};
 
 use super::{active, files, run};
 use crate::fencing::assignment::AssignmentSet;

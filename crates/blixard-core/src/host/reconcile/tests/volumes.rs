@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::Epoch;
+use blixard_model::Epoch;
 
 use super::{acknowledged, active, nothing, run, shown};
 use crate::fencing::assignment::AssignmentSet;

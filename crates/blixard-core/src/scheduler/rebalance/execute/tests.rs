@@ -1,5 +1,8 @@
 //! Rebalancing, round by round.
 
+use blixard_model::definition::VolumeKind;
+use blixard_model::{Definition, NodeId};
+
 use super::*;
 use crate::fixture::{Cluster, desired, place, report, running, spec, vm, volume};
 use crate::model::command::{Command, FenceCommand, PlacementCommand};
@@ -7,9 +10,6 @@ use crate::model::rejection::Rejection;
 use crate::model::{Desired, Eligibility, HealthStatus, MOVES_MAX, VmReport};
 use crate::scheduler;
 use crate::time::UnixMillis;
-use blixard_model::Definition;
-use blixard_model::definition::VolumeKind;
-use blixard_types::NodeId;
 
 /// Four VMs fill host 1. Host 2 is empty.
 fn cluster() -> Cluster {

@@ -14,12 +14,11 @@ use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatu
 use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};
 use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::UnixMillis;
-use blixard_model::Definition;
-use blixard_pki::KeyFiles;
-use blixard_types::{
-    ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId, Sha256Hash,
-    StorePath, VmId,
+use blixard_model::{
+    ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, LogPosition, NodeId, RequestId,
+    Sha256Hash, StorePath, VmId,
 };
+use blixard_pki::KeyFiles;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;

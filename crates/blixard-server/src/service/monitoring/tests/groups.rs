@@ -1,7 +1,7 @@
 //! Tests of the list of groups, and of the search for labels, ports and domains.
 
 use blixard_api::v1::{GroupSummary, SearchGroupsRequest};
-use blixard_types::VmId;
+use blixard_model::VmId;
 
 use super::*;
 

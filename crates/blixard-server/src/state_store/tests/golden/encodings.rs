@@ -4,7 +4,7 @@
 
 use blixard_core::model::command::{DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
 use blixard_core::model::data::OperationPhase;
-use blixard_types::OperationId;
+use blixard_model::OperationId;
 use serde_json::{Value, json};
 
 use super::*;

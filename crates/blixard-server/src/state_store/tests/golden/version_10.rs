@@ -11,7 +11,7 @@ fn reserved_name() -> Vec<Command> {
     let policy =
         Box::new(Policy::parse(r#"{ "nodes": { "edge": { "labels": { "zone": "dmz" } } } }"#).unwrap());
     let join = |byte, is_named: bool, rejoins| {
-        let (token, name) = (Sha256Hash([byte; 32]), "edge".parse::<blixard_types::NodeName>().unwrap());
+        let (token, name) = (Sha256Hash([byte; 32]), "edge".parse::<blixard_model::NodeName>().unwrap());
         let (roles, allowed) = ([Role::Host], is_named.then(|| name.clone()));
         let create =
             MembershipCommand::CreateToken { token, roles: roles.into(), ttl_ms: 60_000, name: allowed };
@@ -140,7 +140,7 @@ fn version_10_tokens_match_golden_digests() {
 fn version_10_operations_match_golden_digests() {
     use blixard_core::model::command::{DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus};
     use blixard_core::model::data::OperationPhase::{Copying, Installing, Uploading};
-    use blixard_types::OperationId;
+    use blixard_model::OperationId;
 
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
     let (vm, name) = (|| "db".parse().unwrap(), || "first".parse().unwrap());
@@ -203,7 +203,7 @@ fn version_10_moves_match_golden_digests() {
         DataCommand, DataReport, MoveRequest, OperationRequest, PhaseResult, PhaseStatus,
     };
     use blixard_core::model::data::OperationPhase::{Copying, Migrating, Preparing, Verifying};
-    use blixard_types::OperationId;
+    use blixard_model::OperationId;
 
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
     let session = |node| {

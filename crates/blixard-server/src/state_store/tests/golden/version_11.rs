@@ -5,7 +5,7 @@ use blixard_core::model::command::{
     DataChoice, DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus,
 };
 use blixard_core::model::data::OperationPhase;
-use blixard_types::OperationId;
+use blixard_model::OperationId;
 
 use super::version_9::flake;
 use super::*;

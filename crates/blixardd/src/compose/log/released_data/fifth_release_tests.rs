@@ -4,7 +4,7 @@ use blixard_convert::encode_envelope;
 use blixard_core::model::command::{Command, Envelope};
 use blixard_core::model::version::StateMachineVersion;
 use blixard_core::time::UnixMillis;
-use blixard_types::RequestId;
+use blixard_model::RequestId;
 
 use super::*;
 

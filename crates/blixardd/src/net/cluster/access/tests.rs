@@ -14,11 +14,9 @@ use blixard_api::v1::{
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxFuture, BoxStream, Clock as _};
 use blixard_host::ServerAccess as _;
+use blixard_model::{CertificateSerial, ClusterId, LogPosition, NodeAddress, NodeId};
 use blixard_pki::{Authority, Credentials, MutualTls, NodeKey, Subject};
 use blixard_server::ConsoleAccess as _;
-use blixard_transport::mesh::Mesh;
-use blixard_transport::peer_listener::incoming;
-use blixard_types::{CertificateSerial, ClusterId, LogPosition, NodeAddress, NodeId};
 use futures_util::{StreamExt as _, poll, stream};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -31,6 +29,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::ClusterAccess;
 use crate::net::cluster::StateGate;
 use crate::system::SystemClock;
+use crate::transport::mesh::Mesh;
+use crate::transport::peer_listener::incoming;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -158,7 +158,7 @@ async fn grant_arrives_despite_unread_console_streams() {
     let (incoming, accept) = incoming(listener, node(&authority, 1), gate());
     let emitted = Arc::new(Semaphore::new(0));
     let leader = Leader { emitted: Arc::clone(&emitted) };
-    let server = blixard_peer::configure_server(Server::builder())
+    let server = blixard_raft::grpc::configure_server(Server::builder())
         .add_service(ConsoleServiceServer::new(leader.clone()))
         .add_service(HostServiceServer::new(leader));
     let mut serving = JoinSet::new();

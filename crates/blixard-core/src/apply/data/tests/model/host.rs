@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
 use super::oracle::{self, Content};
 use super::{Contents, World};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_types::{Revision, VmId, VolumeId};
+use blixard_model::{Revision, VmId, VolumeId};
 
 use super::Contents;
 use crate::backups::ListedBackup;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::VolumeId;
-use blixard_types::{Epoch, NodeId, VmId};
+use blixard_model::{Epoch, NodeId, VmId, VolumeId};
 use serde_json::json;
 
 use super::World;

@@ -2,7 +2,7 @@
 
 mod renames;
 
-use blixard_types::GenerationNumber;
+use blixard_model::GenerationNumber;
 use serde_json::{Value, json};
 
 use super::*;

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::Definition;
 use blixard_model::definition::{Egress, PathPrefix, Port};
 use blixard_model::path_set::is_below;
 use blixard_model::settings::Backup;
-use blixard_types::{DeploymentId, Domain, Subnet, VmId};
+use blixard_model::{Definition, DeploymentId, Domain, Subnet, VmId};
 use serde_json::{Value, json};
 
 use super::Written;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use blixard_model::VmId;
 use blixard_model::settings::OnFailure;
-use blixard_types::VmId;
 use serde_json::{Value, json};
 
 use super::oracle::{self, definitions, urls};

@@ -1,0 +1,38 @@
+//! Implements [`SleepInhibitor`] with a logind inhibitor lock, held while its descriptor is open. See
+//! `org.freedesktop.login1(5)`.
+
+use std::sync::Arc;
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard, SleepInhibitor};
+
+use super::Systemd;
+use super::bus::Bus;
+
+const WHO: &str = "Blixard";
+const WHY: &str = "VMs run under a lease and would briefly outlive it after resume";
+
+/// A logind client.
+#[derive(Debug)]
+pub struct Logind {
+    bus: Arc<Bus>,
+}
+
+impl Logind {
+    /// Creates a logind client that shares the D-Bus connection of `systemd`.
+    #[must_use]
+    pub fn new(systemd: &Systemd) -> Self {
+        Self { bus: systemd.bus() }
+    }
+}
+
+impl SleepInhibitor for Logind {
+    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>> {
+        Box::pin(async move {
+            let refused = |reason: String| InhibitError { reason };
+            let link = self.bus.link().map_err(|error| refused(error.to_string()))?;
+            let lock = link.inhibit_sleep(WHO, WHY).await.map_err(|error| refused(error.words()))?;
+            Ok(InhibitGuard::holding(lock))
+        })
+    }
+}
