@@ -261,7 +261,7 @@ let
     };
 
   # The runner's copy of a service's spec has the defaults of the keys that the guest cannot see, so that changing them
-  # restarts nothing. crates/blixard-core/src/rules/in_place.rs lists the same keys.
+  # restarts nothing. crates/blixard-core/src/vm/rules/in_place.rs lists the same keys.
   defaultsOf = declared: lib.mapAttrs (name: _: declared.${name}.default);
   fixedPlacement = removeAttrs spec.placement [ "move" ];
   unseen = lib.optionalAttrs (cfg.kind == "service") (

@@ -2,7 +2,7 @@
 
 use blixard_api::v1::ManifestPart;
 use blixard_convert::ManifestReader;
-use blixard_core::model::signature::NodeKey;
+use blixard_core::deploy::state::signature::NodeKey;
 use blixard_model::{ClosureRef, Sha256Hash};
 use bytes::Bytes;
 use prost::Message as _;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
 use atomic_write_file::unix::OpenOptionsExt as _;
-use blixard_core::model::signature::NodeKey;
+use blixard_core::deploy::state::signature::NodeKey;
 use blixard_core::ports::Entropy;
 use blixard_core::ports::signer::Signer;
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -69,7 +69,7 @@ impl Signer for FileSigner {
 mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
-    use blixard_core::model::signature::{BuilderSignature, verify};
+    use blixard_core::deploy::state::signature::{BuilderSignature, verify};
     use blixard_model::NodeId;
 
     use super::*;

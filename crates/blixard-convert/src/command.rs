@@ -4,11 +4,11 @@ mod access;
 mod flake_name;
 mod rollout;
 
+use blixard_core::cluster::state::version::StateMachineVersion;
+use blixard_core::deploy::state::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::command::{
     CacheEvaluation, Command, Deploy, NetworkCommand, SecretCommand, TakeOver, TaskCommand, VmDefinition,
 };
-use blixard_core::model::signature::{BuilderSignature, NodeKey};
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{CachedVm, EvaluationKey, Files};
 use blixard_model::settings::OnFailure;
 use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision};

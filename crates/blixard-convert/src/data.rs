@@ -1,11 +1,11 @@
 //! Converts operations, snapshots and backups to their client API form, and encodes their records between nodes.
 
-use blixard_core::deploy::notes;
-use blixard_core::fencing::assignment::data::DataOrders;
-use blixard_core::model::data::{
+use blixard_core::data::state::{
     BackupStatus, CopySource, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
     Snapshot, SnapshotReason,
 };
+use blixard_core::deploy::notes;
+use blixard_core::fencing::assignment::data::DataOrders;
 use blixard_core::model::{ClusterState, DataChange, Quarantine};
 use blixard_core::ports::copies::RepositoryAccess;
 use blixard_core::schedule::backups::{self, BackupHealth};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::frozen::rollout::Wait;
 use blixard_core::model::{ClusterState, Deployment, DeploymentKind, Step, StepPhase};
+use blixard_core::rollout::frozen::Wait;
 use blixard_core::status::deployment::{reason, status};
 use blixard_model::VmId;
 use blixard_model::settings::OnFailure;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::model::version::StateMachineVersion;
+use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_core::model::{CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
 use blixard_model::VolumeName;
 use blixard_model::definition::Hypervisor;

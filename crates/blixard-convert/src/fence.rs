@@ -1,7 +1,7 @@
 //! Converts the commands that concern hosts and their leases.
 
+use blixard_core::fencing::state::timings::LeaseTimings;
 use blixard_core::model::command::FenceCommand;
-use blixard_core::model::timings::LeaseTimings;
 use blixard_core::model::{Eligibility, LeaderStamp};
 use blixard_core::time::UnixMillis;
 use blixard_model::{DaemonId, Incarnation, NodeId, Revision};

@@ -1,6 +1,6 @@
 //! Converts Git repositories and failed builds to their client API form.
 
-use blixard_core::model::gitops::{GitopsChange, Tracker};
+use blixard_core::gitops::state::{GitopsChange, Tracker};
 use blixard_core::model::{ClusterState, FailedBuild};
 use blixard_core::status::gitops::{Condition, condition};
 use blixard_model::GitopsName;

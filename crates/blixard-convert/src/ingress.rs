@@ -1,6 +1,6 @@
 //! Converts domains and the state of their certificates to their client API form.
 
-use blixard_core::model::ingress::{CertificateSupply, Guard, IngressChange, Site};
+use blixard_core::ingress::state::{CertificateSupply, Guard, IngressChange, Site};
 use blixard_core::model::{ClusterState, Deletion, Vm};
 use blixard_core::network::map::MapVm;
 use blixard_core::status::ingress::{certificate_problem, guard_notes, sign_in_problem};

@@ -1,9 +1,9 @@
 //! Converts the commands and the runs of tasks.
 
 use blixard_core::model::command::TaskCommand;
-use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, RunResult, TaskRun, Trigger};
 use blixard_core::time::UnixMillis;
+use blixard_core::vm::state::pending::WaitingOn;
 use blixard_model::{GenerationNumber, VmId};
 
 use super::{ConvertError, vm_id};

@@ -1,11 +1,11 @@
 //! Converts VMs to their client API form.
 
 use blixard_core::deploy::history::{self, GenerationOutcome};
-use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClosurePresence, ClusterState, Desired, Generation, Phase, Run, Vm};
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::time::UnixMillis;
+use blixard_core::vm::state::pending::WaitingOn;
 use blixard_model::definition::CheckOptions;
 use blixard_model::{GenerationNumber, NodeId, VmId};
 

@@ -16,10 +16,10 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::{
     Command, Deploy, DeployRollout, Envelope, FenceCommand, TakeOver, VmDefinition,
 };
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
 use blixard_core::scheduler::{PlacementDecision, Planner};
 use blixard_core::time::UnixMillis;

@@ -5,35 +5,6 @@
 //! whether it is permitted. A rejected command changes nothing, except that its outcome is stored for
 //! deduplication.
 
-mod access;
-mod admission;
-mod automation;
-mod data;
-mod deploy;
-mod evaluation;
-mod failover;
-mod fence;
-mod gitops;
-mod ingress;
-mod key_rotation;
-mod lifecycle;
-mod membership;
-mod network;
-mod node;
-mod placement;
-mod report;
-mod retention;
-mod rollback;
-mod rollout;
-mod rotation;
-mod routes;
-mod secret;
-mod settings;
-mod standby;
-mod task;
-mod version;
-mod volume;
-
 use blixard_model::{LogPosition, Revision};
 
 use crate::model::command::{Command, Envelope, Outcome};
@@ -43,11 +14,11 @@ use crate::time::UnixMillis;
 
 /// The log position and time of the command being applied, and who requested it.
 #[derive(Debug, Clone, Copy)]
-struct ApplyContext {
-    revision: Revision,
-    term: u64,
-    at: UnixMillis,
-    by: Option<Principal>,
+pub(crate) struct ApplyContext {
+    pub(crate) revision: Revision,
+    pub(crate) term: u64,
+    pub(crate) at: UnixMillis,
+    pub(crate) by: Option<Principal>,
 }
 
 impl ClusterState {
@@ -125,7 +96,8 @@ impl ClusterState {
             },
             Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, context),
             Command::Report { node, daemon, sequence, vm, epoch, report } => {
-                let reporter = report::Reporter { node: *node, daemon: *daemon, sequence: *sequence };
+                let reporter =
+                    crate::vm::apply::report::Reporter { node: *node, daemon: *daemon, sequence: *sequence };
                 self.report(reporter, vm, *epoch, report, context)
             }
             Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, context),
@@ -161,7 +133,7 @@ impl ClusterState {
         }
     }
 
-    fn note(&mut self, context: ApplyContext, kind: EventKind) {
+    pub(crate) fn note(&mut self, context: ApplyContext, kind: EventKind) {
         if let Subject::Vm(vm) = kind.subject() {
             self.unsettled.insert(vm.clone());
         }
@@ -176,10 +148,10 @@ impl ClusterState {
 }
 
 impl ApplyContext {
-    const fn changed(self) -> Outcome {
+    pub(crate) const fn changed(self) -> Outcome {
         Outcome::Changed { revision: self.revision }
     }
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,5 +1,6 @@
 //! The decisions of a deployment, from an evaluated flake to running VMs: validation, dry runs, plans and progress.
 
+pub(crate) mod apply;
 pub mod batches;
 pub mod cache_key;
 pub mod closure_diff;
@@ -30,6 +31,7 @@ pub mod replicas;
 pub mod reuse;
 pub mod rollback;
 pub mod spec_diff;
+pub mod state;
 pub mod switch_gaps;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Leases and fencing: at most one host runs a VM, despite partitions, pauses, crashes and clock drift.
 //!
-//! - [`crate::model::timings`]: the lease duration and the heartbeat timeout.
+//! - [`state::timings`]: the lease duration and the heartbeat timeout.
 //! - [`leader`]: when a leader may grant a lease, and when it may declare a host lost.
 //! - [`grant`]: which grants a host accepts.
 //! - [`crate::host::lease`]: what a host may start while the lease watchdog enforces the deadline.
@@ -19,11 +19,15 @@
 //! The lease runs from s, and s precedes r. So every VM has stopped by r + W, provided that W ≥ (L + G)(1 + ρ)/(1 −
 //! ρ) + tick.
 
+pub(crate) mod apply;
 pub mod assignment;
 pub mod clock;
+pub(crate) mod command;
 pub mod declare_lost;
 pub mod grant;
 pub mod leader;
+pub(crate) mod rules;
+pub mod state;
 #[cfg(test)]
 mod tests;
 

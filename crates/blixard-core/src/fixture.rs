@@ -6,13 +6,13 @@ use blixard_model::{
     LogPosition, Manifest, NodeId, PathRecord, RequestId, Sha256Hash, StorePath, VmId,
 };
 
-use crate::model::access::Policy;
+use crate::access::state::Policy;
+use crate::cluster::state::version::SUPPORTED_VERSIONS;
 use crate::model::command::{
     AccessCommand, Command, Deploy, DeployRollout, Envelope, FenceCommand, Outcome, PlacementCommand,
     TakeOver, VmDefinition, VolumeCommand,
 };
 use crate::model::rejection::Rejection;
-use crate::model::version::SUPPORTED_VERSIONS;
 use crate::model::{
     ClusterState, Desired, Files, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Principal, Role, VmReport,
 };

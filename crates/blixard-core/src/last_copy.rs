@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use blixard_model::{SecretId, SnapshotName, VmId, VolumeName};
 
-use crate::model::data::{Hold, TrialStage};
+use crate::data::state::{Hold, TrialStage};
 use crate::model::{ClusterState, Generated, Run, Unplaced};
 
 /// How many VMs a message names.

@@ -3,51 +3,11 @@
 //! Every server holds the state in memory, and it is identical on all of them at the same log position. Only
 //! [`crate::apply`] changes it. All maps are ordered, so that iteration is deterministic.
 
-pub mod access;
-mod boot_history;
 pub mod command;
-mod crashes;
-pub mod data;
-mod deployment;
-mod device;
-mod diagnosis;
-mod evaluation;
 mod event;
-pub mod exit;
-mod failed_build;
-mod failover;
 mod feature;
-mod fencing;
-mod flake_name;
-pub mod gitops;
-mod handover;
-pub mod ingress;
-mod movement;
-mod network;
-mod node;
-pub mod notification;
-pub mod pending;
-mod principal;
-mod rebalance;
-mod registry;
 pub mod rejection;
-mod report;
 mod request;
-mod rollout;
-mod rotation;
-mod secret;
-mod settings;
-mod sharing;
-pub mod signature;
-mod source;
-mod standby;
-mod surge;
-mod task;
-pub mod timings;
-pub mod version;
-mod vm;
-mod vms;
-mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,68 +18,71 @@ use blixard_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::model::access::Access;
-use crate::model::data::Data;
-use crate::model::ingress::Ingress;
-use crate::model::version::StateMachineVersion;
+use crate::access::state::Access;
+use crate::cluster::state::version::StateMachineVersion;
+use crate::data::state::Data;
+use crate::ingress::state::Ingress;
 
-pub use boot_history::BootHistory;
-pub(crate) use boot_history::FirstBoot;
-pub use crashes::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
-pub use deployment::{
-    Cause, DEPLOYMENTS_KEPT, DEPLOYMENTS_KEPT_PER_FLAKE, Deployment, DeploymentEnd, DeploymentKind,
-    DeploymentResult, Failure, GuardWait, Released, Renamed, STEPS_KEPT, Step, StepPhase,
-};
-pub use device::{NoDevice, offers};
-pub(crate) use device::{concerns_one_host, host_claims};
-pub use diagnosis::{Diagnosis, PORTS_CHECKED_MAX, RunDiagnosis};
-pub use evaluation::{
-    CachedVm, EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache, EvaluationKey,
-    StaleEvaluation,
-};
-pub(crate) use event::Subject;
-pub use event::{Audience, Compacted, DataChange, EVENTS_KEPT, Event, EventKind, EventLog};
-pub use failed_build::{FAILED_BUILDS_KEPT, FailedBuild};
-pub use failover::{LeaseExtension, Pause};
-pub use feature::Feature;
-pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
-pub use flake_name::{FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake};
-pub use handover::{Handover, HandoverStage};
-pub use movement::Movement;
-pub use network::{
-    ClusterNetwork, NodeReport, PROXY_PORTS, PortConflict, ProxyReport, REPORT_ENTRIES_MAX, Tunnel,
-};
-pub use node::{
-    CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, HostPolicy, HostSession, Node, NodeFacts,
-    Resource, Role, Roles, Shortage,
-};
-pub use principal::Principal;
-pub use rebalance::{MOVES_MAX, Rebalancing};
-pub(crate) use registry::floor_of;
-pub use registry::{
+pub use crate::access::state::principal::Principal;
+pub(crate) use crate::cluster::state::registry::floor_of;
+pub use crate::cluster::state::registry::{
     CERTIFICATES_KEPT, PeerStatus, REMOVED_REMEMBERED, Registry, RemovedNode, TOKEN_REMEMBERED_MS,
     TOKEN_TTL_MAX_MS, TOKENS_MAX, Token, TokenUse, incarnation_of,
 };
-pub use report::VmReport;
-pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
-pub use rollout::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
-pub use rotation::{Rotation, RotationPhase, RotationProgress};
-pub use secret::{
+pub use crate::cluster::state::rotation::{Rotation, RotationPhase, RotationProgress};
+pub use crate::cluster::state::{
+    CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, HostPolicy, HostSession, Node, NodeFacts,
+    Resource, Role, Roles, Shortage,
+};
+pub use crate::data::state::sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
+pub(crate) use crate::data::state::volume::managed;
+pub use crate::data::state::volume::{
+    Creation, LastUse, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes,
+};
+pub use crate::deploy::state::evaluation::{
+    CachedVm, EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache, EvaluationKey,
+    StaleEvaluation,
+};
+pub use crate::deploy::state::flake_name::{
+    FlakeCommit, FlakeIdentity, FlakeName, FlakeNameError, FlakeScope, NamedFlake,
+};
+pub use crate::deploy::state::{FAILED_BUILDS_KEPT, FailedBuild, SourceId, SourceIdError};
+pub use crate::fencing::state::{
+    Deadlines, Eligibility, Fence, Fencing, LeaderStamp, LeaseExtension, Pause, Presence, Quarantine,
+};
+pub use crate::network::state::{
+    ClusterNetwork, NodeReport, PROXY_PORTS, PortConflict, ProxyReport, REPORT_ENTRIES_MAX, Tunnel,
+};
+pub use crate::rollout::state::deployment::{
+    Cause, DEPLOYMENTS_KEPT, DEPLOYMENTS_KEPT_PER_FLAKE, Deployment, DeploymentEnd, DeploymentKind,
+    DeploymentResult, Failure, GuardWait, Released, Renamed, STEPS_KEPT, Step, StepPhase,
+};
+pub use crate::rollout::state::handover::{Handover, HandoverStage};
+pub use crate::rollout::state::surge::{Instance, InstanceName, Surge, first_name, second_name};
+pub use crate::rollout::state::{Budget, Budgets, RolloutChange, Rollouts, VmRollout};
+pub use crate::scheduler::state::{ClosurePresence, MOVES_MAX, Rebalancing, Standby, Standbys};
+pub use crate::secret::state::{
     Generated, KeyPurpose, SECRETS_MAX, SECRETS_MAX_BYTES, Secret, SecretChange, SecretOrigin, Secrets,
 };
-pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
-pub use source::{SourceId, SourceIdError};
-pub use standby::{ClosurePresence, Standby, Standbys};
-pub use surge::{Instance, InstanceName, Surge, first_name, second_name};
-pub use task::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
-pub use vm::{
+pub use crate::task::state::{RUNS_KEPT, RunEnd, RunResult, TaskChange, TaskRun, TaskState, Trigger};
+pub use crate::vm::command::VmReport;
+pub use crate::vm::state::boot_history::BootHistory;
+pub(crate) use crate::vm::state::boot_history::FirstBoot;
+pub use crate::vm::state::device::{NoDevice, offers};
+pub(crate) use crate::vm::state::device::{concerns_one_host, host_claims};
+pub use crate::vm::state::diagnosis::{Diagnosis, PORTS_CHECKED_MAX, RunDiagnosis};
+pub use crate::vm::state::exit::{CRASH_LOOP_COUNT, CRASH_LOOP_MS};
+pub use crate::vm::state::index::Vms;
+pub use crate::vm::state::movement::Movement;
+pub use crate::vm::state::{
     Deletion, Desired, Files, FormerName, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus,
     InPartition, Phase, Preparing, REASON_MAX_BYTES, Restart, Rollback, Run, Switch, Unplaced, Vm,
     cut_reason,
 };
-pub use vms::Vms;
-pub(crate) use volume::managed;
-pub use volume::{Creation, LastUse, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
+pub(crate) use event::Subject;
+pub use event::{Audience, Compacted, DataChange, EVENTS_KEPT, Event, EventKind, EventLog};
+pub use feature::Feature;
+pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
 
 /// The cluster state that Raft replicates to all servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -183,9 +146,9 @@ pub struct ClusterState {
     pub ingress: Ingress,
     /// The repositories that the cluster deploys from. Set only from state machine version 10, like the next two.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub gitops: BTreeMap<GitopsName, gitops::Tracker>,
+    pub gitops: BTreeMap<GitopsName, crate::gitops::state::Tracker>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub receivers: BTreeMap<ReceiverName, notification::Receiver>,
+    pub receivers: BTreeMap<ReceiverName, crate::notify::state::Receiver>,
     /// The recent failed evaluations and builds by number. Numbers start at 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed_builds: BTreeMap<u64, FailedBuild>,

@@ -1,6 +1,9 @@
 //! The cluster network: the map that servers derive from the state, and the configuration that a host derives from it.
 
+pub(crate) mod apply;
+pub(crate) mod command;
 pub mod details;
+pub(crate) mod error;
 pub mod forwarding;
 pub mod guard;
 pub mod haproxy;
@@ -16,9 +19,11 @@ pub mod ports;
 pub mod probes;
 pub mod refusals;
 pub mod report;
-pub mod rules;
+pub(crate) mod rules;
 pub mod sites;
 mod stale_nodes;
+pub(crate) mod state;
+pub mod table;
 
 use blixard_model::Definition;
 use blixard_model::definition::NetworkMode;

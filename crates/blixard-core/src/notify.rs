@@ -4,11 +4,12 @@
 //! continues where the previous one stopped, and repeats at most the last message.
 
 pub mod message;
+pub mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::notification::{Alert, Topic, TopicKind};
 use crate::time::BootMillis;
+use state::{Alert, Topic, TopicKind};
 
 /// How long the first change waits for others.
 pub const BATCH_MS: u64 = 10_000;

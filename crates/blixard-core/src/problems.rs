@@ -22,11 +22,11 @@ use blixard_model::{TenantName, VmId};
 
 pub use self::outage::stopped_vms;
 pub use self::view::{ClusterView, Measurements, NodeMeasurement, Observation, Space, VmRow, is_lost};
-use crate::model::exit::split_console;
-use crate::model::notification::Topic;
-pub use crate::model::notification::TopicKind as Kind;
+use crate::notify::state::Topic;
+pub use crate::notify::state::TopicKind as Kind;
 use crate::notify::{self, Findings};
 use crate::time::UnixMillis;
+use crate::vm::state::exit::split_console;
 
 /// A failure stops being a problem after a day, because its flake may never be deployed again.
 pub const FAILURE_SHOWN_MS: u64 = 24 * 3_600_000;

@@ -9,26 +9,31 @@
 //! previous host, provided that it is merely cordoned.
 
 mod affinity;
+pub(crate) mod apply;
 mod choose;
+pub(crate) mod command;
 pub mod drain;
 pub mod explain;
 mod filter;
+pub(crate) mod frozen;
 pub mod moves;
 mod planner;
 pub mod preempt;
 pub mod rebalance;
 mod requirements;
 pub mod room;
+pub(crate) mod rules;
 mod score;
 pub mod standby;
+pub(crate) mod state;
 
 use std::collections::BTreeMap;
 
 use blixard_model::{Epoch, NodeId, VmId};
 
 use crate::model::ClusterState;
-use crate::model::pending::WaitingOn;
 use crate::time::UnixMillis;
+use crate::vm::state::pending::WaitingOn;
 pub use planner::{Planner, StandbyChange, StandbyPlan};
 pub use score::Points;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_convert::Hello;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::fencing::assignment::{RunIntent, VolumeInstance};
 use blixard_core::host::unit::HostLayout;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{Creation, HostPolicy, NodeFacts};
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use blixard_api::v1::OperationReport;
 use blixard_convert::encode_json;
+use blixard_core::data::state::{Image, OperationPhase, SnapshotKey};
 use blixard_core::fencing::assignment::data::{DataOrders, GrowingVolume, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
-use blixard_core::model::data::{Image, OperationPhase, SnapshotKey};
 use blixard_core::ports::copies::{Copies, Job};
 use blixard_core::ports::files::VolumeFiles;
 use blixard_core::ports::places::Places;

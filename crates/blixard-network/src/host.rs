@@ -14,7 +14,7 @@ use blixard_core::network::forwarding::Family;
 use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::{LINK_PREFIX, Underlay};
 use blixard_core::network::ports::PortTable;
-use blixard_core::network::{guard, ipv6, probes, rules};
+use blixard_core::network::{guard, ipv6, probes, table};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, Refusals, ServiceKind,
@@ -193,7 +193,7 @@ impl LinuxNetwork {
         applied.report = Some(NodeReport::new(range, all, &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
         self.refusals.collect(map).await;
-        let script = rules::table(map, node, &underlay, &ports);
+        let script = table::table(map, node, &underlay, &ports);
         if applied.firewall.apply("ip blixard", script).await? {
             // Flows that began without the rules are not translated.
             applied.flows = Flows::default();
@@ -264,7 +264,7 @@ impl LinuxNetwork {
             }
             applied.tunnel.remove(self.services.as_ref()).await?;
             routes::remove().await;
-            run("nft -f -", &(probes::removal() + rules::REMOVE)).await?;
+            run("nft -f -", &(probes::removal() + table::REMOVE)).await?;
             applied.traffic_probe = TrafficProbe::default();
             // The kernel may lack IPv6.
             drop(run("nft -f -", ipv6::REMOVE).await);

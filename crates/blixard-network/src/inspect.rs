@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::network::map::{MapNode, NetworkMap};
 use blixard_core::network::plan::{LINK_PREFIX, TUNNEL_LINK};
-use blixard_core::network::rules::PROBE_PORT;
+use blixard_core::network::table::PROBE_PORT;
 use blixard_core::ports::host_network::{HostNetworkError, PeerProbe};
 use blixard_model::NodeId;
 use blixard_model::network::{AddressRange, GUEST_MTU};

@@ -6,7 +6,7 @@ mod text;
 
 use std::time::Duration;
 
-use blixard_core::model::ingress::{CHAIN_MAX_BYTES, OrderFailure};
+use blixard_core::ingress::state::{CHAIN_MAX_BYTES, OrderFailure};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, CertificateOrder};
 use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, SandboxedProgram};
@@ -48,7 +48,7 @@ impl Lego {
 
     async fn run(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
         let variables =
-            blixard_core::secret_formats::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret))
+            blixard_core::secret::formats::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret))
                 .map_err(|error| before_contact(format!("cannot use `environmentSecret`: {error}")))?;
         let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
         let mut secrets = vec![

@@ -10,7 +10,7 @@ use blixard_core::notify::message::Message;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sandbox::{Access, Input, Limits, Network, ProgramEnd, SandboxedProgram};
 use blixard_core::ports::webhook::{Webhook, WebhookError};
-use blixard_core::secret_formats;
+use blixard_core::secret::formats;
 use blixard_launcher::Launcher;
 use rustix::fs::{MemfdFlags, memfd_create};
 
@@ -35,7 +35,7 @@ fn quoted(text: &str) -> String {
 }
 
 fn configuration(url: &str, message: Option<&Message>) -> Result<String, WebhookError> {
-    let url = secret_formats::url(url.as_bytes()).map_err(|_| WebhookError::InvalidUrl)?;
+    let url = formats::url(url.as_bytes()).map_err(|_| WebhookError::InvalidUrl)?;
     let post = message.map(|Message { content_type, body }| {
         format!(
             "header = \"Content-Type: {content_type}\"\nheader = \"Expect:\"\ndata-raw = {}\n",

@@ -7,7 +7,7 @@ mod failure;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use blixard_core::model::gitops::{CommitId, Obstacle, Remote, public_key};
+use blixard_core::gitops::state::{CommitId, Obstacle, Remote, public_key};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::{GitTree, LockedSource};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use blixard_api::v1::AnnounceRequest;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
+use blixard_core::cluster::state::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 use blixard_core::model::command::{Command, MembershipCommand};
 use blixard_core::model::rejection::{MembershipRejection, Rejection};
-use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion};
 use blixard_core::model::{ClusterState, Feature, Roles};
 use blixard_model::{ClusterId, NodeAddress, NodeId, NodeName};
 

@@ -30,9 +30,9 @@ mod trace;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use blixard_core::access::state::Grants;
 use blixard_core::deploy::generated_secrets::NewSecrets;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::model::access::Grants;
 use blixard_core::model::command::{
     AutomationCommand, Command, DeployRollout, DeployedVm, GitopsReport, GitopsRound, Note, TakeOver,
 };

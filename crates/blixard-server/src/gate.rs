@@ -28,12 +28,6 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-pub(crate) use blixard_core::model::access::token_id;
-pub use caller::{Caller, is_root_or_declared_admin};
-pub(crate) use identity::TokenCall;
-pub use identity::{ApiClient, LOGIN, LocalLogin};
-pub use observer::CallObserver;
-
 use crate::Server;
 use crate::audit::AuditResult;
 use crate::principal::LocalUser;
@@ -44,6 +38,12 @@ use observer::ObservedCall;
 use record::Record;
 use token_use::TokenUses;
 use watched::{Validity, Watched};
+
+pub(crate) use blixard_core::access::state::token_id;
+pub use caller::{Caller, is_root_or_declared_admin};
+pub(crate) use identity::TokenCall;
+pub use identity::{ApiClient, LOGIN, LocalLogin};
+pub use observer::CallObserver;
 
 /// How long a server tries to catch up with the log before it refuses a call. It may not have applied a new token or
 /// policy yet.

@@ -5,10 +5,10 @@
 use std::sync::{Arc, OnceLock};
 
 use blixard_api::hint::hint_of;
+use blixard_core::gitops::state::{AttemptFailure, AttemptStage, Obstacle, TRIES_MAX, Tracker};
 use blixard_core::model::command::{
     AutomationCommand, Command, GitopsReport, GitopsRound, Outcome, TakeOver,
 };
-use blixard_core::model::gitops::{AttemptFailure, AttemptStage, Obstacle, TRIES_MAX, Tracker};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched};

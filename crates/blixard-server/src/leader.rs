@@ -22,10 +22,10 @@ mod verifications;
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::trace::{TRACE_TARGET, deployment_of};
-use blixard_core::frozen::rollout;
 use blixard_core::model::command::{
     Command, DataCommand, OperationRequest, PlacementCommand, RolloutCommand,
 };
+use blixard_core::rollout::frozen;
 use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute::{self, RebalanceStep};
 use blixard_core::scheduler::{Planner, drain};
@@ -137,7 +137,7 @@ fn placement_span(server: &Server, vm: &VmId, node: NodeId) -> Span {
 /// Proposes the next steps of the deployments in progress. Returns the delay after which more may be due.
 async fn advance_rollouts(server: &Server) -> Option<Duration> {
     let now = server.clock.wall();
-    let plan = server.state.read(|state| rollout::plan(state, now));
+    let plan = server.state.read(|state| frozen::plan(state, now));
     if plan.actions.is_empty() {
         return plan.again_at.map(|at| delay_until(server, at));
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::HostUsageRequest;
-use blixard_core::model::access::Grants;
+use blixard_core::access::state::Grants;
 use blixard_core::ports::meter::{self, Inodes};
 use blixard_core::ports::places::PlaceUsage;
 use blixard_core::problems::{ClusterView, Measurements, NodeMeasurement, Space, is_lost};

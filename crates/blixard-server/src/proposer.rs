@@ -7,12 +7,12 @@ use blixard_convert::{
     ConvertError, Encoding, OutcomeError, UNCOMPRESSED_MAX_BYTES, compress_envelope, decode_outcome,
     encode_envelope_as,
 };
+use blixard_core::cluster::rules::upgrade::NeedsUpgrade;
 use blixard_core::model::Principal;
 use blixard_core::model::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
-use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_model::RequestId;
 
 use crate::state_store::StateStore;
@@ -132,7 +132,7 @@ impl Proposer {
 #[cfg(test)]
 mod tests {
     use blixard_api::hint::hint_of;
-    use blixard_core::model::version::StateMachineVersion;
+    use blixard_core::cluster::state::version::StateMachineVersion;
     use blixard_model::ClusterId;
 
     use super::*;

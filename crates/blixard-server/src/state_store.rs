@@ -9,9 +9,9 @@ mod digest;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use blixard_convert::{Encoding, decode_envelope, encode_outcome};
+use blixard_core::cluster::state::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::model::ClusterState;
-use blixard_core::model::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
 use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
 use blixard_model::{LogPosition, NodeId, Revision, Sha256Hash};

@@ -19,9 +19,9 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use blixard_api::hint::with_hint;
+use blixard_core::cluster::rules::upgrade::NeedsUpgrade;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
-use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_model::{VmId, chain};
 use tonic::Status;
 

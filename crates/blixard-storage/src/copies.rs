@@ -31,10 +31,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blixard_core::backups::ListedBackup;
+use blixard_core::data::backups::ListedBackup;
+use blixard_core::data::state::{FoundVolume, Images, SnapshotKey};
 use blixard_core::fencing::assignment::data::{Export, Step, WorkKey};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{FoundVolume, Images, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{
     BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,

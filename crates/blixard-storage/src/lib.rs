@@ -35,9 +35,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::data::state::{FoundVolume, Identities, Image};
 use blixard_core::host::shares::share_name;
 use blixard_core::model::Creation;
-use blixard_core::model::data::{FoundVolume, Identities, Image};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_model::codec::HasBacking;

@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
-use blixard_core::model::data::DataId;
+use blixard_core::data::state::DataId;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::FileSystem;

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, UNIX_EPOCH};
 
-use blixard_core::backups::ListedBackup;
+use blixard_core::data::backups::ListedBackup;
+use blixard_core::data::state::Uploaded;
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::Uploaded;
 use blixard_core::ports::copies::{BackupQuery, CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::{Mount, MountMode, Privilege};
 use blixard_model::chain;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::deploy::validate::is_supported;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::io;
 
-use blixard_core::model::gitops::{CommitId, Obstacle};
+use blixard_core::gitops::state::{CommitId, Obstacle};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::build_logs::BuildLogs;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};

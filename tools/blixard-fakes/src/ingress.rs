@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::model::ingress::OrderFailure;
+use blixard_core::ingress::state::OrderFailure;
 use blixard_core::model::{PROXY_PORTS, ProxyReport};
 use blixard_core::network::map::NetworkMap;
 use blixard_core::ports::BoxFuture;

@@ -6,7 +6,7 @@ use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_convert::Hello;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;

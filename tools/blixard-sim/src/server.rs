@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_closure::FileSigner;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
+use blixard_core::fencing::state::timings::Profile;
 use blixard_core::model::command::{Command, MembershipCommand, SecretCommand};
-use blixard_core::model::timings::Profile;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, EVENTS_KEPT, Role, Roles};
 use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;

@@ -43,7 +43,7 @@ fn convert(path: &StorePath) -> Result<nix_derivation::StorePath, String> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::model::signature::NodeKey;
+    use blixard_core::deploy::state::signature::NodeKey;
     use blixard_model::Sha256Hash;
     use ed25519_dalek::{Signer as _, SigningKey};
     use nix_narinfo::TrustedPublicKey;

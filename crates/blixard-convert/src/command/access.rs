@@ -1,6 +1,6 @@
 //! Converts the commands for the policy and for API tokens.
 
-use blixard_core::model::access::{Policy, UserName};
+use blixard_core::access::state::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 
 use crate::v1::envelope;

@@ -1,8 +1,8 @@
 //! Round-trip tests for heartbeats, grants and reports.
 
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::fencing::assignment::Expectations;
 use blixard_core::fencing::assignment::data::DataOrders;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{Diagnosis, HealthStatus, HostPolicy, SharedStorage};
 use blixard_model::{ClosureRef, Definition, Sha256Hash};
 use prost::Message;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use blixard_model::Sha256Hash;
 
+use super::state::{Policy, TenantRole};
+use crate::gitops::state::GitopsPolicy;
 use crate::model::ClusterState;
-use crate::model::access::{Policy, TenantRole};
-use crate::model::gitops::GitopsPolicy;
-use crate::model::notification::ReceiverPolicy;
+use crate::notify::state::ReceiverPolicy;
 
 pub(super) fn repository_facts(policy: &GitopsPolicy) -> Vec<String> {
     let keys = |what: &str, keys: &[String]| {

@@ -7,12 +7,10 @@ use blixard_model::Sha256Hash;
 use blixard_model::text::count;
 
 use super::automation;
+use super::state::{HostResource, Policy, QuotaResource, RateLimit, Tenant, TenantRole, User, UserName};
+use crate::data::state::{BackupPolicy, Repository};
+use crate::ingress::state::IngressPolicy;
 use crate::model::ClusterState;
-use crate::model::access::{
-    HostResource, Policy, QuotaResource, RateLimit, Tenant, TenantRole, User, UserName,
-};
-use crate::model::data::{BackupPolicy, Repository};
-use crate::model::ingress::IngressPolicy;
 
 impl Policy {
     /// One line for each tenant, user or node that is added (`+`), changed (`~`) or removed (`-`). The list is empty only if

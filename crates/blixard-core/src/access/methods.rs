@@ -1,6 +1,6 @@
 //! The permission table: what a caller needs for each gRPC method. A method that is not listed here is refused.
 
-use crate::model::access::{Grants, TenantRole};
+use super::state::{Grants, TenantRole};
 
 /// What a caller needs in order to call a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

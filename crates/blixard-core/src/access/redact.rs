@@ -2,8 +2,8 @@
 
 use blixard_model::TenantName;
 
+use super::state::{Grants, TenantRole};
 use crate::model::ClusterState;
-use crate::model::access::{Grants, TenantRole};
 
 const REPLACEMENT: &str = "(another tenant)";
 

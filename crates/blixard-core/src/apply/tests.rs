@@ -1,42 +1,17 @@
 //! Every command and every rejection. [`safety`] checks the invariants over random sequences.
 
-mod abandoned_volume;
-mod access;
-mod admission;
-mod builder;
-mod conversion;
-mod deploy;
-mod devices;
-mod discard;
-mod evaluation;
 mod event_history;
-mod gitops;
-mod host_policy;
-mod key_rotation;
-mod lifecycle;
-mod membership;
-mod principal;
-mod quota;
-mod relocation;
-mod restart;
-mod rollback;
 mod safety;
-mod standby;
-mod task;
-mod task_run;
-mod version;
-mod volume;
-mod volume_safety;
 
 use blixard_model::{ClusterId, Epoch, NodeId, RequestId, Revision};
 
+use crate::cluster::state::version::SUPPORTED_VERSIONS;
 use crate::fixture::{
     Cluster, daemon, definition, delete, deploy, desired, facts, place, register, report, report_of, session,
     spec, starting, vm,
 };
 use crate::model::command::{Command, Outcome, TakeOver};
 use crate::model::rejection::Rejection;
-use crate::model::version::SUPPORTED_VERSIONS;
 use crate::model::{
     ClusterState, Desired, EVENTS_KEPT, REQUESTS_KEPT_MS, REQUESTS_MAX, Resource, Role, Shortage, VmReport,
 };
@@ -44,7 +19,7 @@ use crate::time::UnixMillis;
 
 /// Hosts 1 and 2, server 3, and host 4 without a session. There is a VM in each lifecycle stage, and `big`, which fits
 /// nowhere.
-fn scene() -> Cluster {
+pub(crate) fn scene() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.ok(register(3, &[Role::Server]));
     cluster.ok(session(3, 1, facts(1000)));
@@ -62,7 +37,7 @@ fn scene() -> Cluster {
 }
 
 /// The state without the two fields that even a rejected command changes.
-fn without_log_fields(mut state: ClusterState) -> ClusterState {
+pub(crate) fn without_log_fields(mut state: ClusterState) -> ClusterState {
     state.applied = ClusterState::default().applied;
     state.requests = ClusterState::default().requests;
     state
@@ -70,7 +45,7 @@ fn without_log_fields(mut state: ClusterState) -> ClusterState {
 
 /// Asserts that the command is rejected with `expected` and changes nothing, also when it is repeated.
 #[track_caller]
-fn check(command: Command, expected: &Rejection) {
+pub(crate) fn check(command: Command, expected: &Rejection) {
     let mut cluster = scene();
     let before = without_log_fields(cluster.state.clone());
     let request = RequestId([9; 16]);
@@ -91,7 +66,7 @@ fn other_source(take_over: TakeOver) -> Command {
     Command::Deploy(other)
 }
 
-fn no_room_on_n1(name: &str, shortage: crate::model::Shortage) -> Rejection {
+pub(crate) fn no_room_on_n1(name: &str, shortage: crate::model::Shortage) -> Rejection {
     Rejection::InsufficientCapacity { vm: vm(name), node: NodeId(1), name: Some("n1".to_owned()), shortage }
 }
 

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use blixard_model::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 pub use self::tokens::RecoveredTokens;
+use crate::data::state::LastBackup;
 use crate::model::command::{Command, Envelope, FenceCommand, MembershipCommand};
-use crate::model::data::LastBackup;
 use crate::model::{ClusterState, Deletion, Feature, LeaderStamp, SourceId, Vm};
 use crate::time::UnixMillis;
 
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn recovery_of_an_old_state_stops_at_the_version_that_can_be_held() {
-        use crate::model::version::StateMachineVersion;
+        use crate::cluster::state::version::StateMachineVersion;
         let mut cluster = cluster();
         cluster.state.machine_version = StateMachineVersion::V11;
         let commands = plan(&cluster.state, NodeId(1), NOW).unwrap().commands();

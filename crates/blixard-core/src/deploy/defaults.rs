@@ -131,8 +131,8 @@ mod tests {
     use blixard_model::settings::Protection;
 
     use super::*;
+    use crate::data::state::Protected;
     use crate::fixture::{Cluster, SYSTEM, policy, spec, store_path, vm};
-    use crate::model::data::Protected;
 
     fn deployed_as(state: &ClusterState, runner: &str, stop_timeout_ms: Option<u64>) -> Definition {
         let mut spec =
@@ -279,7 +279,7 @@ mod tests {
     fn held_cluster_stores_no_default_protection() {
         let mut cluster = cluster();
         with_repositories(&mut cluster, &["one"]);
-        cluster.state.machine_version = crate::model::version::StateMachineVersion::V12;
+        cluster.state.machine_version = crate::cluster::state::version::StateMachineVersion::V12;
         assert_eq!(protection(&cluster, ""), Protection::default());
     }
 
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn held_cluster_keeps_the_former_stop_timeout() {
         let mut cluster = cluster();
-        cluster.state.machine_version = crate::model::version::StateMachineVersion::V12;
+        cluster.state.machine_version = crate::cluster::state::version::StateMachineVersion::V12;
         assert_eq!(deployed_as(&cluster.state, "b", None).stop_timeout(), FORMER_STOP_TIMEOUT_MS);
     }
 

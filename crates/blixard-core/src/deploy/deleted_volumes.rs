@@ -2,7 +2,7 @@
 
 use blixard_model::{VmId, VolumeId};
 
-use crate::model::data::declares;
+use crate::data::state::declares;
 use crate::model::{ClusterState, Deployment, Step, managed};
 
 /// `record` is the rollback's, from its preview.

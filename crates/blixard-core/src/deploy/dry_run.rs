@@ -9,19 +9,19 @@ use blixard_model::{
     ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
 };
 
+use crate::access::state::{Grants, TenantRole};
 use crate::deploy::obstacles::rollback_obstacles;
 use crate::deploy::spec_diff::{self, SpecChange};
 use crate::deploy::validate::ValidatedVm;
 use crate::deploy::waves::{self, Position};
-use crate::model::access::{Grants, TenantRole};
 use crate::model::command::{
     Command, Deploy, DeployRollout, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition,
 };
-use crate::model::pending::WaitingOn;
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Desired, FlakeIdentity, Phase, Principal, Run, Usage, Vm};
 use crate::scheduler::{Planner, SchedulePlan};
 use crate::time::UnixMillis;
+use crate::vm::state::pending::WaitingOn;
 
 /// The predicted effect of a deployment on one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]

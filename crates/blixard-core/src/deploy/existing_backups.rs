@@ -6,12 +6,12 @@ use blixard_model::{RepositoryName, TenantName, VmId, VolumeName};
 
 use super::notes::Notes;
 use super::validate::ValidatedVm;
-use crate::backups::ListedBackup;
+use crate::data::backups::ListedBackup;
+use crate::data::state::{LastBackup, NameSpan, StoredBackup};
 use crate::model::ClusterState;
 use crate::model::command::DeployData;
-use crate::model::data::{LastBackup, NameSpan, StoredBackup};
-use crate::model::pending::{backup_note, restore_command};
 use crate::time::UnixMillis;
+use crate::vm::state::pending::{backup_note, restore_command};
 
 /// What to look for in one repository.
 pub struct Search<'a> {

@@ -3,9 +3,9 @@
 use blixard_model::text::one_line;
 
 use super::validate::ValidatedVm;
+use crate::cluster::rules::upgrade::NeedsUpgrade;
 use crate::model::command::Note;
 use crate::model::{ClusterState, Feature};
-use crate::rules::upgrade::NeedsUpgrade;
 
 /// Fails unless every server and connected host supports a deployment.
 pub fn check(state: &ClusterState) -> Result<(), NeedsUpgrade> {

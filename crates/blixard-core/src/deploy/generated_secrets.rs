@@ -6,7 +6,7 @@ use blixard_model::{Incarnation, NodeId, SecretId, SnapshotName, VmId, VolumeId}
 
 use super::live_copies::possible_hosts;
 use super::validate::ValidatedVm;
-use crate::backups::ListedBackup;
+use crate::data::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
 use crate::model::{ClusterState, Feature, Generated, Secret, Vm, managed};

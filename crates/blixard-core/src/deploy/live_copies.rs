@@ -10,7 +10,7 @@ use blixard_model::{Backing, Definition, NodeId, VmId};
 use crate::deploy::unkept_files::restarts;
 use crate::deploy::validate::ValidatedVm;
 use crate::model::{ClusterState, Volume};
-use crate::rules::host::{self, HostRequirement};
+use crate::scheduler::rules::host::{self, HostRequirement};
 
 /// The volumes of a VM that its host must copy while the guest runs.
 #[derive(Debug, Clone, PartialEq, Eq)]

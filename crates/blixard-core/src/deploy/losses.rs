@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::VmId;
 use blixard_model::settings::Backup;
 
+use crate::ingress::state::{Cover, Guard, Ingress};
 use crate::model::command::{DeployRollout, Note};
-use crate::model::ingress::{Cover, Guard, Ingress};
 use crate::model::{ClusterState, FlakeIdentity};
-use crate::rules::groups::workloads_of;
-use crate::rules::settings::wider;
+use crate::rollout::rules::workloads_of;
+use crate::vm::rules::settings::wider;
 
 /// `state` is the result of [`ClusterState::before_checks`]. Each warning names a VM or a group.
 pub fn warnings(state: &ClusterState, vms: &BTreeSet<VmId>, rollout: &DeployRollout) -> Vec<Note> {

@@ -8,10 +8,10 @@ use blixard_model::definition::{InterfaceKind, OnPartition, ShareProtocol, Updat
 use blixard_model::text::one_line;
 use blixard_model::{Definition, VmId, VolumeId};
 
+use crate::data::state::{Operation, OperationKind, declares};
 use crate::deploy::validate::ValidatedVm;
 use crate::deploy::{covered_paths, generated_secrets};
 use crate::model::command::{DeployData, Note};
-use crate::model::data::{Operation, OperationKind, declares};
 use crate::model::{ClusterState, Creation, VolumeDisposition, managed};
 use crate::network::has_tap;
 

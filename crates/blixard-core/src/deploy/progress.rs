@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use blixard_model::{GenerationNumber, NodeId, VmId};
 
-use crate::frozen::rollout::Wait;
 use crate::host::failure::describe_failure;
 use crate::model::command::{DeployedVm, VmChange};
-use crate::model::pending::WaitingOn;
 use crate::model::{
     Cause, ClusterState, HealthStatus, Phase, Preparing, Presence, Rollback, Run, StepPhase, Unplaced, Vm,
 };
+use crate::rollout::frozen::Wait;
+use crate::vm::state::pending::WaitingOn;
 
 /// The rollout stage of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Stage {
 }
 
 /// Returns the rollout stage of each VM of a deployment. `waiting` is the scheduler's latest result, and `turns`
-/// is that of [`crate::frozen::rollout::plan`].
+/// is that of [`crate::rollout::frozen::plan`].
 ///
 /// A VM that was rolled back passes through the stages of its earlier generation, and then fails.
 #[must_use]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::{Definition, VmId};
 
+use crate::ingress::state::{Cover, Exposure, Guard};
 use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, Note};
-use crate::model::ingress::{Cover, Exposure, Guard};
 use crate::model::rejection::{Rejection, RolloutRejection};
-use crate::rules::groups::workloads_of;
+use crate::rollout::rules::workloads_of;
 
 const AUTH: &str = "auth.vm";
 const AFTER: &str = "update.after";

@@ -9,7 +9,7 @@ use super::{dry_run, generated_secrets, replicas};
 use crate::model::command::{DeployRollout, TakeOver};
 use crate::model::rejection::{Rejection, SecretRejection};
 use crate::model::{ClusterState, FlakeIdentity};
-use crate::rules::groups::workloads_of;
+use crate::rollout::rules::workloads_of;
 
 /// The secrets and repositories that the VMs lack.
 #[must_use]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::VmId;
 
+use crate::ingress::state::{Cover, Ingress};
 use crate::model::command::Note;
-use crate::model::ingress::{Cover, Ingress};
 use crate::model::{ClusterState, Deployment};
 
 const UNTIL: &str = "until its next successful deployment";

@@ -8,7 +8,7 @@ use crate::deploy::validate::ValidatedVm;
 use crate::model::command::DeployRollout;
 use crate::model::rejection::{Rejection, RenameObstacle};
 use crate::model::{ClusterState, HandoverStage};
-use crate::rules::groups::workloads_of;
+use crate::rollout::rules::workloads_of;
 
 /// The old name of each VM that is renamed now, and the refusals of the other renames. `absent` has the deployed VMs that the
 /// flake no longer defines, and is `None` if only a part of the flake is deployed.

@@ -6,9 +6,9 @@ use blixard_model::definition::Difference;
 use blixard_model::{Definition, Settings, VmId};
 use serde_json::{Value, json};
 
+use crate::ingress::state::Ingress;
 use crate::model::ClusterState;
-use crate::model::ingress::Ingress;
-use crate::rules::switch::boot_view;
+use crate::vm::rules::switch::boot_view;
 
 /// One changed key of a spec. An absent value is null.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use super::closure_diff::{Change, differences, unit_changes};
 use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, Note, VmDefinition};
 use crate::ports::nix::GuestContents;
-use crate::rules::switch::boot_view;
+use crate::vm::rules::switch::boot_view;
 
 /// The most files or units that one warning names.
 const NAMED_MAX: usize = 10;

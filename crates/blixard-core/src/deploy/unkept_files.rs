@@ -9,8 +9,8 @@ use blixard_model::{NodeId, VmId};
 use super::validate::ValidatedVm;
 use crate::model::command::{Command, Envelope, RolloutCommand, SecretCommand};
 use crate::model::{ClusterState, Vm};
-use crate::rules::in_place::guest_sees_same;
-use crate::rules::switch::boot_view;
+use crate::vm::rules::in_place::guest_sees_same;
+use crate::vm::rules::switch::boot_view;
 
 const LISTED: usize = 3;
 const PATH_MAX: usize = 100;

@@ -17,7 +17,7 @@ use crate::deploy::microvm_nix::{self, AdoptedItems};
 use crate::model::second_name;
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
-use crate::rules::claims::may_share;
+use crate::vm::rules::claims::may_share;
 
 /// Maximum size of a spec's JSON. A host receives the specs of all its VMs in one message, and at this size 2,000 specs
 /// fit into the largest message that it accepts.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_model::VmId;
 
 use crate::model::{ClusterState, Deployment, StepPhase};
-use crate::rules::order::{Member, canaries, initial_canaries, sorted, workloads};
+use crate::rollout::rules::order::{Member, canaries, initial_canaries, sorted, workloads};
 
 /// A VM's expected position in a deployment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

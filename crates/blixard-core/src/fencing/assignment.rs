@@ -20,7 +20,7 @@ use blixard_model::{
     VolumeName,
 };
 
-use crate::model::data::OperationPhase;
+use crate::data::state::OperationPhase;
 use crate::model::{ClusterState, Creation, InPartition, Presence, Run, Vm, Volume, VolumeDisposition};
 pub use expectations::Expectations;
 pub use index::{AffectedHosts, Index};

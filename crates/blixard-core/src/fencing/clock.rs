@@ -4,8 +4,8 @@
 //! is never slewed, so the two are compared. The raw clock stops during suspend and the boot clock does not, so a node
 //! is not trusted right after a suspend either.
 
+use super::state::timings::CLOCK_RATE_ERROR;
 use crate::fencing::grant::LeaseDeadline;
-use crate::model::timings::CLOCK_RATE_ERROR;
 use crate::time::{BootMillis, RawMillis};
 
 /// The shortest interval over which the rates of the boot clock and the raw clock are compared. It keeps the error from

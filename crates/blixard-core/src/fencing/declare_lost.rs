@@ -7,7 +7,7 @@
 use blixard_model::{NodeId, VmId};
 
 use crate::model::{ClusterState, Fence, InPartition, Node, Presence};
-use crate::rules::host;
+use crate::scheduler::rules::host;
 
 /// Whether a node's daemon responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use blixard_model::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId};
 
+use super::state::timings::LeaseTimings;
 use crate::fencing::assignment::AssignmentSet;
-use crate::model::timings::LeaseTimings;
 use crate::time::BootMillis;
 
 /// Maximum number of a host's heartbeats that may await a reply. A reply to an older heartbeat would be too late

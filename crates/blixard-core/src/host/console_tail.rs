@@ -7,9 +7,9 @@ use std::fmt;
 
 use blixard_model::{NodeId, VmId};
 
-use crate::model::exit::{CONSOLE_TAIL, split_console};
 use crate::ports::journal::LogLine;
 use crate::time::UnixMillis;
+use crate::vm::state::exit::{CONSOLE_TAIL, split_console};
 
 const LINES: usize = 8;
 const LINE_MAX_BYTES: usize = 200;

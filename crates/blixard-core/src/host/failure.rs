@@ -1,10 +1,10 @@
 //! Describes a failed VM to users.
 
-use crate::model::exit::split_console;
-use crate::model::pending::WaitingOn;
 use crate::model::{ClusterState, Run, Unplaced, Vm};
-use crate::rules::retry::retry_policy;
 use crate::time::UnixMillis;
+use crate::vm::rules::retry::retry_policy;
+use crate::vm::state::exit::split_console;
+use crate::vm::state::pending::WaitingOn;
 
 /// Describes a failed VM: the cause, what happens next, and last the guest's console. The time until the next attempt
 /// counts from `now`, or else from the failure. Returns an empty string if the VM has not failed.
@@ -47,8 +47,8 @@ fn with_node_names(state: &ClusterState, reason: &str) -> String {
 mod tests {
     use super::*;
     use crate::fixture::{Cluster, failed, place, report, spec, vm};
-    use crate::model::exit::{CONSOLE_TAIL, ProcessExit};
     use crate::scheduler;
+    use crate::vm::state::exit::{CONSOLE_TAIL, ProcessExit};
 
     #[test]
     fn fetch_error_names_peers() {

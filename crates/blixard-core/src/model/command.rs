@@ -3,48 +3,34 @@
 //! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. From state machine
 //! version 13, the log stores the serde form of [`Command`], so its names must not change.
 
-mod access;
-mod automation;
-mod data;
-mod fence;
-mod ingress;
-mod membership;
-mod network;
-mod placement;
-mod rollout;
-mod secret;
-mod task;
-mod volume;
-
 use blixard_model::{
     CertificateSerial, ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, GenerationNumber,
     NodeId, NodeName, OperationId, RequestId, Revision, Sha256Hash, StorePath, VmId,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::model::signature::{BuilderSignature, NodeKey};
-use crate::model::version::StateMachineVersion;
+use crate::cluster::state::version::StateMachineVersion;
+use crate::deploy::state::signature::{BuilderSignature, NodeKey};
 use crate::model::{
     CachedVm, Desired, EvaluationKey, Files, FlakeName, NamedFlake, NodeFacts, Principal, Roles, SourceId,
     VmReport,
 };
 use crate::time::UnixMillis;
 
-pub use access::AccessCommand;
-pub use automation::{AutomationCommand, GitopsControl, GitopsReport, GitopsRound};
-pub use data::{
+pub use crate::access::command::AccessCommand;
+pub use crate::cluster::command::{AdmitNode, MembershipCommand, RotationReport};
+pub use crate::data::command::{
     CopyRequest, DataChoice, DataCommand, DataReport, Download, MoveRequest, OperationRequest, PhaseResult,
-    PhaseStatus,
+    PhaseStatus, VolumeCommand,
 };
-pub use fence::FenceCommand;
-pub use ingress::IngressCommand;
-pub use membership::{AdmitNode, MembershipCommand, RotationReport};
-pub use network::NetworkCommand;
-pub use placement::PlacementCommand;
-pub use rollout::{Control, DeployData, DeployRollout, Note, RolloutCommand, ShownRollback};
-pub use secret::{SecretCommand, ValueCommand};
-pub use task::TaskCommand;
-pub use volume::VolumeCommand;
+pub use crate::fencing::command::FenceCommand;
+pub use crate::gitops::command::{AutomationCommand, GitopsControl, GitopsReport, GitopsRound};
+pub use crate::ingress::command::IngressCommand;
+pub use crate::network::command::NetworkCommand;
+pub use crate::rollout::command::{Control, DeployData, DeployRollout, Note, RolloutCommand, ShownRollback};
+pub use crate::scheduler::command::PlacementCommand;
+pub use crate::secret::command::{SecretCommand, ValueCommand};
+pub use crate::task::command::TaskCommand;
 
 /// Maximum size of an encoded command. A larger one is rejected before it reaches the log. It fits a deployment of 500
 /// VMs with long names. A message between servers must hold one such command plus 1 MiB of others.

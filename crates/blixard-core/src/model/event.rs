@@ -9,11 +9,11 @@ use blixard_model::{
 use serde::{Deserialize, Serialize};
 
 use super::{Desired, Eligibility, HealthStatus, Phase, Preemption, Roles, RolloutChange, TaskChange};
-use crate::model::access::UserName;
-use crate::model::data::{OperationPhase, OperationResult};
-use crate::model::gitops::GitopsChange;
-use crate::model::ingress::IngressChange;
-use crate::model::timings::LeaseTimings;
+use crate::access::state::UserName;
+use crate::data::state::{OperationPhase, OperationResult};
+use crate::fencing::state::timings::LeaseTimings;
+use crate::gitops::state::GitopsChange;
+use crate::ingress::state::IngressChange;
 use crate::model::{PortConflict, Principal};
 use crate::time::UnixMillis;
 

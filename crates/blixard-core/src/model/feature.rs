@@ -83,8 +83,8 @@ mod tests {
     use blixard_model::definition::{Network, OnPartition};
 
     use super::*;
+    use crate::cluster::state::version::StateMachineVersion;
     use crate::fixture::{restart, spec, vm};
-    use crate::model::version::StateMachineVersion;
 
     #[test]
     fn host_needs_the_newest_key_of_a_spec_except_on_partition() {

@@ -3,32 +3,20 @@
 //! Rejections are stored in the state for request deduplication, so their serialised form affects the state hash that
 //! the servers compare. The messages are not stored, and may change.
 
-mod access;
-mod data;
-mod gitops;
-mod ingress;
-mod membership;
-mod network;
-mod rollout;
-mod secret;
-mod task;
-mod volume;
-
 use blixard_model::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, VmId};
 use serde::{Deserialize, Serialize};
 
-use crate::model::pending::{RefusalReason, WaitingOn};
+pub use crate::access::error::AccessRejection;
+pub use crate::cluster::error::MembershipRejection;
+pub use crate::data::error::{DataRejection, RenameObstacle, Unmovable, VolumeRejection};
+pub use crate::gitops::error::GitopsRejection;
+pub use crate::ingress::error::IngressRejection;
 use crate::model::{Principal, REQUESTS_MAX, Shortage, SourceId};
-pub use access::AccessRejection;
-pub use data::{DataRejection, RenameObstacle, Unmovable};
-pub use gitops::GitopsRejection;
-pub use ingress::IngressRejection;
-pub use membership::MembershipRejection;
-pub use network::NetworkRejection;
-pub use rollout::RolloutRejection;
-pub use secret::SecretRejection;
-pub use task::TaskRejection;
-pub use volume::VolumeRejection;
+pub use crate::network::error::NetworkRejection;
+pub use crate::rollout::error::RolloutRejection;
+pub use crate::secret::error::SecretRejection;
+pub use crate::task::error::TaskRejection;
+use crate::vm::state::pending::{RefusalReason, WaitingOn};
 
 /// Why the state machine rejects a command: the invariant that it would break.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

@@ -19,8 +19,8 @@ use data_encoding::HEXLOWER;
 use self::backends::Backends;
 use self::frontends::Frontends;
 use super::map::NetworkMap;
+use crate::ingress::state::{Cover, Guard};
 use crate::model::PROXY_PORTS;
-use crate::model::ingress::{Cover, Guard};
 
 /// Where the proxy sees its files.
 pub const FILES_DIR: &str = "/run/blixard-ingress-files";

@@ -9,7 +9,7 @@ use data_encoding::HEXLOWER;
 
 use super::kept_table::KeptTable;
 use super::plan::{LINK_PREFIX, TUNNEL_LINK};
-use super::rules::list;
+use super::table::list;
 use super::{has_tap, own_taps, refusals};
 
 /// The priorities that carry a decision to the hook that knows the packet's interface. The cluster's range can change while the

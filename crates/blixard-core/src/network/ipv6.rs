@@ -12,7 +12,7 @@ use blixard_model::definition::Egress;
 use super::guard::{self, MARK_NEW};
 use super::map::{MapVm, NetworkMap};
 use super::plan::{LINK_PREFIX, Underlay, link_name};
-use super::rules::{exceptions, list};
+use super::table::{exceptions, list};
 
 pub const REMOVE: &str = "table ip6 blixard\ndelete table ip6 blixard\n";
 const PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd62, 0x6c78, 0x6172, 0, 0, 0, 0, 0);

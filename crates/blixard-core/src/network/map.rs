@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::details::VmDetails;
 use super::sites::{MapProxy, MapSite, served_ports, sites_of};
-use crate::model::version::StateMachineVersion;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::model::{
     ClusterState, Deletion, EventKind, HealthStatus, Identity, InstanceName, Node, NodeReport, Phase,
     Presence, Role, Run, Subject, Tunnel, first_name, second_name,

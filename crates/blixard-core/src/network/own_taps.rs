@@ -8,7 +8,7 @@ use blixard_model::definition::Egress;
 
 use super::hypervisor::AWAY_FROM_NODES;
 use super::refusals;
-use super::rules::{exceptions, list};
+use super::table::{exceptions, list};
 
 /// The source and destination of each packet that the guest sends. An entry must last only until that packet leaves the host.
 const SENT: &str = "set sent { type ipv4_addr . ipv4_addr; flags dynamic,timeout; timeout 2s; size 65535; }";

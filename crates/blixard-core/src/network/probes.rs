@@ -24,7 +24,7 @@ pub use self::tally::Tally;
 use super::map::{MapVm, NetworkMap};
 use super::plan::{TUNNEL_LINK, link_name, probe_addresses};
 use super::ports::{Flow, PortEntry, PortTable};
-use super::rules::PROBE_PORT;
+use super::table::PROBE_PORT;
 
 /// Each probe gets the next of these, which Linux does not choose by itself.
 pub const SOURCE_PORTS: RangeInclusive<u16> = 61_000..=65_535;

@@ -9,14 +9,14 @@ use blixard_model::{Definition, Domain, NodeId, Revision, Sha256Hash, Subnet, Te
 use serde::{Deserialize, Serialize};
 
 use super::map::{MapVm, NetworkMap};
-use crate::model::ingress::{CertificateSupply, Cover, Guard, Ingress, Site};
+use crate::ingress::state::{CertificateSupply, Cover, Guard, Ingress, Site};
 use crate::model::{ClusterState, Feature};
 
 /// The settings that all proxies share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MapProxy {
-    /// See [`crate::model::ingress::Ingress`].
+    /// See [`crate::ingress::state::Ingress`].
     pub revision: Revision,
     pub thumbprint: Option<Sha256Hash>,
     pub trusted: BTreeSet<Subnet>,

@@ -9,7 +9,7 @@ use blixard_model::{NodeId, Revision, VmId};
 
 use super::map::NetworkMap;
 use super::plan::{PROBE_LINKS, TUNNEL_LINK};
-use super::rules::list;
+use super::table::list;
 use crate::model::{ClusterState, Event, EventKind, Node, Presence};
 
 /// Whether the node is lost, or a deployment has changed something since its daemon was stopped. A mere restart interrupts nothing.

@@ -7,8 +7,8 @@ use blixard_model::alike;
 use blixard_model::text::{count, one_line};
 use serde_json::json;
 
+use super::state::{MessageFormat, Topic, TopicKind};
 use super::{Batch, Notice};
-use crate::model::notification::{MessageFormat, Topic, TopicKind};
 
 const SUMMARY_MAX_CHARS: usize = 400;
 /// Discord takes 2,000 characters, and ntfy 4,096 bytes.

@@ -1,8 +1,8 @@
 //! Batching, recoveries and retries, and the words of a message.
 
 use super::message::render;
+use super::state::MessageFormat;
 use super::*;
-use crate::model::notification::MessageFormat;
 
 fn topic(kind: TopicKind, subject: &str) -> Topic {
     Topic { kind, subject: subject.to_owned() }

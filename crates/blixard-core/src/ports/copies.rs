@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::BoxFuture;
 use super::hypervisor::HypervisorError;
 use super::volumes::VolumeError;
-use crate::backups::ListedBackup;
+use crate::data::backups::ListedBackup;
+use crate::data::state::{FoundVolume, Images, Repository, SnapshotKey};
 use crate::fencing::assignment::data::{OperationOrder, Upload, WorkKey};
 use crate::model::command::PhaseResult;
-use crate::model::data::{FoundVolume, Images, Repository, SnapshotKey};
 
 /// Receives the bytes that are done, and their total. It must not block.
 pub type ProgressSink = Arc<dyn Fn(u64, u64) + Send + Sync>;
@@ -154,7 +154,7 @@ pub enum CopyError {
     )]
     WrongPassword { url: String, secret: String },
     #[error("cannot log in with the secret {secret}: {problem}")]
-    InvalidLogin { secret: String, problem: crate::secret_formats::FormatError },
+    InvalidLogin { secret: String, problem: crate::secret::formats::FormatError },
     #[error(
         "{url} has no repository; check that its storage is mounted, or create a new one with `blixard backup create VM --init`"
     )]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;
 use super::copies::{CopyError, RepositoryAccess};
-use crate::model::data::SnapshotKey;
+use crate::data::state::SnapshotKey;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesQuery {

@@ -4,7 +4,7 @@ use blixard_model::GitopsName;
 
 use super::BoxFuture;
 use super::nix::{LockedSource, NixCommandError};
-use crate::model::gitops::{CommitId, GitopsPolicy, Obstacle};
+use crate::gitops::state::{CommitId, GitopsPolicy, Obstacle};
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct FetchOrder {

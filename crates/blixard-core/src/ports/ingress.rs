@@ -6,8 +6,8 @@ use blixard_model::{Domain, Sha256Hash, VmId};
 
 use super::BoxFuture;
 use super::journal::{JournalError, LogLines};
+use crate::ingress::state::{Acme, CertificatePolicy, OrderFailure};
 use crate::model::ProxyReport;
-use crate::model::ingress::{Acme, CertificatePolicy, OrderFailure};
 use crate::network::map::NetworkMap;
 use crate::time::UnixMillis;
 

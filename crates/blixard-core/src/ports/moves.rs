@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::BoxFuture;
 use super::copies::{CopyError, Job, ProgressSink};
+use crate::data::state::OperationPhase;
 use crate::model::command::PhaseResult;
-use crate::model::data::OperationPhase;
 
 /// A request of a move's source to its target. An image is divided into chunks of 1 MiB.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use super::BoxFuture;
 use super::copies::CopyError;
 use super::meter::Space;
 use super::volumes::VolumeError;
-use crate::model::data::{Image, Images};
+use crate::data::state::{Image, Images};
 
 /// A share or an image at an absolute path.
 #[derive(Debug, Clone, PartialEq, Eq)]

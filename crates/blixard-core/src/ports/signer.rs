@@ -1,6 +1,6 @@
 //! The node's signing key.
 
-use crate::model::signature::NodeKey;
+use crate::deploy::state::signature::NodeKey;
 
 /// Signs with the node's private key, which is never exposed.
 pub trait Signer: Send + Sync + 'static {

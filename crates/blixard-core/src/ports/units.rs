@@ -7,8 +7,8 @@ use blixard_model::unit::{FilesUnitName, RunUnitName, StopUnitName};
 use blixard_model::{Epoch, GenerationNumber, VmId};
 
 use super::{BoxFuture, BoxStream};
-use crate::model::exit::ProcessExit;
 use crate::network::kept_table::KeptTable;
+use crate::vm::state::exit::ProcessExit;
 
 /// When systemd considers a unit started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 use blixard_model::VmId;
 
 use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Severity, Subject, because};
+use crate::data::state::{BackupStatus, OperationPhase, SnapshotReason, TrialStage, declares};
 use crate::deploy::notes::remedy;
 use crate::model::ClusterState;
-use crate::model::data::{BackupStatus, OperationPhase, SnapshotReason, TrialStage, declares};
 use crate::schedule::backups::{BackupHealth, cluster_health, health_of};
 use crate::schedule::upkeep;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use blixard_model::{GitopsName, VmId};
 
 use super::{ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Problem, Problems, Subject, because, is_shown};
-use crate::frozen::rollout;
-use crate::model::access::TenantRole;
-use crate::model::gitops::Tracker;
+use crate::access::state::TenantRole;
+use crate::gitops::state::Tracker;
 use crate::model::{ClusterState, Deployment, DeploymentKind, FlakeIdentity};
+use crate::rollout::frozen;
 use crate::status::deployment::{DeploymentStatus, reason, status};
 use crate::status::gitops::{GitopsStatus, condition};
 
@@ -62,7 +62,7 @@ fn is_of_repository(state: &ClusterState, record: &Deployment) -> bool {
 
 /// The deployments that wait for an operator or are being reverted, and each flake's latest one if it has failed.
 fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
-    let waiting = rollout::waiting(view.state, view.now);
+    let waiting = frozen::waiting(view.state, view.now);
     let is_visible = |vm: &VmId| view.sees(vm.tenant());
     let mut newer = Vec::<FlakeIdentity<'_>>::new();
     for (&number, record) in

@@ -11,11 +11,11 @@ use super::{
     ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Measurements, Problem, Problems, Severity, Subject,
     is_lost,
 };
-use crate::model::pending::rough_age;
 use crate::model::{Eligibility, Feature, Node};
 use crate::network::map::NetworkMap;
 use crate::status::ingress::{certificate_problem, ingress_problems, sign_in_problem};
 use crate::time::CLOCKS_DIFFER_MS;
+use crate::vm::state::pending::rough_age;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     found.open.extend(failover(view));

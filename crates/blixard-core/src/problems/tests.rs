@@ -4,14 +4,14 @@ use blixard_model::definition::{VmKind, VolumeKind};
 use blixard_model::{Definition, NodeId};
 
 use super::*;
+use crate::access::state::Grants;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::fixture::*;
-use crate::model::access::Grants;
+use crate::gitops::state::Obstacle;
 use crate::model::command::{
     AutomationCommand, Command, DataCommand, FenceCommand, GitopsControl, GitopsReport, GitopsRound,
     RolloutCommand,
 };
-use crate::model::gitops::Obstacle;
-use crate::model::version::StateMachineVersion;
 use crate::model::{CRASH_LOOP_MS, HealthStatus, NodeFacts, StaleEvaluation};
 
 impl Cluster {
@@ -177,7 +177,7 @@ fn server_that_is_too_old_stops_backups_until_its_upgrade() {
 fn killed_guest_is_a_problem_until_a_clean_stop() {
     let mut cluster = cluster();
     cluster.ok(desired("web", crate::model::Desired::Stopped));
-    cluster.ok(report(1, "web", 1, failed(0, &crate::model::exit::kill_report("timeout"))));
+    cluster.ok(report(1, "web", 1, failed(0, &crate::vm::state::exit::kill_report("timeout"))));
     cluster.ok(desired("web", crate::model::Desired::Running));
     cluster.ok(place("web", 1, 2));
     cluster.ok(report(1, "web", 2, running(1, HealthStatus::Healthy)));

@@ -6,14 +6,14 @@ use blixard_model::{NodeId, NodeName, Subnet, TenantName, VmId};
 
 use super::Severity;
 use crate::access::redact::redact;
-use crate::model::access::{Grants, TenantRole};
-use crate::model::exit::split_console;
-use crate::model::pending::WaitingOn;
+use crate::access::state::{Grants, TenantRole};
 use crate::model::{ClusterState, Diagnosis, Node, Presence, Quarantine, Vm};
 use crate::ports::meter::Inodes;
 use crate::ports::places::PlaceUsage;
 use crate::status::vm::{VmStatus, vm_status};
 use crate::time::UnixMillis;
+use crate::vm::state::exit::split_console;
+use crate::vm::state::pending::WaitingOn;
 
 /// The facts that are not replicated.
 #[derive(Debug, Default)]

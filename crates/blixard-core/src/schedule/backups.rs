@@ -6,9 +6,9 @@ use blixard_model::definition::Schedule;
 use blixard_model::{NodeId, VmId};
 
 use super::cron::DueTimes;
+use crate::data::state::{BackupStatus, OperationKind};
 use crate::model::ClusterState;
 use crate::model::command::{DataCommand, OperationRequest};
-use crate::model::data::{BackupStatus, OperationKind};
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::time::UnixMillis;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use blixard_model::{NodeId, RepositoryName, VmId};
 
 use super::backups::{RETRY_MS, has_due_time, is_due, is_due_again};
+use crate::data::state::{Backend, Operation, Protected, Repository, Upkeep, UpkeepTask};
 use crate::model::ClusterState;
 use crate::model::command::OperationRequest;
-use crate::model::data::{Backend, Operation, Protected, Repository, Upkeep, UpkeepTask};
 use crate::time::UnixMillis;
 
 /// Retention locks the repository, so it leaves this much time for a following command.
@@ -18,7 +18,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 #[derive(Debug)]
 pub struct UsedRepository<'a> {
     state: &'a ClusterState,
-    /// See [`crate::model::data::Data::upkeep`].
+    /// See [`crate::data::state::Data::upkeep`].
     pub key: String,
     pub name: &'a RepositoryName,
     pub repository: &'a Repository,

@@ -16,13 +16,13 @@ use std::collections::BTreeMap;
 use blixard_model::{Epoch, NodeId, VmId};
 
 use crate::model::command::MoveRequest;
-use crate::model::pending::WaitingOn;
 use crate::model::rejection::{DataRejection, Rejection, Unmovable};
 use crate::model::{Budgets, ClusterState, Eligibility, Run, Vm, Volume, VolumeDisposition};
 use crate::scheduler::moves::NoTarget;
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
 use crate::time::UnixMillis;
+use crate::vm::state::pending::WaitingOn;
 
 /// The VMs that leave draining hosts now, and those that wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

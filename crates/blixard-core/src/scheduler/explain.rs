@@ -4,11 +4,11 @@ use blixard_model::{NodeId, NodeName, VmId};
 
 use super::choose::{Rank, Standing, comes_close};
 use super::planner::{Planner, Subject};
+use super::rules::host::Gate;
 use super::score::Points;
-use crate::model::pending::{RefusalReason, WaitingOn};
 use crate::model::{ClosurePresence, ClusterState, Run};
-use crate::rules::host::Gate;
 use crate::time::UnixMillis;
+use crate::vm::state::pending::{RefusalReason, WaitingOn};
 
 /// Where a VM would be placed now, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 use blixard_model::codec::host::constrained_lan;
 
 use super::requirements::Requirement;
-use crate::model::pending::RefusalReason;
+use super::rules::host;
 use crate::model::{HostSession, Node};
-use crate::rules::host;
+use crate::vm::state::pending::RefusalReason;
 
 /// Checks that a host meets a VM's requirements, except capacity.
 pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), RefusalReason> {

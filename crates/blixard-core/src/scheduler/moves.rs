@@ -5,11 +5,11 @@ use std::cmp::Reverse;
 use blixard_model::{NodeId, VmId};
 
 use super::Planner;
+use crate::data::state::MoveMethod;
 use crate::model::ClusterState;
 use crate::model::command::{MoveRequest, OperationRequest};
-use crate::model::data::MoveMethod;
-use crate::model::pending::REFUSALS_SHOWN;
 use crate::model::rejection::{DataRejection, Rejection};
+use crate::vm::state::pending::REFUSALS_SHOWN;
 
 /// Why a VM has no target.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

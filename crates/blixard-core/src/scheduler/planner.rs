@@ -22,13 +22,13 @@ use super::affinity::AffinityIndex;
 use super::choose::{FreeCapacity, Rank};
 use super::explain::HostScore;
 use super::requirements::{Requirement, VmRequirements};
+use super::rules::host::{self, Gate};
+use super::rules::pinning::{Pinning, stored_name};
 use super::{PlacementDecision, SchedulePlan, filter, score};
-use crate::model::pending::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use crate::model::{ClusterState, Node, Preemption, Usage, Vm};
-use crate::rules::host::{self, Gate};
-use crate::rules::pinning::{Pinning, stored_name};
-use crate::rules::retry::backoff;
 use crate::time::UnixMillis;
+use crate::vm::rules::retry::backoff;
+use crate::vm::state::pending::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use ranking::Orders;
 
 pub use standby::{StandbyChange, StandbyPlan};
@@ -315,7 +315,7 @@ impl Planner {
                 host: stored_name(state, pin.node),
                 volumes,
                 reason,
-                backup: crate::model::data::LastBackup::Unknown,
+                backup: crate::data::state::LastBackup::Unknown,
             });
         }
         let refusal = |(&node, of): (&NodeId, &Node)| {

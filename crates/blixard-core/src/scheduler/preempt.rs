@@ -12,9 +12,9 @@ use blixard_model::{Epoch, NodeId, VmId};
 
 use super::filter;
 use super::planner::Planner;
+use super::rules::host::{self, Gate};
+use super::rules::pinning::Pinning;
 use crate::model::{ClusterState, Preemption, Run, Usage, Vm};
-use crate::rules::host::{self, Gate};
-use crate::rules::pinning::Pinning;
 use crate::time::UnixMillis;
 
 /// A VM that is stopped for a higher-priority VM.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::definition::{Claim, Constraint, LABEL_VM, NetworkMode, Strategy};
 use blixard_model::{Definition, VmId};
 
+use super::rules::host::HostRequirement;
 use crate::model::{ClusterState, Generation, Usage, host_claims};
-use crate::rules::host::HostRequirement;
 
 /// What a VM generation requires of a host. Generations with equal requirements share one cached ranking of hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -77,7 +77,7 @@ fn vm_can_return_to_a_host_that_is_not_upgraded_yet() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.ok(register(1, &[Role::Host]));
     let mut old = facts(1000);
-    old.machine_version = crate::model::version::StateMachineVersion::V11;
+    old.machine_version = crate::cluster::state::version::StateMachineVersion::V11;
     cluster.ok(session(1, 1, old));
     cluster.deploy("plain", "a", spec(1));
     assert_eq!(shown(&cluster.state, 0), "default/plain -> 1 at 1\n");

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use blixard_model::VmId;
 
-use crate::frozen::rollout::Wait;
 use crate::model::{Deployment, DeploymentResult, Failure, Step};
+use crate::rollout::frozen::Wait;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeploymentStatus {

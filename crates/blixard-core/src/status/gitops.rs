@@ -2,7 +2,7 @@
 
 use blixard_model::GitopsName;
 
-use crate::model::gitops::{Attempt, AttemptStage, TRIES_MAX, Tracker};
+use crate::gitops::state::{Attempt, AttemptStage, TRIES_MAX, Tracker};
 use crate::model::{ClusterState, DeploymentResult};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

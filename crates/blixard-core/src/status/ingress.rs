@@ -4,8 +4,8 @@ use blixard_model::settings::Auth;
 use blixard_model::{Domain, VmId};
 
 use crate::deploy::notes::bypass_warning;
+use crate::ingress::state::{Guard, Site};
 use crate::model::ClusterState;
-use crate::model::ingress::{Guard, Site};
 use crate::network::map::MapVm;
 use crate::time::UnixMillis;
 

@@ -4,12 +4,12 @@ use blixard_model::VmId;
 
 use crate::deploy::progress::runs_on;
 use crate::host::failure::describe_failure;
-use crate::model::pending::{WaitingOn, restore_hint};
 use crate::model::{
     ClusterState, Deletion, DeploymentKind, Desired, Diagnosis, Generation, HealthStatus, Phase, Run,
     Unplaced, Vm,
 };
 use crate::time::UnixMillis;
+use crate::vm::state::pending::{WaitingOn, restore_hint};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VmStatus {

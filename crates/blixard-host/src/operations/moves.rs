@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::data::state::{CopyProgress, OperationPhase};
 use blixard_core::fencing::assignment::data::{OperationOrder, Transfer};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
-use blixard_core::model::data::{CopyProgress, OperationPhase};
 use blixard_core::ports::copies::Job;
 use blixard_core::ports::moves::{self, Moves};
 use blixard_model::{VmId, chain};

@@ -6,7 +6,7 @@ use blixard_api::v1::{
     HostBackupQuery, HostBackupQueryResponse, HostBackupRequest, HostBackupResponse, ReadExportRequest,
 };
 use blixard_convert::{decode_json, decode_repository, encode_json, vm_id};
-use blixard_core::model::data::StoredBackup;
+use blixard_core::data::state::StoredBackup;
 use blixard_core::ports::copies::{Copies, CopyError};
 use blixard_model::chain;
 use tokio_stream::wrappers::ReceiverStream;

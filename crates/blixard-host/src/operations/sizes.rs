@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use blixard_core::data::state::Image;
 use blixard_core::fencing::assignment::data::GrowingVolume;
 use blixard_core::model::command::DataReport;
-use blixard_core::model::data::Image;
 use blixard_model::{VmId, VolumeId, chain};
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::host::images::{images, rbd_order};
 use blixard_core::model::Creation;
-use blixard_core::model::pending::RefusalReason;
+use blixard_core::vm::state::pending::RefusalReason;
 use blixard_model::{Epoch, VmId, VolumeName, chain};
 
 use super::HostFailure;

@@ -13,8 +13,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION, ENV_PREFIX};
-use blixard_core::model::exit::ProcessExit;
 use blixard_core::ports::units::{ObservedUnit, UnitState};
+use blixard_core::vm::state::exit::ProcessExit;
 use blixard_model::{Epoch, GenerationNumber, VmId};
 use zbus::zvariant::{OwnedObjectPath, OwnedValue};
 

@@ -1,6 +1,6 @@
 //! Explains lego's failures, without the variables of the DNS provider.
 
-use blixard_core::model::ingress::OrderFailure;
+use blixard_core::ingress::state::OrderFailure;
 use blixard_core::ports::ingress::CertificateOrder;
 use blixard_core::time::UnixMillis;
 use jiff::{SignedDuration, Timestamp};
@@ -89,7 +89,7 @@ pub(super) fn failure(order: &CertificateOrder, log: &str, variables: &[(String,
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::model::ingress::{Acme, CertificatePolicy};
+    use blixard_core::ingress::state::{Acme, CertificatePolicy};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use blixard_core::network::map::NetworkMap;
-use blixard_core::network::rules::PROBE_PORT;
+use blixard_core::network::table::PROBE_PORT;
 use blixard_model::NodeId;
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! Turns a failure of `fetch.sh` into a cause and a fix.
 
-use blixard_core::model::gitops::{CommitId, Obstacle};
+use blixard_core::gitops::state::{CommitId, Obstacle};
 use blixard_core::ports::git::FetchOrder;
 use blixard_model::text::one_line;
 

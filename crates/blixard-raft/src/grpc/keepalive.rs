@@ -64,7 +64,7 @@ impl Keepalive {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::model::timings::Profile;
+    use blixard_core::fencing::state::timings::Profile;
 
     use super::*;
 

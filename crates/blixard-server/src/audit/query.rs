@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use blixard_core::model::access::{Grants, TenantRole};
+use blixard_core::access::state::{Grants, TenantRole};
 use blixard_model::{NodeId, TenantName};
 
 use super::record::{OBJECT_SEPARATOR, Record, tenant_of};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write as _;
 
-use blixard_core::model::access::{Grants, TenantRole};
+use blixard_core::access::state::{Grants, TenantRole};
 
 use super::query::Query;
 use super::*;

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use blixard_core::access::redact::redact;
+use blixard_core::access::state::{Grants, TenantRole};
 use blixard_core::deploy::refusals::{self, specs};
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::deploy::{
     declaring_host, defaults, dry_run, features, older_commit, references, replicas, uncovered_shares,
 };
 use blixard_core::model::ClusterState;
-use blixard_core::model::access::{Grants, TenantRole};
 use blixard_core::model::command::TakeOver;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::rules::groups::workloads_of;
+use blixard_core::rollout::rules::workloads_of;
 use blixard_core::rules::refuse_first;
 use blixard_core::schedule::cron::DueTimes;
 use blixard_model::settings::{Backup, HttpRoute, Protection, Route};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use blixard_core::deploy::plan_id::plan_id;
+use blixard_core::deploy::state::signature::{BuilderSignature, statement};
 use blixard_core::model::Vm;
 use blixard_core::model::command::{Command, Deploy, DeployedVm, Outcome};
-use blixard_core::model::signature::{BuilderSignature, statement};
 use blixard_model::{DeploymentId, Revision, VmId};
 
 use super::prune::{self, Fate, Unlisted};

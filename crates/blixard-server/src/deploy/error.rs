@@ -1,5 +1,6 @@
 //! Why a deployment was not committed.
 
+use blixard_core::cluster::rules::upgrade::NeedsUpgrade;
 use blixard_core::deploy::declaring_host::OtherHostsGuest;
 use blixard_core::deploy::older_commit::OlderCommit;
 use blixard_core::deploy::uncovered_shares::UncoveredShare;
@@ -11,7 +12,6 @@ use blixard_core::ports::git::LockError;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, ProgramError, RootError, group_vm_errors,
 };
-use blixard_core::rules::upgrade::NeedsUpgrade;
 use blixard_core::schedule::cron::ScheduleError;
 use blixard_model::{Sha256Hash, StorePath, VmId};
 

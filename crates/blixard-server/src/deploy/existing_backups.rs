@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use blixard_convert::encode_repository;
-use blixard_core::backups::ListedBackup;
+use blixard_core::data::backups::ListedBackup;
+use blixard_core::data::state::Backend;
 use blixard_core::deploy::existing_backups::{self, Search};
 use blixard_core::deploy::notes::Notes;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::DeployData;
-use blixard_core::model::data::Backend;
 use blixard_core::ports::copies::BackupQuery;
 use blixard_model::{NodeId, RepositoryName, VmId};
 use futures_util::StreamExt as _;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use blixard_core::deploy::state::signature::{BuilderSignature, statement};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, Deploy, DeployData, DeployRollout, Outcome, VmDefinition};
-use blixard_core::model::signature::{BuilderSignature, statement};
-use blixard_core::rules::groups::workloads_of;
+use blixard_core::rollout::rules::workloads_of;
 use blixard_model::{DeploymentId, VmId};
 
 use super::{Built, DeployError, Resolved};

@@ -4,9 +4,9 @@
 //! proposer enforces the limit.
 
 use blixard_convert::Encoding;
+use blixard_core::deploy::state::signature::BuilderSignature;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::{Command, Deploy, Envelope, VmDefinition};
-use blixard_core::model::signature::BuilderSignature;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_core::time::UnixMillis;
 use blixard_model::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
@@ -73,9 +73,9 @@ mod tests {
     use std::assert_matches;
 
     use blixard_convert::{decode_outcome, encode_envelope};
+    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::model::Principal;
     use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
-    use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
     use blixard_model::{ClusterId, LogPosition, RequestId};

@@ -1,8 +1,8 @@
+use blixard_core::access::state::TenantRole;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
+use blixard_core::deploy::state::signature::NodeKey;
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
-use blixard_core::model::signature::NodeKey;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{Role, StaleEvaluation};
 use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;

@@ -1,8 +1,8 @@
 //! Statuses and hints for failed deployments.
 
 use blixard_api::hint::with_hint;
+use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::validate::ValidationError;
-use blixard_core::model::access::TenantRole;
 use blixard_model::chain;
 use tonic::{Code, Status};
 
@@ -111,7 +111,7 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
 #[cfg(test)]
 mod tests {
     use blixard_api::hint::hint_of;
-    use blixard_core::model::access::Grants;
+    use blixard_core::access::state::Grants;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use blixard_api::hint::with_hint;
 use blixard_core::access::redact::redact;
-use blixard_core::model::access::{Grants, TenantRole};
-use blixard_core::model::exit::split_console;
+use blixard_core::access::state::{Grants, TenantRole};
 use blixard_core::model::{ClusterState, Principal};
+use blixard_core::vm::state::exit::split_console;
 use blixard_model::{Sha256Hash, TenantName, VmId};
 use tonic::{Extensions, Request, Status};
 

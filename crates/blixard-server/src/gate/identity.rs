@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use blixard_api::hint::with_hint;
 use blixard_convert::principal::told_principal;
 use blixard_core::access::methods::{Method, Need};
-use blixard_core::model::access::{Grants, UserName};
+use blixard_core::access::state::{Grants, UserName};
 use blixard_core::model::{ClusterState, Principal, Role};
 use blixard_core::time::UnixMillis;
 use blixard_model::{NodeId, Sha256Hash};

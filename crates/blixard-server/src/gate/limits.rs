@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 
-use blixard_core::model::access::{RateLimit, UserName};
+use blixard_core::access::state::{RateLimit, UserName};
 use blixard_model::NodeId;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};

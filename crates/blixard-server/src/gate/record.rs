@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use blixard_core::access::methods::Method;
+use blixard_core::access::state::UserName;
 use blixard_core::model::Principal;
-use blixard_core::model::access::UserName;
 use blixard_model::Sha256Hash;
 use parking_lot::{Mutex, MutexGuard};
 

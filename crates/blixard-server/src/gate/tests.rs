@@ -13,7 +13,7 @@ use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{GetVmRequest, ListVmsRequest, WatchRequest, WhoAmIRequest};
 use blixard_convert::principal::PRINCIPAL;
 use blixard_core::access::methods::METHODS;
-use blixard_core::model::access::{API_TOKEN_USE_INTERVAL_MS, Grants, Policy, RateLimit, TenantRole};
+use blixard_core::access::state::{API_TOKEN_USE_INTERVAL_MS, Grants, Policy, RateLimit, TenantRole};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_model::definition::Definition;
 use blixard_model::{NodeId, Sha256Hash};

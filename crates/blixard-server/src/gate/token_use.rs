@@ -2,7 +2,7 @@
 //!
 //! A token gets at most one log entry per [`API_TOKEN_USE_INTERVAL_MS`] from each server, and no call waits for it.
 //!
-//! [`API_TOKEN_USE_INTERVAL_MS`]: blixard_core::model::access::API_TOKEN_USE_INTERVAL_MS
+//! [`API_TOKEN_USE_INTERVAL_MS`]: blixard_core::access::state::API_TOKEN_USE_INTERVAL_MS
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::model::data::Repository;
+use blixard_core::data::state::Repository;
 use blixard_core::model::rejection::DataRejection;
 use blixard_core::model::{Secret, Secrets};
 use blixard_core::ports::copies::RepositoryAccess;
-use blixard_core::secret_formats::Format;
+use blixard_core::secret::formats::Format;
 use blixard_model::{Domain, SecretId, TenantName};
 use blixard_pki::{WebCertificate, WebCertificateError};
 use tonic::Status;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::InspectNetworkRequest;
+use blixard_core::ingress::state::{Acme, CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
 use blixard_core::model::command::{Command, IngressCommand};
-use blixard_core::model::ingress::{Acme, CertificateSupply, IngressPolicy, Issued, OrderFailure, Origin};
 use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_core::ports::ingress::{AcmeClient, CertificateOrder};
 use blixard_core::time::UnixMillis;

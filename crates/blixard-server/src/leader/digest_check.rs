@@ -25,8 +25,8 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_convert::encode_envelope;
+    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::model::command::Envelope;
-    use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
     use blixard_model::{ClusterId, LogPosition, RequestId, Revision};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_api::hint::hint_of;
 use blixard_api::v1::PollGitopsRequest;
 use blixard_api::v1::gitops_peer_service_client::GitopsPeerServiceClient;
-use blixard_core::model::gitops::{AttemptStage, Obstacle, Tracker};
+use blixard_core::gitops::state::{AttemptStage, Obstacle, Tracker};
 use blixard_model::{GitopsName, Revision};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

@@ -67,7 +67,7 @@ async fn run(server: Server) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::model::access::UserName;
+    use blixard_core::access::state::UserName;
     use blixard_core::model::command::AccessCommand;
     use blixard_model::Sha256Hash;
 

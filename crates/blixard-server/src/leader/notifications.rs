@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::access::Grants;
+use blixard_core::access::state::Grants;
 use blixard_core::model::command::{AutomationCommand, Command};
-use blixard_core::model::notification::{Receiver, Topic, TopicKind};
 use blixard_core::notify::message::{Message, render};
+use blixard_core::notify::state::{Receiver, Topic, TopicKind};
 use blixard_core::notify::{Findings, Outbox};
 use blixard_core::ports::webhook::{Webhook, WebhookError};
 use blixard_core::problems;
@@ -72,7 +72,7 @@ pub(crate) async fn send(
     message: Option<&Message>,
 ) -> Result<(), String> {
     let (url, _) = server.secret_value(secret).await?;
-    let url = blixard_core::secret_formats::url(&url).map_err(|_| WebhookError::InvalidUrl.to_string())?;
+    let url = blixard_core::secret::formats::url(&url).map_err(|_| WebhookError::InvalidUrl.to_string())?;
     webhook.send(url, message).await.map_err(|error| error.to_string())
 }
 

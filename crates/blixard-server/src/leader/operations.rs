@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_core::data::state::OperationPhase;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
-use blixard_core::model::data::OperationPhase;
 use blixard_core::schedule::backups;
 use blixard_core::scheduler::Planner;
 use blixard_core::time::UnixMillis;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use blixard_core::model::GENERATIONS_KEPT;
 use blixard_core::model::command::Command;
-use blixard_core::rules::retention::forgettable;
+use blixard_core::vm::rules::retention::forgettable;
 use tonic::Status;
 
 use super::duties::Duty;

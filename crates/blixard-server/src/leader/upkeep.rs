@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_convert::encode_repository;
+use blixard_core::data::state::{Attempt, Repository, UpkeepTask};
 use blixard_core::fencing::assignment::data::{History, Upload};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
-use blixard_core::model::data::{Attempt, Repository, UpkeepTask};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::upkeep::{self, UsedRepository};
 use blixard_core::time::UnixMillis;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_convert::encode_repository;
-use blixard_core::backups::{candidates, order_by_age};
+use blixard_core::data::backups::{candidates, order_by_age};
 use blixard_core::model::command::{Command, DataCommand, Download, OperationRequest};
 use blixard_core::schedule::backups::due_verification;
 use blixard_model::{NodeId, RepositoryName, VmId};

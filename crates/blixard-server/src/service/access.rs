@@ -14,8 +14,8 @@ use blixard_api::v1::{
     RotateApiKeyResponse, TenantUse, User, WhoAmIRequest, WhoAmIResponse,
 };
 use blixard_core::access::changes::{policy_changes, policy_warnings};
+use blixard_core::access::state::{Policy, UserName};
 use blixard_core::deploy::older_commit;
-use blixard_core::model::access::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
 use blixard_core::model::{ClusterState, Feature, FlakeCommit, NamedFlake, Principal};
 use blixard_core::schedule::cron::DueTimes;

@@ -3,8 +3,8 @@
 use blixard_api::v1::audit_peer_service_server::AuditPeerService;
 use blixard_api::v1::audit_service_server::AuditService;
 use blixard_api::v1::{AuditBatch, AuditedCall, FollowAuditRequest, ListAuditRequest, ListAuditResponse};
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::PeerStatus;
-use blixard_core::model::access::TenantRole;
 use blixard_model::{NodeId, TenantName};
 use tonic::{Extensions, Request, Response, Status};
 

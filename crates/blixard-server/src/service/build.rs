@@ -9,7 +9,7 @@ use blixard_api::v1::{
     self, BuildLogRequest, BuildLogResponse, ListFailedBuildsRequest, ListFailedBuildsResponse,
 };
 use blixard_convert::failed_build_view;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::{ClusterState, FailedBuild};
 use tonic::{Request, Response, Status};
 

@@ -19,10 +19,10 @@ use blixard_api::v1::{
     self, CancelOperationRequest, GetOperationRequest, ListOperationsRequest, ListOperationsResponse,
 };
 use blixard_convert::operation_view;
+use blixard_core::access::state::TenantRole;
+use blixard_core::data::state::{CopySource, Operation, OperationKind};
 use blixard_core::model::ClusterState;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, CopyRequest, DataCommand, OperationRequest, Outcome};
-use blixard_core::model::data::{CopySource, Operation, OperationKind};
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_model::{OperationId, VmId};
 use tonic::{Request, Response, Status};

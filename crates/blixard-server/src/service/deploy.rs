@@ -18,7 +18,7 @@ use blixard_api::v1::{
     ApplyPlanRequest, DeployEvent, DeployRequest, DiffRequest, DiffResponse, UploadRequest, UploadResponse,
 };
 use blixard_convert::{locked_source, vm_id};
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::command::TakeOver;
 use blixard_core::ports::nix::Selection;
 use futures_util::StreamExt;
@@ -26,15 +26,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::diff::diff;
 use self::events::Call;
-pub(super) use self::events::redact;
-pub(super) use self::follow::follow;
-pub(super) use self::forward::{builder_lost, on_behalf_of};
 use super::{ResponseStream, answers};
 use crate::builders::LastBuilder;
 use crate::deploy::{DeployOrder, resolve};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
 use crate::{ConsoleAccess, Server, upload};
+
+pub(super) use self::events::redact;
+pub(super) use self::follow::follow;
+pub(super) use self::forward::{builder_lost, on_behalf_of};
 
 /// Number of deployment progress events buffered for a slow caller. Only build logs are dropped when the buffer is
 /// full.

@@ -14,12 +14,12 @@ use blixard_api::v1::{
     ScaleRequest,
 };
 use blixard_convert::vm_id;
+use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::deploy::{remainder, waves};
-use blixard_core::frozen::rollout;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Control, DeployedVm, Note, Outcome, RolloutCommand, VmChange};
 use blixard_core::model::{ClusterState, Failure, StepPhase};
+use blixard_core::rollout::frozen;
 use blixard_model::settings::REPLICAS_MAX;
 use blixard_model::{DeploymentId, GenerationNumber, RequestId, VmId};
 use futures_util::StreamExt as _;
@@ -72,7 +72,7 @@ impl DeploymentService for DeploymentApi {
         let is_listed =
             |vm: &VmId| caller.sees(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant);
         let deployments = self.server.state.read(|state| {
-            let waiting = rollout::waiting(state, self.server.clock.wall());
+            let waiting = frozen::waiting(state, self.server.clock.wall());
             let listed = visible(state, &caller).filter(|(_, record)| record.vms().any(is_listed));
             let views = listed.map(|(number, record)| view(state, &caller, number, record, &waiting));
             views.map(|view| DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..view }).collect()
@@ -260,7 +260,7 @@ impl DeploymentApi {
             if !record.vms().any(|vm| caller.sees(vm.tenant())) {
                 return Err(denied(&format!("deployment {number} has no VM of your tenants")));
             }
-            let waiting = rollout::waiting(state, self.server.clock.wall());
+            let waiting = frozen::waiting(state, self.server.clock.wall());
             let mut view = view(state, caller, number, record, &waiting);
             let positions = waves::recorded_positions(state, record);
             for step in &mut view.steps {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
+use blixard_core::fencing::state::timings::timeout_ms;
 use blixard_core::model::command::{Command, FenceCommand};
-use blixard_core::model::timings::timeout_ms;
 use blixard_core::model::{ClusterState, Fence, Node, Presence, Principal};
 use blixard_model::{NodeId, chain};
 use futures_util::future::join_all;

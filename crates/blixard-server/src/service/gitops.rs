@@ -9,12 +9,12 @@ use blixard_api::v1::{
     ListGitopsRequest, ListGitopsResponse, PollGitopsRequest, PollGitopsResponse, SyncGitopsRequest,
 };
 use blixard_convert::gitops_view;
-use blixard_core::frozen::rollout;
+use blixard_core::access::state::TenantRole;
+use blixard_core::gitops::state::Tracker;
 use blixard_core::model::ClusterState;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{AutomationCommand, Command, GitopsControl};
-use blixard_core::model::gitops::Tracker;
 use blixard_core::model::rejection::GitopsRejection;
+use blixard_core::rollout::frozen;
 use blixard_core::time::UnixMillis;
 use blixard_model::{GitopsName, NameError};
 use tonic::{Request, Response, Status};
@@ -41,7 +41,7 @@ pub(super) fn sees(state: &ClusterState, caller: &Caller, tracker: &Tracker) -> 
 
 fn record(state: &ClusterState, caller: &Caller, number: u64, now: UnixMillis) -> Option<DeploymentRecord> {
     let record = state.rollouts.deployments.get(&number)?;
-    let waiting = if record.is_open() { rollout::waiting(state, now) } else { [].into() };
+    let waiting = if record.is_open() { frozen::waiting(state, now) } else { [].into() };
     Some(deployment::view(state, caller, number, record, &waiting))
 }
 

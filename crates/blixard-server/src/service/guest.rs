@@ -13,7 +13,7 @@ use blixard_api::v1::{
     GuestInput, GuestJournalEntry, GuestJournalRequest, GuestOpen, GuestOutput, JournalQuery,
 };
 use blixard_convert::vm_id;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::{ClusterState, Instance};
 use blixard_model::{NodeId, VmId};
 use futures_util::{StreamExt as _, stream};

@@ -19,7 +19,7 @@ use blixard_api::v1::{
     UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse,
 };
 use blixard_convert::vm_id;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::problems::ClusterView;
 use tonic::{Request, Response, Status};
 

@@ -8,8 +8,8 @@ use blixard_api::v1::{
     ListReceiversRequest, ListReceiversResponse, NotificationReceiver, TestReceiverRequest,
     TestReceiverResponse,
 };
-use blixard_core::model::notification::Receiver;
 use blixard_core::notify::message::render_test;
+use blixard_core::notify::state::Receiver;
 use blixard_core::ports::webhook::Webhook;
 use blixard_model::{NameError, ReceiverName};
 use futures_util::future::OptionFuture;

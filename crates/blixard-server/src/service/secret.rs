@@ -12,8 +12,8 @@ use blixard_api::v1::{
     SecretInfo, SecretRequest, SecretRollout, SetSecretRequest, SetSecretResponse, StageSecretResponse,
 };
 use blixard_convert::{secret_id, vm_id};
+use blixard_core::access::state::TenantRole;
 use blixard_core::last_copy;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, Feature, KeyPurpose, Principal};
 use blixard_model::{RequestId, SECRET_MAX_BYTES, SecretId};

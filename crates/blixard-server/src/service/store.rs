@@ -18,8 +18,8 @@ use blixard_api::v1::{
 use blixard_core::model::command::Command;
 use blixard_core::model::{ClusterState, Principal};
 use blixard_core::ports::nix::{GarbageCollector, NixStore};
-use blixard_core::rules::retention::forgettable;
 use blixard_core::store::gc_roots::{RootName, build_root, generation_root};
+use blixard_core::vm::rules::retention::forgettable;
 use blixard_model::{GenerationNumber, NodeId, VmId};
 use tonic::{Request, Response, Status};
 

@@ -8,7 +8,7 @@ use blixard_api::v1::{
     self, CancelTaskRequest, ListTasksRequest, ListTasksResponse, RunTaskRequest, TaskInfo, WaitTaskRequest,
 };
 use blixard_convert::{task_run_view, vm_id};
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::command::{Command, Outcome, TaskCommand};
 use blixard_core::model::rejection::TaskRejection;
 use blixard_core::model::{ClusterState, TaskRun, TaskState, Vm};

@@ -16,8 +16,8 @@ use blixard_api::v1::{
     ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
 };
 use blixard_convert::{explanation_view, vm_id, vm_view_at};
+use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::{generated_secrets, references};
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::Command;
 use blixard_core::model::{
     ClusterState, Desired, EventKind, Files, HealthStatus, Phase, Restart, Run, Unplaced, Vm as VmState,

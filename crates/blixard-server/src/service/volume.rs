@@ -11,13 +11,13 @@ use blixard_api::v1::{
     ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Restore,
 };
 use blixard_convert::{encode_json, vm_id, volume_id, volume_view};
+use blixard_core::access::state::TenantRole;
+use blixard_core::data::state::LastBackup;
 use blixard_core::deploy::generated_secrets;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
-use blixard_core::model::data::LastBackup;
-use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Desired, Phase, Run};
+use blixard_core::vm::state::pending::restore_hint;
 use blixard_model::{Backing, Epoch, NodeId, TenantName, VmId, VolumeId, VolumeName};
 use tonic::{Request, Response, Status};
 

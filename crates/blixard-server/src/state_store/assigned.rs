@@ -88,9 +88,9 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
+    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::fencing::assignment;
     use blixard_core::model::command::{Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
-    use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::model::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;

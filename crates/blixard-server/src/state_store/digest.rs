@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use blixard_core::cluster::state::version::{StateMachineVersion, SupportedVersions};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, Envelope};
-use blixard_core::model::version::{StateMachineVersion, SupportedVersions};
 use blixard_model::{LogPosition, Revision, Sha256Hash};
 use parking_lot::Mutex;
 use tokio::sync::watch;

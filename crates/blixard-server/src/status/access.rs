@@ -1,7 +1,7 @@
 //! Statuses and hints for rejected commands that concern the policy or API tokens.
 
 use blixard_api::hint::with_hint;
-use blixard_core::model::access::QuotaResource;
+use blixard_core::access::state::QuotaResource;
 use blixard_core::model::rejection::AccessRejection;
 use blixard_model::TenantName;
 use tonic::Status;

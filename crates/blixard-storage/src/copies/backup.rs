@@ -26,9 +26,9 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use blixard_core::data::state::Image;
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::Image;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_core::time::UnixMillis;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::data::Image;
+use blixard_core::data::state::Image;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::HypervisorError;

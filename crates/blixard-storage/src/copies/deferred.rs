@@ -17,7 +17,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blixard_core::model::data::{Image, SnapshotKey};
+use blixard_core::data::state::{Image, SnapshotKey};
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::mirror::DiskFiles;
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};

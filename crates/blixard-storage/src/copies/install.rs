@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use blixard_core::data::state::{Image, Images};
 use blixard_core::fencing::assignment::data::Kept;
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{Image, Images};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;

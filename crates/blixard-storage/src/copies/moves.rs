@@ -12,9 +12,9 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::data::state::MoveMethod;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
-use blixard_core::model::data::MoveMethod;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
+use blixard_core::data::state::{Image, Rename};
 use blixard_core::host::shares::share_name;
-use blixard_core::model::data::{Image, Rename};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_model::codec::HasBacking;
 use blixard_model::{Epoch, VolumeId};

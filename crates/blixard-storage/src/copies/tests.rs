@@ -5,9 +5,9 @@ mod deferred;
 use std::assert_matches;
 use std::os::unix::fs::FileExt as _;
 
+use blixard_core::data::state::{Image, OperationPhase};
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
-use blixard_core::model::data::{Image, OperationPhase};
 use blixard_core::ports::mirror::{
     ChangeTarget, ChangedBlocks, DiskFiles, InPause, LiveDisks, MirrorProgress, MirrorSpeed, MirrorTarget,
 };

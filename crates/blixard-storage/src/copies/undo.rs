@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
+use blixard_core::data::state::{Image, SnapshotKey};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{Image, SnapshotKey};
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_model::codec::HasBacking;
 use blixard_model::{VolumeId, VolumeName};

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::model::data::{Image, Images};
+use blixard_core::data::state::{Image, Images};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::meter::{Inodes, Space};

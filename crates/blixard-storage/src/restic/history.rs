@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use blixard_core::backups::{self, ListedBackup};
+use blixard_core::data::backups::{self, ListedBackup};
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::ports::copies::{BackupQuery, CopyError, RepositoryAccess};
 use blixard_core::time::UnixMillis;

@@ -1,6 +1,6 @@
 //! Reads restic's progress, its summary and its errors.
 
-use blixard_core::model::data::{Backend, Repository};
+use blixard_core::data::state::{Backend, Repository};
 use blixard_core::ports::copies::CopyError;
 use blixard_model::text::one_line;
 use serde::Deserialize;

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use blixard_core::model::data::{Backend, Repository};
+use blixard_core::data::state::{Backend, Repository};
 use blixard_core::ports::copies::{CopyError, Job, RepositoryAccess};
 use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, Privilege, SandboxedProgram};
-use blixard_core::secret_formats::{self, FormatError};
+use blixard_core::secret::formats::{self, FormatError};
 use blixard_launcher::SecretFile;
 use blixard_model::Sha256Hash;
 use tokio::sync::Notify;
@@ -113,8 +113,7 @@ fn invalid_login(access: &RepositoryAccess, problem: FormatError) -> CopyError {
 
 /// The file with the keys for S3. Without valid keys, restic would ask the cloud's metadata service for some.
 fn s3_credentials(access: &RepositoryAccess) -> Result<String, CopyError> {
-    let (id, key) =
-        secret_formats::s3_login(&access.login).map_err(|problem| invalid_login(access, problem))?;
+    let (id, key) = formats::s3_login(&access.login).map_err(|problem| invalid_login(access, problem))?;
     // restic's INI parser takes the text between backticks literally.
     let literal = |text: &str| {
         if text.contains(['#', ';', '"', '\'', '\\']) { format!("`{text}`") } else { text.to_owned() }
@@ -131,8 +130,8 @@ impl<'a> ResticSession<'a> {
             Backend::S3 => values.push(("AWS_SHARED_CREDENTIALS_FILE", s3_credentials(access)?.into())),
             Backend::Sftp => {
                 restic.programs.find(SSH)?;
-                let key = secret_formats::ssh_key(&access.login)
-                    .map_err(|problem| invalid_login(access, problem))?;
+                let key =
+                    formats::ssh_key(&access.login).map_err(|problem| invalid_login(access, problem))?;
                 let known = format!("repository {}\n", repository.host_key.as_deref().unwrap_or_default());
                 values.extend([("SSH_KEY", key.into()), ("SSH_HOSTS", known.into())]);
             }

@@ -338,7 +338,7 @@ async fn with_role(role: &str) -> Client {
     let api = &client.api;
     let roles = [("a".to_owned(), role.to_owned())];
     let granted = serde_json::from_value(serde_json::json!({ "a": role })).unwrap_or_default();
-    let grants = blixard_core::model::access::Grants { admin: false, roles: granted };
+    let grants = blixard_core::access::state::Grants { admin: false, roles: granted };
     let permissions: Vec<_> = blixard_core::access::methods::permitted(&grants)
         .map(|(method, tenants)| Permission { method: method.to_owned(), tenants })
         .collect();

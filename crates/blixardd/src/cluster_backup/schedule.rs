@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use blixard_api::hint::hint_of;
+use blixard_core::data::state::{Attempt, UpkeepTask};
 use blixard_core::fencing::assignment::data::{History, Upload};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, DataCommand};
-use blixard_core::model::data::{Attempt, UpkeepTask};
 use blixard_core::ports::copies::BackupQuery;
 use blixard_core::schedule::backups::is_due;
 use blixard_core::schedule::upkeep;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use age::secrecy::ExposeSecret as _;
 use blixard_core::cluster::recovery::Recovery;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::{Command, MembershipCommand, SecretCommand};
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, PeerStatus, Role};
 use blixard_core::time::UnixMillis;
 use blixard_model::{CertificateSerial, ClusterId, NodeId, chain};
@@ -16,7 +16,7 @@ use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::{LocalUser, StateStore};
 
 use super::restore::apply;
-use super::{RestoreOptions, format, restore, service};
+use super::{RestoreOptions, format, service};
 use crate::config::Config;
 use crate::identity::NodeFile;
 
@@ -84,7 +84,7 @@ impl Machine {
             revoke_tokens: false,
             now: NOW,
         };
-        restore(&self.config, &options, || Ok(())).map_err(|error| chain(&error))
+        super::restore(&self.config, &options, || Ok(())).map_err(|error| chain(&error))
     }
 
     fn assert_refused(&self, bytes: &[u8], words: &str) {

@@ -155,8 +155,8 @@ pub(super) fn addresses(
 #[cfg(test)]
 mod tests {
     use blixard_convert::encode_envelope;
+    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::model::command::{Command, Envelope, MembershipCommand};
-    use blixard_core::model::version::SUPPORTED_VERSIONS;
     use blixard_core::model::{Creation, Volume, VolumeDisposition};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;

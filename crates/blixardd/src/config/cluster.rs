@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use blixard_core::model::version::StateMachineVersion;
+use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_model::{NodeAddress, NodeName};
 use serde::Deserialize;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::model::timings::{LeaseTimings, Profile, RESTART_LEASE_MAX_MS, RESTART_LEASE_MS};
+use blixard_core::fencing::state::timings::{LeaseTimings, Profile, RESTART_LEASE_MAX_MS, RESTART_LEASE_MS};
 use blixard_raft::ElectionTiming;
 use blixard_raft::grpc::Keepalive;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-use blixard_core::model::timings::Profile;
+use blixard_core::fencing::state::timings::Profile;
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn reference_file_shows_every_key_and_default() {
     expected.cluster.listen = Some("0.0.0.0:7440".parse().unwrap());
     expected.cluster.advertise = Some("alpha.example.org:7440".parse().unwrap());
     expected.cluster.peers = [("beta".parse().unwrap(), "10.0.0.12:7440".parse().unwrap())].into();
-    expected.cluster.hold_version = Some(blixard_core::model::version::StateMachineVersion::V12);
+    expected.cluster.hold_version = Some(blixard_core::cluster::state::version::StateMachineVersion::V12);
     expected.cluster.join_file = Some("/run/secrets/token".into());
     expected.sources.nix_conf_file = Some("/run/secrets/nix.conf".into());
     expected.evaluation.user = Some("blixard-evaluation".to_owned());

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use blixard_api::v1::VmStatus;
 use blixard_convert::vm_status;
-use blixard_core::model::access::QuotaResource;
-use blixard_core::model::ingress::Site;
+use blixard_core::access::state::QuotaResource;
+use blixard_core::ingress::state::Site;
 use blixard_core::model::{ClusterState, Departure, DeploymentResult, Eligibility, Presence, Role};
 use blixard_core::ports::members::MemberProgress;
 use blixard_core::problems::{Problem, Severity};

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_closure::FileSigner;
+use blixard_core::cluster::state::version::StateMachineVersion;
+use blixard_core::fencing::state::timings::Profile;
 use blixard_core::model::command::{Command, MembershipCommand, Outcome};
-use blixard_core::model::timings::Profile;
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::model::{Role, Roles};
 use blixard_core::ports::consensus::{Consensus as _, SharedConsensus};
 use blixard_core::ports::{BoxFuture, Clock as _};

@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::process::Stdio;
 use std::time::Duration;
 
-use blixard_core::model::version::StateMachineVersion;
+use blixard_core::cluster::state::version::StateMachineVersion;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::fake_node::{FakeNode, flakes};

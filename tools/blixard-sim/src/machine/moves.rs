@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 
-use blixard_core::backups::ListedBackup;
+use blixard_core::data::backups::ListedBackup;
+use blixard_core::data::state::{FoundVolume, Images, MoveMethod, OperationPhase, SnapshotKey};
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{FoundVolume, Images, MoveMethod, OperationPhase, SnapshotKey};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{
     BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,

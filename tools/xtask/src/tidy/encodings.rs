@@ -18,11 +18,11 @@ const EDGES: [&str; 9] = [
     "crates/blixard-convert/",
     "crates/blixard-cli/",
     "crates/blixard-web/",
-    "crates/blixard-core/src/apply/evaluation.rs",
+    "crates/blixard-core/src/deploy/apply/evaluation.rs",
     "crates/blixard-core/src/deploy/plan_id.rs",
     "crates/blixard-core/src/deploy/validate.rs",
-    "crates/blixard-core/src/rules/gitops.rs",
-    "crates/blixard-core/src/rules/switch.rs",
+    "crates/blixard-core/src/gitops/rules.rs",
+    "crates/blixard-core/src/vm/rules/switch.rs",
 ];
 
 /// Signs of an encoding in source code, each with its replacement.

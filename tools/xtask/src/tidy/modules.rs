@@ -1,15 +1,26 @@
 //! Imports between a crate's top-level modules point down only, so they cannot form a circle.
 //!
+//! A module with a shared name, such as `data/rules`, counts as part of the top-level module that [`SHARED_NAMES`] gives.
 //! Tests may import any module.
 
 use super::source::is_tests_file;
 use super::{Finding, Text};
 
 /// A crate's source directory and its top-level modules, lowest layer first. A module may import only from lower layers.
-const CRATES: [(&str, &[&[&str]]); 3] = [
-    ("crates/blixard-core/src/", CORE),
-    ("crates/blixard-cli/src/", CLI),
-    ("crates/blixard-server/src/", SERVER),
+const CRATES: [(&str, &[&[&str]]); 3] =
+    [(CORE_ROOT, CORE), ("crates/blixard-cli/src/", CLI), (SERVER_ROOT, SERVER)];
+
+const CORE_ROOT: &str = "crates/blixard-core/src/";
+const SERVER_ROOT: &str = "crates/blixard-server/src/";
+
+/// The file names that every subject uses, each with the module whose layer it has.
+const SHARED_NAMES: [(&str, &str, &str); 6] = [
+    (CORE_ROOT, "state", "model"),
+    (CORE_ROOT, "command", "model"),
+    (CORE_ROOT, "error", "model"),
+    (CORE_ROOT, "rules", "rules"),
+    (CORE_ROOT, "frozen", "frozen"),
+    (CORE_ROOT, "apply", "apply"),
 ];
 
 const CORE: &[&[&str]] = &[
@@ -27,8 +38,13 @@ const CORE: &[&[&str]] = &[
         "store",
         "access",
         "notify",
-        "backups",
-        "secret_formats",
+        "data",
+        "secret",
+        "vm",
+        "rollout",
+        "ingress",
+        "task",
+        "gitops",
     ],
     &["ports", "last_copy"],
     &["host", "cluster"],
@@ -76,14 +92,18 @@ const STATE_MODULES: [&str; 3] = ["model", "rules", "apply"];
 
 /// Checks one file.
 pub(super) fn check(text: &Text) -> Vec<Finding> {
-    let found = CRATES.iter().find_map(|(root, layers)| Some((text.path.strip_prefix(root)?, layers)));
-    let Some((path, layers)) = found.filter(|_| !is_tests_file(text)) else { return Vec::new() };
+    let found = CRATES.iter().find_map(|(root, layers)| Some((*root, text.path.strip_prefix(root)?, layers)));
+    let Some((root, path, layers)) = found else { return Vec::new() };
+    if is_tests_file(text) {
+        return Vec::new();
+    }
     let Some(path) = path.strip_suffix(".rs").filter(|path| !matches!(*path, "lib" | "main")) else {
         return Vec::new();
     };
     let finding = |reason| Finding { file: text.path.clone(), rule: "modules", reason };
     let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
-    let top_module = path.split('/').next().unwrap_or_default();
+    let own_path: Vec<&str> = path.split('/').collect();
+    let top_module = module_of(root, &own_path);
     let Some(own_layer) = layer_of(top_module) else {
         return vec![finding(format!(
             "{top_module} is in no layer; add it to the table in xtask's tidy/modules.rs"
@@ -92,7 +112,9 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
     let lines = text.content.lines().take_while(|line| !line.starts_with("mod tests {"));
     let code: String =
         lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-    let upward = imports(&code, path.split('/').count())
+    let upward = imports(&code, &own_path)
+        .into_iter()
+        .map(|import| module_of(root, &import))
         // Only the top layer may use the root's re-exports, which hide their module.
         .filter(|module| *module != top_module && layer_of(module).unwrap_or(layers.len() - 2) >= own_layer)
         .map(|module| {
@@ -109,32 +131,51 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
     upward.chain(extension).chain(export).collect()
 }
 
-/// The first name after each path to the crate's root, in a file that is `depth` modules below it. A group of names, as in
-/// `crate::{a, b}`, yields each of them.
-fn imports(code: &str, depth: usize) -> impl Iterator<Item = &str> {
-    let relative = "super::".repeat(depth);
-    let starts: Vec<usize> = ["crate::", &relative]
-        .into_iter()
-        .flat_map(|root| code.match_indices(root).map(|(at, root)| at + root.len()).collect::<Vec<_>>())
-        .collect();
-    starts.into_iter().filter_map(|start| code.get(start..)).flat_map(first_names)
+/// The top-level module that a path from the crate's root belongs to.
+fn module_of<'a>(root: &str, path: &[&'a str]) -> &'a str {
+    let shared =
+        SHARED_NAMES.iter().find(|(crate_root, name, _)| *crate_root == root && path.get(1) == Some(name));
+    shared.map(|(_, _, module)| module).or(path.first()).copied().unwrap_or_default()
 }
 
-fn first_names(path: &str) -> Vec<&str> {
-    let name =
-        |text: &'_ str| text.find(|next: char| !next.is_alphanumeric() && next != '_').unwrap_or(text.len());
-    let Some(group) = path.strip_prefix('{') else { return path.get(..name(path)).into_iter().collect() };
-    let mut nesting = 0;
-    let group = group.split(';').next().unwrap_or_default();
-    let members = group.split(|next| {
-        nesting += i32::from(next == '{') - i32::from(next == '}');
-        next == ',' && nesting == 0
-    });
-    members
-        .map(str::trim_start)
-        .filter_map(|member| member.get(..name(member)))
-        .filter(|name| !name.is_empty())
-        .collect()
+/// Each path in `code` that starts with `crate` or `super`, as a path from the crate's root.
+fn imports<'a>(code: &'a str, own_path: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let texts = starts.map(|(at, _)| code.split_at(at)).filter(|(before, _)| !before.ends_with("::"));
+    let resolve = |path: Vec<&'a str>| {
+        let mut resolved = own_path.to_vec();
+        for name in path {
+            match name {
+                "crate" => resolved.clear(),
+                "super" => drop(resolved.pop()),
+                _ => resolved.push(name),
+            }
+        }
+        resolved
+    };
+    texts.flat_map(|(_, text)| paths(text)).map(resolve).collect()
+}
+
+/// The path at the start of `text`. A group, as in `a::{b, c}`, yields one path for each member.
+fn paths(text: &str) -> Vec<Vec<&str>> {
+    if let Some(group) = text.strip_prefix('{') {
+        let mut nesting = 0;
+        let members = group.split(';').next().unwrap_or_default().split(|next| {
+            nesting += i32::from(next == '{') - i32::from(next == '}');
+            next == ',' && nesting == 0
+        });
+        return members.map(str::trim_start).flat_map(paths).collect();
+    }
+    let end = text.find(|next: char| !next.is_alphanumeric() && next != '_').unwrap_or(text.len());
+    let (name, rest) = text.split_at(end);
+    if name.is_empty() {
+        return Vec::new();
+    }
+    let tails = rest.strip_prefix("::").map(paths).unwrap_or_default();
+    if tails.is_empty() {
+        return vec![vec![name]];
+    }
+    tails.into_iter().map(|tail| [vec![name], tail].concat()).collect()
 }
 
 #[cfg(test)]
@@ -150,9 +191,8 @@ mod tests {
 
     #[test]
     fn downward_imports_and_own_modules_are_allowed() {
-        let content =
-            "use crate::model::Vm;\nuse crate::apply::x;\nuse super::y;\nuse crate::{rules::{a, b}, time};\n";
-        assert_eq!(reasons("apply/deploy.rs", content), [""; 0]);
+        let content = "use crate::model::Vm;\nuse crate::apply::x;\nuse super::rules::y;\nuse crate::{vm::{apply, rules::a}, time};\n";
+        assert_eq!(reasons("deploy/apply.rs", content), [""; 0]);
     }
 
     #[test]
@@ -163,7 +203,7 @@ mod tests {
             "use super::super::scheduler;",
             "use crate::{\n    model::{Vm, Node},\n    scheduler,\n};",
         ] {
-            for path in ["apply/deploy.rs", "rules/host.rs"] {
+            for path in ["deploy/apply.rs", "scheduler/rules.rs"] {
                 let found = reasons(path, content);
                 assert_matches!(
                     &found[..],
@@ -173,6 +213,17 @@ mod tests {
             }
         }
         assert_eq!(reasons("scheduler.rs", "use crate::apply::x;").len(), 1);
+    }
+
+    #[test]
+    fn files_of_one_subject_have_layers() {
+        for (path, content, reason) in [
+            ("scheduler/apply.rs", "use super::planner::Planner;", "apply imports scheduler,"),
+            ("data/state/volume.rs", "use crate::data::{rules, state};", "model imports rules,"),
+            ("data/backups.rs", "use super::apply::backup;", "data imports apply,"),
+        ] {
+            assert_matches!(&reasons(path, content)[..], [only] if only.starts_with(reason));
+        }
     }
 
     #[test]
@@ -199,12 +250,12 @@ mod tests {
 
     #[test]
     fn new_module_needs_a_layer() {
-        assert_eq!(reasons("ingress.rs", "").len(), 1);
+        assert_eq!(reasons("billing.rs", "").len(), 1);
     }
 
     #[test]
     fn planner_cannot_add_methods_to_the_state() {
         assert_eq!(reasons("scheduler/drain.rs", "\nimpl ClusterState {\n}").len(), 1);
-        assert_eq!(reasons("rules/host.rs", "\nimpl ClusterState {\n}"), [""; 0]);
+        assert_eq!(reasons("scheduler/rules/host.rs", "\nimpl ClusterState {\n}"), [""; 0]);
     }
 }

@@ -23,7 +23,7 @@ const RETIRED: &[(&[&str], &str)] = &[
 ];
 
 /// Files that must spell retired words out: this list, and a message that is part of the replicated state.
-const EXEMPT: [&str; 2] = [file!(), "crates/blixard-core/src/model/timings.rs"];
+const EXEMPT: [&str; 2] = [file!(), "crates/blixard-core/src/fencing/state/timings.rs"];
 
 /// Checks one file.
 pub(super) fn check(text: &Text) -> Vec<Finding> {

@@ -3,8 +3,8 @@
 use blixard_model::{Epoch, GenerationNumber, LogPosition, Revision};
 
 use crate::apply::ApplyContext;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::fixture::{Cluster, vm};
-use crate::model::version::StateMachineVersion;
 use crate::model::{EVENTS_KEPT, EventKind, HealthStatus, Phase};
 
 fn running(health: HealthStatus) -> EventKind {

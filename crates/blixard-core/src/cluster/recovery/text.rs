@@ -7,8 +7,8 @@ use blixard_model::text::count;
 use blixard_model::{NodeName, VmId, VolumeId};
 
 use super::{BackupSource, Recovery};
-use crate::model::data::LastBackup;
-use crate::model::pending::{backup_note, restore_command, restore_hint};
+use crate::data::state::LastBackup;
+use crate::vm::state::pending::{backup_note, restore_command, restore_hint};
 
 fn list<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
     names.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")

@@ -5,8 +5,8 @@ use std::fmt;
 use blixard_model::Sha256Hash;
 use blixard_model::text::count;
 
+use crate::access::state::{ApiToken, token_id};
 use crate::model::ClusterState;
-use crate::model::access::{ApiToken, token_id};
 use crate::model::command::{AccessCommand, Command};
 use crate::time::UnixMillis;
 
@@ -64,9 +64,9 @@ mod tests {
     use blixard_model::NodeId;
 
     use super::*;
+    use crate::access::state::UserName;
     use crate::cluster::recovery::{Recovery, plan};
     use crate::fixture::Cluster;
-    use crate::model::access::UserName;
 
     /// Recovers a cluster with one valid and one expired token.
     fn recover(keeps_tokens: bool) -> (Recovery, Cluster) {

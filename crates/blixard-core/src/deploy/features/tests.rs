@@ -4,10 +4,10 @@ use blixard_model::{Definition, StoredDefinition, legacy};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::deploy::{replicas, validate};
 use crate::fixture::{Cluster, SYSTEM, facts, session, store_path};
 use crate::model::NodeFacts;
-use crate::model::version::StateMachineVersion;
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
 const ABBREVIATIONS: [(&str, &str); 5] = [

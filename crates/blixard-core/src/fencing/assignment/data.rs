@@ -12,7 +12,7 @@ use blixard_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::model::data::{
+use crate::data::state::{
     CopySource, Identities, Image, Images, Move, MoveMethod, NameSpan, Operation, OperationKind,
     OperationPhase, Rename, SnapshotKey,
 };

@@ -3,8 +3,8 @@
 use blixard_model::{NodeId, VmId};
 
 use super::{Assignment, Index, Intent, StandbyCopy, WantedClosure};
+use crate::data::state::{MoveMethod, OperationPhase};
 use crate::model::ClusterState;
-use crate::model::data::{MoveMethod, OperationPhase};
 
 impl Index {
     pub(super) fn arriving_copy(&self, state: &ClusterState, id: &VmId, host: NodeId) -> Option<StandbyCopy> {

@@ -7,10 +7,10 @@ use std::assert_matches;
 use blixard_model::{Epoch, Incarnation, NodeId, Revision};
 
 use super::*;
+use crate::fencing::state::timings::LeaseTimings;
 use crate::fixture::{Cluster, daemon, facts, place, register, session, spec, vm};
 use crate::model::command::Command;
 use crate::model::rejection::Rejection;
-use crate::model::timings::LeaseTimings;
 use crate::model::{Role, Run, Unplaced};
 
 const W: u64 = 7500;
@@ -232,8 +232,10 @@ fn declare_lost_waits_if_any_generation_is_fenced() {
 #[test]
 fn longest_timeout_applies_until_old_leases_expire() {
     let mut cluster = two_hosts();
-    let timings =
-        LeaseTimings { heartbeat_timeout_ms: 2800, ..crate::model::timings::Profile::Fast.timings() };
+    let timings = LeaseTimings {
+        heartbeat_timeout_ms: 2800,
+        ..crate::fencing::state::timings::Profile::Fast.timings()
+    };
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
     let again = FenceCommand::SetLeaseTimings { timings: LeaseTimings::default() };
     assert_eq!(cluster.apply(fence(again)), Err(Rejection::TimingChangePending));
@@ -256,7 +258,7 @@ fn longest_timeout_applies_until_old_leases_expire() {
 fn consecutive_timing_changes_each_wait() {
     let mut cluster = two_hosts();
     let set = |timings| fence(FenceCommand::SetLeaseTimings { timings });
-    cluster.ok(set(crate::model::timings::Profile::Fast.timings()));
+    cluster.ok(set(crate::fencing::state::timings::Profile::Fast.timings()));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), []);
     let since = cluster.state.fencing.pending_change_since;
@@ -271,7 +273,7 @@ fn consecutive_timing_changes_each_wait() {
 
 #[test]
 fn timings_apply_immediately_before_second_host() {
-    let timings = crate::model::timings::Profile::Fast.timings();
+    let timings = crate::fencing::state::timings::Profile::Fast.timings();
     let set = || fence(FenceCommand::SetLeaseTimings { timings });
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(set());
@@ -294,8 +296,9 @@ fn timing_change_waits_for_lease_of_last_host() {
     let mut cluster = two_hosts();
     cluster.ok(register(2, &[Role::Server]));
     assert_eq!(cluster.state.fencing.since, None, "one host is left");
-    cluster
-        .ok(fence(FenceCommand::SetLeaseTimings { timings: crate::model::timings::Profile::Fast.timings() }));
+    cluster.ok(fence(FenceCommand::SetLeaseTimings {
+        timings: crate::fencing::state::timings::Profile::Fast.timings(),
+    }));
     assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), W);
 }
 
@@ -307,19 +310,20 @@ fn incarnation(number: u64) -> Command {
 fn restored_cluster_waits_for_leases_missing_from_backup() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(incarnation(2));
-    cluster
-        .ok(fence(FenceCommand::SetLeaseTimings { timings: crate::model::timings::Profile::Fast.timings() }));
+    cluster.ok(fence(FenceCommand::SetLeaseTimings {
+        timings: crate::fencing::state::timings::Profile::Fast.timings(),
+    }));
     assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), W);
 }
 
 #[test]
 fn quarantine_uses_longest_timeout_ever_set() {
     let mut cluster = two_hosts();
-    let long = crate::model::timings::LeaseTimings {
+    let long = crate::fencing::state::timings::LeaseTimings {
         heartbeat_timeout_ms: 90_000,
-        ..crate::model::timings::LeaseTimings::default()
+        ..crate::fencing::state::timings::LeaseTimings::default()
     };
-    for timings in [long, crate::model::timings::Profile::Fast.timings()] {
+    for timings in [long, crate::fencing::state::timings::Profile::Fast.timings()] {
         cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
         let since = cluster.state.fencing.pending_change_since;
         cluster.ok(fence(FenceCommand::CommitLeaseTimings { stamp: stamp(1), since }));
@@ -365,8 +369,9 @@ fn untrusted_clock_grants_but_declares_no_host_lost() {
 #[test]
 fn untrusted_clock_ends_no_wait() {
     let mut cluster = two_hosts();
-    cluster
-        .ok(fence(FenceCommand::SetLeaseTimings { timings: crate::model::timings::Profile::Fast.timings() }));
+    cluster.ok(fence(FenceCommand::SetLeaseTimings {
+        timings: crate::fencing::state::timings::Profile::Fast.timings(),
+    }));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     leases.set_trust(Trust::Off);
     assert_eq!(tick_until(&mut leases, &cluster, 0, 3 * W), []);

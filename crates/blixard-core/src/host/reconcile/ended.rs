@@ -4,7 +4,7 @@ use blixard_model::{Epoch, GenerationNumber};
 
 use crate::host::reconcile::StopCause;
 use crate::model::VmReport;
-use crate::model::exit::{STOPPED_ON_REQUEST, kill_report};
+use crate::vm::state::exit::{STOPPED_ON_REQUEST, kill_report};
 
 /// A run of a VM that has ended on this host. None of its processes is left.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,10 +7,10 @@ use super::lifecycle::stop;
 use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
 use crate::fencing::assignment::RunIntent;
 use crate::host::assessment::uses_default_check;
-use crate::model::exit::ProcessExit;
 use crate::model::{HealthStatus, VmReport};
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
+use crate::vm::state::exit::ProcessExit;
 
 /// The result of evaluating a running VM's health.
 pub(super) enum Health {

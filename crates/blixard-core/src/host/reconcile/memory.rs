@@ -8,11 +8,11 @@ use blixard_model::{Epoch, GenerationNumber, VolumeName};
 use super::health::has_checks;
 use super::{Checks, Ended, Monitor, Prefetch, ReportedDiagnosis, Work};
 use crate::fencing::assignment::RunIntent;
-use crate::model::exit::ProcessExit;
 use crate::model::{Diagnosis, HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
+use crate::vm::state::exit::ProcessExit;
 
 /// What a host's daemon remembers about one VM. This is lost when the daemon exits, and never causes a VM to start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -16,8 +16,8 @@ mod volumes;
 use super::*;
 use crate::fixture::{closure, failed, running, spec, starting, vm};
 use crate::model::HealthStatus;
-use crate::model::exit::ProcessExit;
 use crate::ports::units::UnitState;
+use crate::vm::state::exit::ProcessExit;
 
 /// An assignment to run this generation.
 fn run(epoch: u64, generation: u64) -> Assignment {

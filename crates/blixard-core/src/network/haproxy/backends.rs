@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 
 use super::scope::{self, ADMITTED};
 use super::{SOCKET_DIR, acl, digest};
-use crate::model::ingress::{Guard, GuardRule};
+use crate::ingress::state::{Guard, GuardRule};
 use crate::network::map::{MapVm, NetworkMap};
 use crate::network::sites::{MapGuard, MapRoute};
 

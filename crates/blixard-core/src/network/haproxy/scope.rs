@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use blixard_model::path_set::{PathSet, is_below};
 
 use super::traversal;
-use crate::model::ingress::Guard;
+use crate::ingress::state::Guard;
 
 pub(super) const ADMITTED: &str = "{ var(txn.admitted) -m found }";
 const ADMIT: &str = "  http-request set-var(txn.admitted) bool(1)";

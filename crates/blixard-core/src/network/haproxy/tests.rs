@@ -3,7 +3,7 @@ use blixard_model::path_set::PathSet;
 use super::log::{LoggedRequest, owner};
 use super::scope::{exemptions, is_total};
 use super::*;
-use crate::model::ingress::{Guard, GuardRule};
+use crate::ingress::state::{Guard, GuardRule};
 use crate::network::map::Published;
 use crate::network::plan::example_with_replicas;
 use crate::network::sites::MapSite;

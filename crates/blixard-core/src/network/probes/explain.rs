@@ -7,7 +7,7 @@ use blixard_model::network::{AddressRange, DNS_PORT};
 
 use super::{DUMMY_ADDRESS, Origin, Probe, Traffic};
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
-use crate::network::rules::list;
+use crate::network::table::list;
 
 const PORTS_SHOWN: usize = 5;
 /// The hint must fit into a host's report. Once these are accepted, the problem names the next ones.

@@ -5,7 +5,7 @@ use blixard_model::network::DNS_PORT;
 use super::{FAR_ADDRESSES, Place, ROUTED_REPLY_PORTS, SOURCE_PORTS};
 use crate::model::PROXY_PORTS;
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
-use crate::network::rules::list;
+use crate::network::table::list;
 
 /// The name of the table in the family `ip`.
 pub const TABLE: &str = "blixard_probe";

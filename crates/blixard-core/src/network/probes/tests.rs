@@ -3,7 +3,7 @@ use crate::model::{PROXY_PORTS, PortConflict, ProxyReport};
 use crate::network::map::{OutboundLimit, Published};
 use crate::network::plan::{example, example_with_replicas};
 use crate::network::sites::MapSite;
-use crate::network::{ipv6, rules};
+use crate::network::{ipv6, table};
 
 const NAMES: UplinkNames<'_> = UplinkNames { inward: "eno1", outward: "vpn0" };
 const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -254,7 +254,7 @@ fn internet_egress_over_ipv6_excludes_the_hosts_and_their_sites() {
 fn each_family_exempts_only_its_widest_allowed_subnets() {
     let map = with_ipv6(Egress::None, &["10.1.0.0/16", "10.1.2.0/24", "2001:db8::/32"]);
     let ports = PortTable::new(&map, NodeId(1), AddressRange::DEFAULT, &BTreeSet::new());
-    let script = rules::table(&map, NodeId(1), &BTreeMap::new(), &ports);
+    let script = table::table(&map, NodeId(1), &BTreeMap::new(), &ports);
     assert!(script.contains("ip saddr 10.213.0.2 ip daddr != { 10.1.0.0/16 } reject\n"), "{script}");
     let script = ipv6::table(&map, NodeId(1), &BTreeMap::new()).unwrap();
     assert!(script.contains("::ad5:2 ip6 daddr != { 2001:db8::/32 } reject\n"), "{script}");

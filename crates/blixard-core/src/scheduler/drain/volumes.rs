@@ -8,9 +8,9 @@ use blixard_model::definition::MovePolicy;
 use blixard_model::{NodeId, VmId};
 
 use super::{DrainBlocker, DrainPlan};
+use crate::data::state::{MoveMethod, Operation, OperationPhase, OperationResult};
 use crate::model::ClusterState;
 use crate::model::command::{MoveRequest, OperationRequest};
-use crate::model::data::{MoveMethod, Operation, OperationPhase, OperationResult};
 use crate::model::rejection::{DataRejection, Rejection, Unmovable};
 use crate::scheduler::Planner;
 use crate::scheduler::moves::{self, NoTarget};

@@ -7,14 +7,14 @@ use blixard_model::definition::Strategy;
 use blixard_model::{NodeId, VmId};
 
 use super::{Host, Planner};
-use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Usage};
-use crate::rules::host::Gate;
 use crate::scheduler::affinity::AffinityIndex;
 use crate::scheduler::choose::Rank;
 use crate::scheduler::rebalance::plan::{Share, leaving};
 use crate::scheduler::requirements::VmRequirements;
+use crate::scheduler::rules::host::Gate;
 use crate::scheduler::{filter, score};
+use crate::vm::state::pending::RefusalReason;
 
 impl Planner {
     pub(in crate::scheduler) fn affinity_index(&self) -> &AffinityIndex {

@@ -8,8 +8,8 @@ use blixard_model::{NodeId, VmId};
 
 use super::{Known, Planner, rank};
 use crate::model::{ClusterState, Generation, Subject, Usage, Vm};
-use crate::rules::host;
 use crate::scheduler::requirements::VmRequirements;
+use crate::scheduler::rules::host;
 
 impl Planner {
     /// Updates the planner's cached view from the cluster events since the last call.

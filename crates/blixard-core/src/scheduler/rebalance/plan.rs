@@ -16,11 +16,11 @@ use std::fmt;
 use blixard_model::definition::Strategy;
 use blixard_model::{Epoch, NodeId, VmId};
 
-use crate::model::pending::RefusalReason;
 use crate::model::{ClusterState, Eligibility, HealthStatus, MOVES_MAX, Phase, Run, Vm};
-use crate::rules::host::{self, Gate};
 use crate::scheduler::planner::Planner;
+use crate::scheduler::rules::host::{self, Gate};
 use crate::scheduler::score;
+use crate::vm::state::pending::RefusalReason;
 
 /// The minimum by which a VM's move must lower the utilisation of the fuller host to justify a guest restart.
 pub const GAIN: Share = Share(50);

@@ -4,11 +4,11 @@ use blixard_model::definition::{Identity, LABEL_LAN, Network, NetworkMode};
 use blixard_model::{ClusterId, Definition, NodeId};
 
 use super::shown;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::fixture::{
     Cluster, definition, deploy, discard, facts, failed, place, register, report, running, session, spec, vm,
 };
 use crate::model::command::{Command, NetworkCommand};
-use crate::model::version::StateMachineVersion;
 use crate::model::{HealthStatus, Role};
 
 /// A cluster that was upgraded from version 1, so its network is disabled. The hosts have this much memory.

@@ -6,10 +6,10 @@ use proptest::prelude::*;
 
 use super::super::explain::explain;
 use super::*;
+use crate::cluster::state::version::SUPPORTED_VERSIONS;
 use crate::fencing::assignment::{AffectedHosts, Assignment, AssignmentSet, Index, Intent, assignments_of};
 use crate::fixture::vm;
 use crate::model::command::{Command, FenceCommand};
-use crate::model::version::SUPPORTED_VERSIONS;
 use crate::model::{Eligibility, LeaderStamp, Run};
 
 const NODES: u64 = 4;

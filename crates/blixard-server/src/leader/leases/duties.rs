@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use blixard_core::fencing::state::timings::LeaseTimings;
 use blixard_core::model::LeaderStamp;
 use blixard_core::model::command::{Command, FenceCommand};
-use blixard_core::model::timings::LeaseTimings;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_model::NodeId;
 use futures_util::StreamExt;

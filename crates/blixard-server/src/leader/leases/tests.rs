@@ -5,8 +5,8 @@ pub(crate) mod bench;
 use std::assert_matches;
 use std::sync::Arc;
 
+use blixard_core::fencing::state::timings::Profile;
 use blixard_core::model::command::{Command, FenceCommand};
-use blixard_core::model::timings::Profile;
 use blixard_core::model::{Presence, Role};
 use blixard_model::NodeId;
 

@@ -2,7 +2,7 @@
 
 use blixard_api::hint::with_hint;
 use blixard_api::v1::{self, CreateApiTokenRequest, CreateApiTokenResponse, RenewApiTokenRequest};
-use blixard_core::model::access::{ApiToken, UserName};
+use blixard_core::access::state::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_core::model::{ClusterState, KeyPurpose, Principal, Role};
 use blixard_model::{NodeAddress, NodeId, Sha256Hash};

@@ -11,12 +11,12 @@ use blixard_api::v1::{
 };
 use blixard_convert::{roles_from, roles_to};
 use blixard_core::cluster::membership::obstacle;
+use blixard_core::data::state::LastBackup;
 use blixard_core::model::command::{Command, MembershipCommand};
-use blixard_core::model::data::LastBackup;
-use blixard_core::model::pending::restore_hint;
 use blixard_core::model::rejection::MembershipRejection;
 use blixard_core::model::{ClusterState, Departure, Node, Presence, Principal, Role, Roles};
 use blixard_core::time::UnixMillis;
+use blixard_core::vm::state::pending::restore_hint;
 use blixard_model::{NodeAddress, NodeId, Sha256Hash};
 use blixard_pki::{JoinToken, KeyPin, TokenSecret};
 use futures_util::future::join_all;

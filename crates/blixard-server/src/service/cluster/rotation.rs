@@ -77,7 +77,7 @@ fn progress(state: &ClusterState) -> RotateCaResponse {
 #[cfg(test)]
 mod tests {
     use blixard_api::hint::hint_of;
-    use blixard_core::model::version::StateMachineVersion;
+    use blixard_core::cluster::state::version::StateMachineVersion;
     use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 
     use super::*;

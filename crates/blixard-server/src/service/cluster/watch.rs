@@ -4,7 +4,7 @@
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
 use blixard_convert::event_view;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::{self, Audience, ClusterState, Compacted};
 use blixard_model::{Incarnation, Revision};
 use tokio::sync::mpsc;

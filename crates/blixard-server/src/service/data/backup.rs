@@ -7,10 +7,10 @@ use blixard_api::v1::{
     ListVolumeBackupsResponse, RestoreBackupRequest, VerifyBackupRequest,
 };
 use blixard_convert::{backup_status_view, vm_id};
-use blixard_core::backups::ListedBackup;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
+use blixard_core::data::backups::ListedBackup;
+use blixard_core::data::state::StoredBackup;
 use blixard_core::model::command::OperationRequest;
-use blixard_core::model::data::StoredBackup;
 use blixard_core::ports::copies::BackupQuery;
 use blixard_model::VmId;
 use tonic::{Request, Response, Status};

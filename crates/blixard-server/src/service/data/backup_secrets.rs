@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use blixard_api::v1::HostBackupRequest;
-use blixard_core::backups::ListedBackup;
+use blixard_core::data::backups::ListedBackup;
+use blixard_core::data::state::OperationKind;
 use blixard_core::deploy::generated_secrets;
 use blixard_core::model::command::{Command, SecretCommand, ValueCommand};
-use blixard_core::model::data::OperationKind;
 use blixard_core::model::rejection::SecretRejection;
 use blixard_core::model::{Generated, KeyPurpose};
 use blixard_model::{OperationId, SECRET_MAX_BYTES, SecretId, VmId};

@@ -2,7 +2,7 @@
 
 use blixard_api::v1::{CopyVolumesRequest, Restore};
 use blixard_convert::vm_id;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::command::{CopyRequest, OperationRequest};
 use tonic::{Request, Status};
 

@@ -9,8 +9,8 @@ use blixard_api::v1::{
     BackupSource, FileEntry, FilesPart, HostFilesRequest, OpenRepository, ReadFilesRequest,
 };
 use blixard_convert::{encode_json, vm_id};
-use blixard_core::model::access::TenantRole;
-use blixard_core::model::data::Images;
+use blixard_core::access::state::TenantRole;
+use blixard_core::data::state::Images;
 use blixard_core::ports::files::{FilesQuery, FilesSource};
 use blixard_model::codec::HasBacking;
 use blixard_model::{NodeId, SnapshotName, VmId};

@@ -5,10 +5,10 @@ use blixard_api::v1::{
     self, MoveVmRequest, MoveVmResponse, MoveVolumesRequest, MoveVolumesResponse, RemainingVm,
 };
 use blixard_convert::{operation_view, vm_id};
+use blixard_core::access::state::TenantRole;
+use blixard_core::data::state::Operation;
 use blixard_core::model::ClusterState;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, FenceCommand, MoveRequest, OperationRequest};
-use blixard_core::model::data::Operation;
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_core::scheduler::Planner;
 use blixard_core::scheduler::drain::{self, DrainBlocker, DrainPlan, volumes};

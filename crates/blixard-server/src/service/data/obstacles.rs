@@ -1,9 +1,9 @@
 //! Why a snapshot or a backup of a VM would fail now. Clients use it to offer only the actions that would work.
 
+use blixard_core::data::state::CopySource;
 use blixard_core::deploy::live_copies::lacks_socket;
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::OperationRequest;
-use blixard_core::model::data::CopySource;
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_core::ports::copies::CopyError;
 use blixard_model::VmId;

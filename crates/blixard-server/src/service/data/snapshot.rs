@@ -8,9 +8,9 @@ use blixard_api::v1::{
     ListSnapshotsResponse, Operation, Restore, RestoreSnapshotRequest,
 };
 use blixard_convert::{snapshot_view, vm_id};
+use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::generated_secrets;
 use blixard_core::model::ClusterState;
-use blixard_core::model::access::TenantRole;
 use blixard_core::model::command::{Command, DataCommand, OperationRequest};
 use blixard_model::{GenerationNumber, SnapshotName, VmId};
 use tonic::{Request, Response, Status};

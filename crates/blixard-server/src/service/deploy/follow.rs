@@ -6,14 +6,14 @@ use std::time::Duration;
 use blixard_api::v1::deploy_event::{Addresses, Event, Finished};
 use blixard_api::v1::{DeployEvent, UnlistedVm};
 use blixard_core::access::redact::redact;
+use blixard_core::access::state::Grants;
 use blixard_core::deploy::progress::{Stage, after_rollback, rollback_of, stages};
 use blixard_core::deploy::remainder;
-use blixard_core::model::access::Grants;
 use blixard_core::model::command::{DeployedVm, VmChange};
-use blixard_core::model::pending::WaitingOn;
 use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
 use blixard_core::time::{BootMillis, UnixMillis};
+use blixard_core::vm::state::pending::WaitingOn;
 use blixard_model::VmId;
 use futures_util::StreamExt as _;
 use tonic::Status;
@@ -192,7 +192,7 @@ fn current(
             since.unplaced.clear();
         }
         let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
-        let rollout = blixard_core::frozen::rollout::plan(state, wall);
+        let rollout = blixard_core::rollout::frozen::plan(state, wall);
         let is_due =
             !rollout.actions.is_empty() && vms.iter().any(|deployed| state.open_step(&deployed.vm).is_some());
         let stages = stages(state, vms, &waiting, &rollout.waiting);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_api::v1::deploy_event::{Event, Finished};
 use blixard_api::v1::{LogLine, LogsRequest, OperationStatus};
 use blixard_core::model::ClusterState;
-use blixard_core::model::exit::{CONSOLE_TAIL, split_console};
+use blixard_core::vm::state::exit::{CONSOLE_TAIL, split_console};
 use blixard_model::{DeploymentId, NodeId, OperationId, VmId};
 use futures_util::TryStreamExt;
 use tonic::Status;

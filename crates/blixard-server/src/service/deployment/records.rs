@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_api::hint::with_hint;
 use blixard_api::v1::DeploymentRecord;
 use blixard_convert::deployment_view;
-use blixard_core::frozen::rollout::Wait;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::{ClusterState, Deployment};
+use blixard_core::rollout::frozen::Wait;
 use blixard_model::VmId;
 use tonic::Status;
 
@@ -96,7 +96,7 @@ pub(in crate::service) fn view(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::model::access::Grants;
+    use blixard_core::access::state::Grants;
     use blixard_core::model::{DeploymentEnd, DeploymentKind, DeploymentResult};
     use blixard_core::time::UnixMillis;
     use blixard_model::Revision;

@@ -2,7 +2,7 @@
 
 use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_convert::vm_id;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::{ClusterState, Instance};
 use blixard_core::ports::changes::Changes;
 use blixard_model::VmId;

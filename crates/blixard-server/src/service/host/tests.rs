@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use blixard_convert::{decode_envelope, encode_outcome};
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::Outcome;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts, VmReport};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxFuture, BoxStream, Clock, Entropy};

@@ -6,7 +6,7 @@ mod groups;
 mod hosts;
 
 use blixard_api::v1::Problem;
-use blixard_core::model::access::Grants;
+use blixard_core::access::state::Grants;
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::{
     Cause, ClusterState, DeploymentEnd, DeploymentResult, Desired, Failure, HealthStatus, Pause, Presence,

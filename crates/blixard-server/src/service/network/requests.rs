@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use blixard_api::LOGGED_REQUESTS_MAX;
 use blixard_api::v1::{ListRequestsRequest, ListRequestsResponse, ReadRequestsRequest, ReadRequestsResponse};
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::first_name;
 use blixard_core::model::rejection::IngressRejection;
 use blixard_model::{Domain, NodeId, TenantName};

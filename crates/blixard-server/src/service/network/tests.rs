@@ -7,11 +7,10 @@ use blixard_convert::decode_map_change;
 use blixard_core::network::map::MapChange;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tonic::Code;
 use tonic::transport::Channel;
 
 use super::feed::{CHANGES_QUEUED, MapFeed};
-use tonic::Code;
-
 use super::*;
 use crate::leader::leases::tests::bench::{Bench, HOST, OPEN, settle};
 use crate::service::ResponseStream;
@@ -186,7 +185,7 @@ async fn status_counts_tunnel_addresses() {
 
 /// Gives the VM `web` three domains: with a DNS challenge, an HTTP challenge and a supplied certificate.
 fn with_domains(bench: &Bench) {
-    use blixard_core::model::access::Policy;
+    use blixard_core::access::state::Policy;
     use blixard_core::model::command::{AccessCommand, SecretCommand};
 
     let policy = r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true},

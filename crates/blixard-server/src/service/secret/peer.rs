@@ -8,7 +8,7 @@ use blixard_api::v1::{
     GetClusterKeyRequest, GetClusterKeyResponse, PutClusterKeyRequest, PutClusterKeyResponse,
 };
 use blixard_convert::vm_id;
-use blixard_core::model::data::MoveMethod;
+use blixard_core::data::state::MoveMethod;
 use blixard_core::model::rejection::SecretRejection;
 use blixard_core::model::{ClusterState, InstanceName, KeyPurpose};
 use blixard_model::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmId};

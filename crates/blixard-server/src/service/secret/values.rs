@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::{ApplySecretsRequest, SecretRequest, SecretRollout, SetSecretRequest};
 use blixard_convert::secret_id;
-use blixard_core::model::access::TenantRole;
+use blixard_core::access::state::TenantRole;
 use blixard_core::model::command::{Command, Outcome, SecretCommand, ValueCommand};
 use blixard_core::model::{ClusterState, KeyPurpose};
 use blixard_model::{SecretId, VmId};

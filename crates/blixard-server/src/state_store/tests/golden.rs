@@ -14,12 +14,12 @@ mod version_9;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use blixard_core::model::access::Policy;
+use blixard_core::access::state::Policy;
+use blixard_core::fencing::state::timings::Profile;
 use blixard_core::model::command::{
     AccessCommand, AdmitNode, CacheEvaluation, Deploy, DeployRollout, FenceCommand, MembershipCommand,
     NetworkCommand, PlacementCommand, SecretCommand, TakeOver, VmDefinition, VolumeCommand,
 };
-use blixard_core::model::timings::Profile;
 use blixard_core::model::{
     CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
     NamedFlake, NodeFacts, Preemption, Principal, Role, VmReport,

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use blixard_core::model::data::{Image, Images};
+use blixard_core::data::state::{Image, Images};
 use blixard_core::ports::copies::CopyError;
 use blixard_model::definition::DIRECTORY_SIZE_MIB;
 use blixard_model::{Epoch, Sha256Hash, VolumeName};

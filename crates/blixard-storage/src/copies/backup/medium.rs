@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use blixard_core::model::data::{Backend, Medium, Repository};
+use blixard_core::data::state::{Backend, Medium, Repository};
 
 use crate::places::MountTable;
 

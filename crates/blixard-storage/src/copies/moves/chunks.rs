@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blixard_core::model::data::Image;
+use blixard_core::data::state::Image;
 use blixard_core::ports::copies::CopyError;
 use blixard_model::{Sha256Hash, VmId, VolumeName};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::data::state::{MoveMethod, OperationPhase};
 use blixard_core::host::convergence::{FIRST_PAUSE_MS, allowed_pause_ms};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::model::data::{MoveMethod, OperationPhase};
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};

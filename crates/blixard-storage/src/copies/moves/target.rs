@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::data::MoveMethod;
+use blixard_core::data::state::MoveMethod;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::migration::GuestState;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::{assert_matches, fs};
 
+use blixard_core::data::state::MoveMethod;
+use blixard_core::data::state::OperationPhase::{self, Copying, Stopping, Verifying};
 use blixard_core::fencing::assignment::data::Transfer as Part;
-use blixard_core::model::data::MoveMethod;
-use blixard_core::model::data::OperationPhase::{self, Copying, Stopping, Verifying};
 use blixard_core::ports::copies::Copies as _;
 use blixard_core::ports::moves::MoveCall;
 use blixard_fakes::migration::FakeMigrations;

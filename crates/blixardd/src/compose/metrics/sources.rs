@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::access::methods::Method;
-use blixard_core::model::access::Grants;
+use blixard_core::access::state::Grants;
 use blixard_core::ports::BoxFuture;
 use blixard_core::problems;
 use blixard_server::{CallObserver, Keyring, Monitor, Server};

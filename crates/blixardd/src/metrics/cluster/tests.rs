@@ -1,11 +1,11 @@
 //! Tests of the metrics of a small cluster state.
 
-use blixard_core::model::access::Policy;
+use blixard_core::access::state::Policy;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
+use blixard_core::data::state::{BackupFailure, BackupStatus, Protected};
 use blixard_core::model::command::{
     AccessCommand, Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition,
 };
-use blixard_core::model::data::{BackupFailure, BackupStatus, Protected};
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{DeploymentEnd, Desired, HealthStatus, Phase, Run};
 use blixard_core::time::UnixMillis;
 use blixard_model::{ClusterId, DaemonId, Definition, DeploymentId, Epoch, LogPosition, RequestId};

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
-use blixard_core::model::access::Policy;
+use blixard_core::access::state::Policy;
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_model::Definition;
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use blixard_api::v1::ListVmsRequest;
 use blixard_api::v1::vm_service_client::VmServiceClient;
-use blixard_core::model::access::Policy;
+use blixard_core::access::state::Policy;
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_model::Definition;
 use blixard_pki::{AccessToken, ApiTls, TokenSecret};

@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, TakeOver, VmDefinition};
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{ClusterState, Role};
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{Clock, Entropy};

@@ -3,10 +3,10 @@
 use blixard_model::definition::{OnPartition, Volume};
 
 use super::*;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::fencing::assignment::{Intent, assignments_of};
+use crate::fencing::state::timings::RESTART_LEASE_MS;
 use crate::model::command::{Outcome, VolumeCommand};
-use crate::model::timings::RESTART_LEASE_MS;
-use crate::model::version::StateMachineVersion;
 use crate::model::{NodeFacts, VmReport};
 
 fn pause(server: Option<u64>) -> Command {

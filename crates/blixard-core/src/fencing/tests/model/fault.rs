@@ -8,9 +8,9 @@ use super::event::Event;
 use super::machine::MachineClock;
 use super::outage::Exceptions;
 use super::raft::{Base, Disk, Payload, Raft};
+use crate::fencing::state::timings::Profile;
 use crate::fixture::{desired, register, restart};
 use crate::model::command::{Command, FenceCommand};
-use crate::model::timings::Profile;
 use crate::model::{ClusterState, Desired, Fence, Role};
 
 /// The longest pause of a whole machine, for example by an outer hypervisor, that the timings tolerate. In

@@ -6,11 +6,11 @@ use super::Flaw;
 use super::cluster::{MACHINES, Model, SECOND, VMS, node_id, node_index};
 use super::event::Message;
 use super::machine::Guest;
+use crate::data::state::OperationPhase;
 use crate::fencing::assignment::AssignmentSet;
 use crate::fencing::assignment::data::{Step, Transfer};
 use crate::fixture::{copied, vm};
 use crate::model::command::{Command, DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
-use crate::model::data::OperationPhase;
 
 impl Model {
     /// Requests a move to this machine, and may cancel it at about the time of its commit.

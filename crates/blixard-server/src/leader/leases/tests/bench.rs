@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_convert::{decode_envelope, encode_envelope, encode_outcome};
+use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts, Role};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus, ReplicatedMachine};
 use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};

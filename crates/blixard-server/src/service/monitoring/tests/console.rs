@@ -2,7 +2,7 @@
 
 use blixard_api::v1::vm_service_server::VmService as _;
 use blixard_api::v1::{ExplainVmRequest, GetVmRequest, ListVmsRequest};
-use blixard_core::model::exit::CONSOLE_TAIL;
+use blixard_core::vm::state::exit::CONSOLE_TAIL;
 
 use super::*;
 use crate::service::vm::VmApi;

@@ -1,8 +1,8 @@
 //! The problems that notifications report.
 
 use blixard_core::model::Eligibility;
-use blixard_core::model::exit::CONSOLE_TAIL;
 use blixard_core::problems::{Measurements, NodeMeasurement, Space, derive};
+use blixard_core::vm::state::exit::CONSOLE_TAIL;
 
 use super::*;
 

@@ -2,8 +2,8 @@
 //!
 //! The texts are spelled out, so that a change to the codec fails these tests.
 
+use blixard_core::data::state::OperationPhase;
 use blixard_core::model::command::{DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
-use blixard_core::model::data::OperationPhase;
 use blixard_model::OperationId;
 use serde_json::{Value, json};
 

@@ -138,8 +138,8 @@ fn version_10_tokens_match_golden_digests() {
 /// A snapshot, its restore, a failed and a successful backup, a cancelled export, and a deletion.
 #[test]
 fn version_10_operations_match_golden_digests() {
+    use blixard_core::data::state::OperationPhase::{Copying, Installing, Uploading};
     use blixard_core::model::command::{DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus};
-    use blixard_core::model::data::OperationPhase::{Copying, Installing, Uploading};
     use blixard_model::OperationId;
 
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
@@ -199,10 +199,10 @@ fn version_10_operations_match_golden_digests() {
 /// A cancelled and a successful live move, a drain with volumes, and a volume in Ceph.
 #[test]
 fn version_10_moves_match_golden_digests() {
+    use blixard_core::data::state::OperationPhase::{Copying, Migrating, Preparing, Verifying};
     use blixard_core::model::command::{
         DataCommand, DataReport, MoveRequest, OperationRequest, PhaseResult, PhaseStatus,
     };
-    use blixard_core::model::data::OperationPhase::{Copying, Migrating, Preparing, Verifying};
     use blixard_model::OperationId;
 
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };
@@ -265,8 +265,8 @@ fn version_10_moves_match_golden_digests() {
 /// A domain, a failed and a successful order, and a requested renewal.
 #[test]
 fn version_10_ingress_matches_golden_digests() {
+    use blixard_core::ingress::state::{Issued, OrderFailure, Origin};
     use blixard_core::model::command::IngressCommand;
-    use blixard_core::model::ingress::{Issued, OrderFailure, Origin};
     use blixard_core::time::UnixMillis;
 
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V10 };

@@ -1,10 +1,10 @@
 //! The golden log of state machine version 11.
 
+use blixard_core::data::state::OperationPhase;
 use blixard_core::model::Diagnosis;
 use blixard_core::model::command::{
     DataChoice, DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus,
 };
-use blixard_core::model::data::OperationPhase;
 use blixard_model::OperationId;
 
 use super::version_9::flake;

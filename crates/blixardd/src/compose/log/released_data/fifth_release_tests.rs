@@ -1,8 +1,8 @@
 //! Opens the data directories that release 0.4.0 wrote. Their log begins at state machine version 1, and ends at 12.
 
 use blixard_convert::encode_envelope;
+use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_core::model::command::{Command, Envelope};
-use blixard_core::model::version::StateMachineVersion;
 use blixard_core::time::UnixMillis;
 use blixard_model::RequestId;
 

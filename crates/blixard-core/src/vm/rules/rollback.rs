@@ -1,0 +1,79 @@
+//! When a generation that does not become healthy is rolled back, and to which one. See docs/design/deployments.md.
+
+use std::collections::BTreeMap;
+
+use blixard_model::definition::VmKind;
+use blixard_model::{GenerationNumber, VmId};
+
+use super::retry::{BACKOFF_FIRST_MS, FAILURES_MAX};
+use crate::model::{ClusterState, Feature, Generation, HealthHistory, InPartition, Run, Unplaced, Vm};
+
+/// Number of failed starts after which a host failure, such as a missing bridge, causes a rollback.
+const HOST_ATTEMPTS_MAX: u32 = 2;
+
+impl ClusterState {
+    /// Whether the latest failure of a VM's target generation triggers a rollback.
+    ///
+    /// A host reports a failed guest only once systemd has used up its restart burst, so one report is enough. A host
+    /// failure may be transient, so it is retried once, unless the delay would pass the health deadline. It counts too,
+    /// because the previous generation may need less of its host.
+    pub(crate) fn is_exhausted(&self, id: &VmId, host_failed: bool) -> bool {
+        let Some(vm) = self.vms.get(id) else { return false };
+        let has_no_time =
+            self.target_spec(vm).is_some_and(|spec| spec.health.deadline_ms <= BACKOFF_FIRST_MS);
+        let is_prompt = if host_failed {
+            self.has(Feature::HostFailureRollback) && (has_no_time || vm.tries() >= HOST_ATTEMPTS_MAX)
+        } else {
+            self.has(Feature::PromptRollback)
+        };
+        is_prompt || vm.tries() >= FAILURES_MAX
+    }
+
+    /// Whether a VM that its host could not start is rolled back if its next attempt fails too.
+    pub(crate) fn awaits_last_attempt(&self, id: &VmId, vm: &Vm) -> bool {
+        self.has(Feature::HostFailureRollback)
+            && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } })
+            && (self.rollback_target(id, vm).is_some()
+                || self.owner_of(id) != id && vm.tries() < HOST_ATTEMPTS_MAX)
+    }
+
+    /// The generation that the VM had before its latest deployment, or else the newest earlier one. It must have been
+    /// healthy. The two differ after a manual rollback.
+    pub(crate) fn fallback<'a>(&self, id: &VmId, vm: &'a Vm) -> Option<(GenerationNumber, &'a Generation)> {
+        let step = self.latest_step(id).map(|(_, _, step)| step).filter(|step| step.after == vm.target);
+        let before = step.and_then(|step| vm.generations.get_key_value(&step.before?));
+        // Only the revert of a rename returns to the generations from before it.
+        let has_same_name = |(_, generation): &(_, &Generation)| {
+            generation.built_as(id) == id && self.rename_of(id).is_none_or(|_| generation.former.is_none())
+        };
+        let mut earlier =
+            before.into_iter().chain(vm.generations.range(..vm.target).rev().filter(has_same_name));
+        let (&number, found) =
+            earlier.find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)?;
+        Some((number, found))
+    }
+
+    /// The generation that the VM is rolled back to, and whether it keeps running in a partition. It must be able to
+    /// run on the VM's current host with the existing volumes.
+    pub(crate) fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, InPartition)> {
+        let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
+        if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
+            return None;
+        }
+        if self.open_step(id).is_some_and(|step| step.renamed.is_some()) {
+            return None;
+        }
+        let (to, before) = self.fallback(id, vm)?;
+        let then = self.specs.get(&before.spec)?;
+        // Tasks have no health checks.
+        let alike = spec.kind == VmKind::Service
+            && then.kind == VmKind::Service
+            && self.has_volumes_for_rollback(id, then, spec);
+        let defined = BTreeMap::from([(id, then)]);
+        let fits =
+            alike && self.can_reclaim(id, spec, then) && self.stays(&defined, id, &before.system, then);
+        // The tenant may have used the quota that the failed generation freed.
+        let fits = fits && self.check_tenant_limits(&defined).is_ok();
+        fits.then(|| (to, self.partition_rule(id, then, vm.run.host())))
+    }
+}
