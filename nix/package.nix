@@ -74,6 +74,7 @@ build {
     "--workspace"
     "--exclude=xtask"
     "--exclude=blixard-e2e"
+    "--exclude=blixard-benchmarks"
   ];
 
   nativeBuildInputs = [ installShellFiles ];

@@ -14,6 +14,7 @@ mod files;
 mod follow;
 pub(crate) mod query;
 pub(crate) mod record;
+pub(crate) mod service;
 #[cfg(test)]
 mod tests;
 mod writer;

@@ -194,7 +194,7 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::leader::leases::tests::bench::{Bench, HERE, HOST};
+    use crate::fencing::leader::tests::bench::{Bench, HERE, HOST};
 
     fn register(node: NodeId, name: &str, role: Role) -> Command {
         Command::RegisterNode { node, name: name.parse().unwrap(), roles: [role].into() }

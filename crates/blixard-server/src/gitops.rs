@@ -2,6 +2,10 @@
 //!
 //! The leader decides when and where; see docs/design/automation.md.
 
+pub(crate) mod leader;
+pub(crate) mod service;
+pub(crate) mod status;
+
 use std::sync::{Arc, OnceLock};
 
 use blixard_api::hint::hint_of;
@@ -24,7 +28,8 @@ use crate::gate::Caller;
 use crate::hosts::ConsoleAccess;
 use crate::proposer::ProposeFailure;
 use crate::roots::BuildsInFlight;
-use crate::{Builder, Server, status};
+use crate::status::not_a_builder;
+use crate::{Builder, Server};
 
 /// Remembers the number of the failed build.
 #[derive(Default)]
@@ -84,7 +89,7 @@ pub(crate) async fn poll(
     hosts: &Arc<dyn ConsoleAccess>,
     name: &GitopsName,
 ) -> Result<(), Status> {
-    let builder = server.builder.as_ref().ok_or_else(status::not_a_builder)?;
+    let builder = server.builder.as_ref().ok_or_else(not_a_builder)?;
     server.linearize().await?;
     let tracker = server.state.read(|state| state.gitops.get(name).cloned());
     let Some(tracker) = tracker.filter(|tracker| tracker.pause.is_none()) else { return Ok(()) };

@@ -305,7 +305,7 @@ mod tests {
     use tokio::time::{Instant, timeout};
 
     use super::*;
-    use crate::leader::leases::tests::bench::{Bench, HERE};
+    use crate::fencing::leader::tests::bench::{Bench, HERE};
 
     const DAY_MS: u64 = 24 * 3600 * 1000;
 

@@ -4,20 +4,7 @@
 //! The planner's cache is derived from the state, so a new leader continues where the previous one stopped. Rejected
 //! placements and VMs that wait for capacity are planned again when the state changes.
 
-pub(crate) mod certificates;
-pub(crate) mod digest_check;
 pub mod duties;
-pub(crate) mod gitops;
-mod key_rotation;
-pub mod leases;
-pub(crate) mod members;
-pub(crate) mod notifications;
-mod operations;
-pub(crate) mod retention;
-mod schedules;
-mod standbys;
-pub(crate) mod upkeep;
-mod verifications;
 
 use std::time::Duration;
 
@@ -37,7 +24,7 @@ use tokio::time::Instant;
 use tracing::field::{Empty, display};
 use tracing::{Level, Span};
 
-use crate::Server;
+use crate::{Server, data, scheduler, task};
 
 /// Number of VM placements that are planned and proposed in one batch. Large enough to share one disk sync of the Raft
 /// log, and small enough to keep planning short, because it blocks log entries and lease renewals.
@@ -53,9 +40,9 @@ const BACKLOG_ADVANCE_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(server: Server) {
     let mut raft_statuses = server.consensus.raft_statuses();
     let mut changes = server.state.changes();
-    let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
-    let mut timetable = schedules::Timetable::default();
-    let mut operation_scan = operations::OperationScan::default();
+    let (mut planner, mut standby_scan) = (Planner::default(), scheduler::leader::StandbyScan::default());
+    let mut timetable = task::leader::Timetable::default();
+    let mut operation_scan = data::leader::OperationScan::default();
     let mut advanced_at = Instant::now();
     loop {
         changes.mark_unchanged();
@@ -166,7 +153,7 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
         )
         .await;
     }
-    join_all(plan.copies.into_iter().map(|copy| standbys::propose(server, copy))).await;
+    join_all(plan.copies.into_iter().map(|copy| scheduler::leader::propose(server, copy))).await;
     plan.again_at
 }
 
@@ -175,7 +162,7 @@ async fn rebalance(server: &Server) {
     match server.state.read(execute::next) {
         RebalanceStep::Wait => {}
         RebalanceStep::Copies(copies) => {
-            join_all(copies.into_iter().map(|copy| standbys::propose(server, copy))).await;
+            join_all(copies.into_iter().map(|copy| scheduler::leader::propose(server, copy))).await;
         }
         RebalanceStep::Moves(moves) => {
             for (vm, epoch) in moves {
@@ -199,7 +186,7 @@ async fn preempt(server: &Server) {
     }
 }
 
-async fn propose(server: &Server, command: Command, what: &str) {
+pub(crate) async fn propose(server: &Server, command: Command, what: &str) {
     match server.proposer().submit(command).await {
         Ok(_) => tracing::info!("{what}"),
         Err(failure) => tracing::info!(%failure, "proposal failed: {what}"),

@@ -3,37 +3,50 @@
 //! This crate turns calls into commands and state into responses, runs deployments from a locked flake to healthy VMs,
 //! and proposes the scheduler's placements while this node leads.
 //!
-//! Its modules import only from lower layers, which `cargo xtask tidy` checks. `service` is the top one.
+//! The code is arranged by the subjects of `blixard-core`. In each, `service` has the gRPC handlers, `leader` the
+//! background work, and `status` the gRPC status of each rejection. Modules import only from lower layers, which
+//! `cargo xtask tidy` checks. `service` is the top one.
 //!
 //! Out of scope: the implementation of the log, running Nix, the host agent, and the rules in `blixard-core`.
 
+mod access;
 mod audit;
 pub mod auto_gc;
-mod backups;
 pub mod bootstrap;
 mod builders;
 mod capacity;
+mod cluster;
 mod console_tail;
+mod data;
 mod deploy;
 mod duty_failures;
 mod election;
+pub mod fencing;
 mod forward;
 mod gate;
 mod gitops;
 mod hosts;
+mod ingress;
 mod keyring;
 pub mod leader;
 mod monitor;
+mod network;
+mod notify;
 mod principal;
 mod proposer;
 mod quorum;
 mod replacement;
+mod rollout;
 pub mod roots;
+mod scheduler;
+mod secret;
 mod service;
 mod state_store;
 mod status;
+mod task;
 mod unkept_files;
 mod upload;
+mod vm;
 
 use std::sync::Arc;
 
@@ -48,6 +61,9 @@ use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_model::{NodeAddress, NodeId};
 
+pub use crate::fencing::leader::LeaseManagerHandle;
+pub use crate::fencing::service::failover::{pause_before_shutdown, resume_after_restart};
+pub use crate::network::service::report::report_addresses;
 pub use crate::state_store::{StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};
 pub use deploy::stale::check_evaluations;
@@ -62,13 +78,10 @@ pub use keyring::{
     Keyring, RotationServers, TrustError, await_authority, fetch_authority, follow_cluster_key,
     follow_rotation, run_certificate_renewal, run_certificate_renewal_with,
 };
-pub use leader::leases::LeaseManagerHandle;
 pub use monitor::Monitor;
 pub use principal::{CallingNode, LocalUser, PeerCertificate};
 pub use proposer::{ProposeFailure, Proposer};
 pub use replacement::{NoticeRelay, OldServers, ReplacementCheck, notice_from};
-pub use service::failover::{pause_before_shutdown, resume_after_restart};
-pub use service::network::report::report_addresses;
 pub use service::{
     Bounded, NotificationService, Services, StoreApi, StoreService, access_service, host_store_service,
     network_service, notification_service, services, store_service,

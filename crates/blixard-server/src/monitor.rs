@@ -3,6 +3,7 @@
 
 pub(crate) mod liveness;
 mod probe;
+pub(crate) mod service;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -136,7 +136,7 @@ mod tests {
     use blixard_model::ClusterId;
 
     use super::*;
-    use crate::leader::leases::tests::bench::Bench;
+    use crate::fencing::leader::tests::bench::Bench;
     use crate::status;
 
     #[tokio::test(start_paused = true)]

@@ -128,7 +128,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::leader::leases::tests::bench::{Bench, settle};
+    use crate::fencing::leader::tests::bench::{Bench, settle};
 
     #[tokio::test(start_paused = true)]
     async fn wait_lasts_for_hours_long_drain() {

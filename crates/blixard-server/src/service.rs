@@ -1,28 +1,6 @@
-//! The gRPC services of a server. Handlers decode a request, query or propose, and map the result.
+//! Joins the gRPC services of all subjects. Handlers decode a request, query or propose, and map the result.
 
-mod access;
-mod audit;
 mod bounded;
-mod build;
-mod cluster;
-mod data;
-mod deploy;
-mod deployment;
-pub(crate) mod failover;
-mod gitops;
-mod guest;
-mod host;
-mod join;
-mod monitoring;
-pub(crate) mod network;
-mod notification;
-mod peer;
-mod placement;
-mod secret;
-mod store;
-mod task;
-mod vm;
-mod volume;
 
 use std::fmt::Display;
 use std::pin::Pin;
@@ -62,14 +40,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use self::audit::{AuditApi, AuditPeerApi};
-use crate::Server;
+use crate::audit::service::{AuditApi, AuditPeerApi};
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
+use crate::{
+    Server, access, cluster, data, deploy, fencing, gitops, monitor, network, rollout, scheduler, secret,
+    task, vm,
+};
 
+pub use crate::deploy::service::store::{StoreApi, host_store_service, store_service};
+pub use crate::notify::service::{NotificationService, notification_service};
 pub use bounded::Bounded;
-pub use notification::{NotificationService, notification_service};
-pub use store::{StoreApi, host_store_service, store_service};
 
 /// The stream of responses of a streaming gRPC method.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -79,39 +60,39 @@ pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>>
 #[derive(Clone)]
 pub struct Services {
     /// Knows no TLS listener. A server that has one uses [`access_service`] instead.
-    pub access: Bounded<AccessServiceServer<access::AccessApi>>,
+    pub access: Bounded<AccessServiceServer<access::service::AccessApi>>,
     pub audit: Bounded<AuditServiceServer<AuditApi>>,
     /// The gRPC service from which other servers copy the audit log.
     pub audit_peer: Bounded<AuditPeerServiceServer<AuditPeerApi>>,
-    pub build: Bounded<BuildServiceServer<build::BuildApi>>,
-    pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
-    pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
-    pub deployment: Bounded<DeploymentServiceServer<deployment::DeploymentApi>>,
-    pub gitops: Bounded<GitopsServiceServer<gitops::GitopsApi>>,
+    pub build: Bounded<BuildServiceServer<deploy::service::build::BuildApi>>,
+    pub cluster: Bounded<ClusterServiceServer<cluster::service::ClusterApi>>,
+    pub deploy: Bounded<DeployServiceServer<deploy::service::DeployApi>>,
+    pub deployment: Bounded<DeploymentServiceServer<rollout::service::DeploymentApi>>,
+    pub gitops: Bounded<GitopsServiceServer<gitops::service::GitopsApi>>,
     /// The gRPC service through which the leader has a builder poll a repository.
-    pub gitops_peer: Bounded<GitopsPeerServiceServer<gitops::GitopsApi>>,
-    pub guest: Bounded<GuestServiceServer<guest::GuestApi>>,
+    pub gitops_peer: Bounded<GitopsPeerServiceServer<gitops::service::GitopsApi>>,
+    pub guest: Bounded<GuestServiceServer<vm::service::guest::GuestApi>>,
     /// The gRPC service that host agents call.
-    pub host: HostServiceServer<host::HostApi>,
+    pub host: HostServiceServer<fencing::service::HostApi>,
     /// The gRPC service that machines call to join the cluster.
-    pub join: JoinServiceServer<join::JoinApi>,
-    pub monitoring: Bounded<MonitoringServiceServer<monitoring::MonitoringApi>>,
-    pub network: Bounded<NetworkServiceServer<network::NetworkApi>>,
-    pub operation: Bounded<OperationServiceServer<data::DataApi>>,
+    pub join: JoinServiceServer<cluster::service::join::JoinApi>,
+    pub monitoring: Bounded<MonitoringServiceServer<monitor::service::MonitoringApi>>,
+    pub network: Bounded<NetworkServiceServer<network::service::NetworkApi>>,
+    pub operation: Bounded<OperationServiceServer<data::service::DataApi>>,
     /// The gRPC service that hosts call during an operation.
-    pub operation_peer: Bounded<OperationPeerServiceServer<data::peer::OperationPeerApi>>,
-    pub snapshot: Bounded<SnapshotServiceServer<data::DataApi>>,
-    pub volume_file: Bounded<VolumeFileServiceServer<data::DataApi>>,
-    pub volume_backup: Bounded<VolumeBackupServiceServer<data::DataApi>>,
+    pub operation_peer: Bounded<OperationPeerServiceServer<data::service::peer::OperationPeerApi>>,
+    pub snapshot: Bounded<SnapshotServiceServer<data::service::DataApi>>,
+    pub volume_file: Bounded<VolumeFileServiceServer<data::service::DataApi>>,
+    pub volume_backup: Bounded<VolumeBackupServiceServer<data::service::DataApi>>,
     /// The gRPC service that other nodes call.
-    pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
-    pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
-    pub secret: Bounded<SecretServiceServer<secret::SecretApi>>,
+    pub peer: Bounded<PeerServiceServer<cluster::service::peer::PeerApi>>,
+    pub placement: Bounded<PlacementServiceServer<scheduler::service::PlacementApi>>,
+    pub secret: Bounded<SecretServiceServer<secret::service::SecretApi>>,
     /// The gRPC service from which hosts fetch secrets, and servers the cluster key.
-    pub secret_peer: Bounded<SecretPeerServiceServer<secret::peer::SecretPeerApi>>,
-    pub task: Bounded<TaskServiceServer<task::TaskApi>>,
-    pub vm: Bounded<VmServiceServer<vm::VmApi>>,
-    pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,
+    pub secret_peer: Bounded<SecretPeerServiceServer<secret::service::peer::SecretPeerApi>>,
+    pub task: Bounded<TaskServiceServer<task::service::TaskApi>>,
+    pub vm: Bounded<VmServiceServer<vm::service::VmApi>>,
+    pub volume: Bounded<VolumeServiceServer<data::service::volume::VolumeApi>>,
 }
 
 /// Creates the service for users and API tokens. `listen` is the address of this server's TLS listener.
@@ -119,8 +100,8 @@ pub struct Services {
 pub fn access_service(
     server: &Server,
     listen: Option<NodeAddress>,
-) -> Bounded<AccessServiceServer<access::AccessApi>> {
-    Bounded(AccessServiceServer::new(access::AccessApi { server: server.clone(), listen }))
+) -> Bounded<AccessServiceServer<access::service::AccessApi>> {
+    Bounded(AccessServiceServer::new(access::service::AccessApi { server: server.clone(), listen }))
 }
 
 /// Creates the service for the cluster network and the ingress. It reports if `acme` is not installed.
@@ -129,8 +110,8 @@ pub fn network_service(
     server: &Server,
     hosts: Arc<dyn ConsoleAccess>,
     acme: Option<Arc<dyn blixard_core::ports::ingress::AcmeClient>>,
-) -> Bounded<NetworkServiceServer<network::NetworkApi>> {
-    Bounded(NetworkServiceServer::new(network::NetworkApi { server: server.clone(), hosts, acme }))
+) -> Bounded<NetworkServiceServer<network::service::NetworkApi>> {
+    Bounded(NetworkServiceServer::new(network::service::NetworkApi { server: server.clone(), hosts, acme }))
 }
 
 /// The service for a node's Nix store.
@@ -139,57 +120,69 @@ pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 #[must_use]
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
-    let data = data::DataApi { server: server.clone(), hosts: Arc::clone(&consoles), tasks: builds.clone() };
-    let gitops =
-        gitops::GitopsApi { server: server.clone(), builds: builds.clone(), hosts: Arc::clone(&consoles) };
+    let data = data::service::DataApi {
+        server: server.clone(),
+        hosts: Arc::clone(&consoles),
+        tasks: builds.clone(),
+    };
+    let gitops = gitops::service::GitopsApi {
+        server: server.clone(),
+        builds: builds.clone(),
+        hosts: Arc::clone(&consoles),
+    };
     Services {
-        build: Bounded(BuildServiceServer::new(build::BuildApi { server: server.clone() })),
+        build: Bounded(BuildServiceServer::new(deploy::service::build::BuildApi { server: server.clone() })),
         gitops: Bounded(GitopsServiceServer::new(gitops.clone())),
         gitops_peer: Bounded(GitopsPeerServiceServer::new(gitops)),
         access: access_service(&server, None),
         audit: Bounded(AuditServiceServer::new(AuditApi { server: server.clone() })),
         audit_peer: Bounded(AuditPeerServiceServer::new(AuditPeerApi { server: server.clone() })),
-        cluster: Bounded(ClusterServiceServer::new(cluster::ClusterApi { server: server.clone() })),
-        deploy: Bounded(DeployServiceServer::new(deploy::DeployApi {
+        cluster: Bounded(ClusterServiceServer::new(cluster::service::ClusterApi { server: server.clone() })),
+        deploy: Bounded(DeployServiceServer::new(deploy::service::DeployApi {
             server: server.clone(),
             builds,
             builders: crate::builders::LastBuilder::default(),
             hosts: Arc::clone(&consoles),
         })),
-        deployment: Bounded(DeploymentServiceServer::new(deployment::DeploymentApi {
+        deployment: Bounded(DeploymentServiceServer::new(rollout::service::DeploymentApi {
             server: server.clone(),
             hosts: Arc::clone(&consoles),
         })),
-        guest: Bounded(GuestServiceServer::new(guest::GuestApi {
+        guest: Bounded(GuestServiceServer::new(vm::service::guest::GuestApi {
             server: server.clone(),
             hosts: Arc::clone(&consoles),
         })),
-        host: HostServiceServer::new(host::HostApi {
+        host: HostServiceServer::new(fencing::service::HostApi {
             server: server.clone(),
-            network: network::feed::MapFeed::default(),
+            network: network::service::feed::MapFeed::default(),
         }),
-        join: JoinServiceServer::new(join::JoinApi { server: server.clone() }),
-        monitoring: Bounded(MonitoringServiceServer::new(monitoring::MonitoringApi::new(
+        join: JoinServiceServer::new(cluster::service::join::JoinApi { server: server.clone() }),
+        monitoring: Bounded(MonitoringServiceServer::new(monitor::service::MonitoringApi::new(
             server.clone(),
             Arc::clone(&consoles),
         ))),
         network: network_service(&server, Arc::clone(&consoles), None),
         operation: Bounded(OperationServiceServer::new(data.clone())),
-        operation_peer: Bounded(OperationPeerServiceServer::new(data::peer::OperationPeerApi {
+        operation_peer: Bounded(OperationPeerServiceServer::new(data::service::peer::OperationPeerApi {
             server: server.clone(),
         })),
         snapshot: Bounded(SnapshotServiceServer::new(data.clone())),
         volume_file: Bounded(VolumeFileServiceServer::new(data.clone())),
         volume_backup: Bounded(VolumeBackupServiceServer::new(data.clone())),
-        peer: Bounded(PeerServiceServer::new(peer::PeerApi { server: server.clone() })),
-        placement: Bounded(PlacementServiceServer::new(placement::PlacementApi { server: server.clone() })),
-        secret: Bounded(SecretServiceServer::new(secret::SecretApi { server: server.clone() })),
-        secret_peer: Bounded(SecretPeerServiceServer::new(secret::peer::SecretPeerApi {
+        peer: Bounded(PeerServiceServer::new(cluster::service::peer::PeerApi { server: server.clone() })),
+        placement: Bounded(PlacementServiceServer::new(scheduler::service::PlacementApi {
             server: server.clone(),
         })),
-        task: Bounded(TaskServiceServer::new(task::TaskApi { server: server.clone() })),
-        volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone(), data })),
-        vm: Bounded(VmServiceServer::new(vm::VmApi { server, consoles })),
+        secret: Bounded(SecretServiceServer::new(secret::service::SecretApi { server: server.clone() })),
+        secret_peer: Bounded(SecretPeerServiceServer::new(secret::service::peer::SecretPeerApi {
+            server: server.clone(),
+        })),
+        task: Bounded(TaskServiceServer::new(task::service::TaskApi { server: server.clone() })),
+        volume: Bounded(VolumeServiceServer::new(data::service::volume::VolumeApi {
+            server: server.clone(),
+            data,
+        })),
+        vm: Bounded(VmServiceServer::new(vm::service::VmApi { server, consoles })),
     }
 }
 

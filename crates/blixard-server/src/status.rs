@@ -1,19 +1,7 @@
 //! Maps domain errors to gRPC statuses, with a hint where the operator can act. Error chains are rendered here.
 
-mod access;
-mod data;
-mod gitops;
-mod ingress;
-mod membership;
-mod mistakes;
-mod network;
-pub(crate) mod nix;
-mod rollout;
-mod secret;
-mod task;
 #[cfg(test)]
 mod tests;
-mod volume;
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -25,8 +13,8 @@ use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_model::{VmId, chain};
 use tonic::Status;
 
+pub(crate) use crate::deploy::status::{closure, nix_command, root, take};
 use crate::proposer::ProposeFailure;
-pub(crate) use nix::{closure, nix_command, root, take};
 
 pub(crate) fn rejection(rejection: &Rejection) -> Status {
     let text = rejection.to_string();
@@ -59,16 +47,16 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::IsStopped { vm } => {
             with_hint(Status::failed_precondition(text), &format!("start it with `blixard vm start {vm}`"))
         }
-        Rejection::Membership(rejection) => membership::rejection(rejection),
-        Rejection::Network(rejection) => network::rejection(rejection),
-        Rejection::Secret(rejection) => secret::rejection(rejection),
-        Rejection::Access(rejection) => access::rejection(rejection),
-        Rejection::Data(rejection) => data::rejection(rejection),
-        Rejection::Ingress(rejection) => ingress::rejection(rejection),
-        Rejection::Gitops(rejection) => gitops::rejection(rejection),
-        Rejection::Task(rejection) => task::rejection(rejection),
-        Rejection::Rollout(rejection) => rollout::rejection(rejection),
-        Rejection::Volume(rejection) => volume::rejection(rejection),
+        Rejection::Membership(rejection) => crate::cluster::status::rejection(rejection),
+        Rejection::Network(rejection) => crate::network::status::rejection(rejection),
+        Rejection::Secret(rejection) => crate::secret::status::rejection(rejection),
+        Rejection::Access(rejection) => crate::access::status::rejection(rejection),
+        Rejection::Data(rejection) => crate::data::status::rejection(rejection),
+        Rejection::Ingress(rejection) => crate::ingress::status::rejection(rejection),
+        Rejection::Gitops(rejection) => crate::gitops::status::rejection(rejection),
+        Rejection::Task(rejection) => crate::task::status::rejection(rejection),
+        Rejection::Rollout(rejection) => crate::rollout::status::rejection(rejection),
+        Rejection::Volume(rejection) => crate::data::status::volume::rejection(rejection),
         Rejection::StaleSession { .. }
         | Rejection::Overtaken { .. }
         | Rejection::OtherEpoch { .. }

@@ -2,7 +2,7 @@
 //! atomically and readable only by root.
 
 use std::cmp::Ordering;
-use std::fs::{self};
+use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};

@@ -28,27 +28,27 @@ use blixard_fakes::webhook::FakeWebhook;
 use blixard_model::{ClusterId, NodeAddress, NodeId, NodeName};
 use blixard_pki::{ClusterKey, KeyFiles};
 use blixard_raft::RaftNode;
+use blixard_server::fencing::leader::LeaseRequests;
+use blixard_server::leader;
 use blixard_server::leader::duties::{self, DutyPorts};
-use blixard_server::leader::leases::LeaseRequests;
-use blixard_server::leader::{self};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     Builder, CallingNode, Forwarding, Keyring, LeaseManagerHandle, LocalUser, Server, StateStore, bootstrap,
-    services,
+    fencing, services,
 };
 use futures_util::{StreamExt as _, stream};
+use outside::{NoConsoles, Outside};
+use renumbering::Renumbering;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
+use unasked::Unasked;
 
 use crate::machine::SimMachine;
 use crate::net::End;
 use crate::profile::{BrokenRule, Changes};
 use crate::shared::{Phase, Shared};
-use outside::{NoConsoles, Outside};
-use renumbering::Renumbering;
-use unasked::Unasked;
 
 pub(crate) use channels::Channels;
 
@@ -149,7 +149,7 @@ pub(crate) fn start_duties(
         keep_generations: blixard_core::model::GENERATIONS_KEPT,
     };
     tasks.spawn(duties::run(server.clone(), duties::all(ports)));
-    tasks.spawn(leader::leases::run(granting, lease_requests, timings));
+    tasks.spawn(fencing::leader::run(granting, lease_requests, timings));
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {
         let known = |state: &ClusterState| state.nodes.contains_key(&announced.node);

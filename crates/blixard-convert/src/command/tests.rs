@@ -1,6 +1,7 @@
 //! Tests that every command round-trips, and that invalid input is rejected without a panic.
 
 mod damage;
+mod envelopes;
 mod size;
 
 use blixard_core::model::command::{
@@ -436,41 +437,6 @@ fn decode_error_names_unknown_or_invalid_field() {
     desired: unknown value -1
     roles: unknown role 9
     "#);
-}
-
-#[test]
-fn principal_round_trips_and_selects_envelope_version() {
-    let command = Command::Place { vm: vm(), node: NodeId(1), epoch: Epoch(1) };
-    let anonymous = encode_envelope(&envelope(command.clone())).unwrap();
-    assert_eq!(v1::Envelope::decode(anonymous.as_slice()).unwrap().version, 1);
-    let user = Principal::User { node: NodeId(4), uid: 1000 };
-    let named = Principal::Named { user: "ci".parse().unwrap() };
-    for by in [user, named, Principal::Node { node: NodeId(2) }, Principal::TokenHolder] {
-        let asked = Envelope { by: Some(by), ..envelope(command.clone()) };
-        let bytes = encode_envelope(&asked).unwrap();
-        assert_eq!(v1::Envelope::decode(bytes.as_slice()).unwrap().version, 2);
-        assert_eq!(decode_envelope(&bytes).as_ref(), Ok(&asked));
-    }
-    let unknown = refused(|message| message.by = Some(envelope::Principal::default()));
-    assert_eq!(unknown, "by: unknown to this server");
-}
-
-#[test]
-fn command_from_newer_version_is_not_skipped() {
-    // An empty field 24, which the envelope does not define: key (24 << 3 | 2), length 0.
-    let mut bytes = v1::Envelope {
-        json: String::new(),
-        version: ENVELOPE_VERSION,
-        request_id: bytes::Bytes::from_static(&[9; 16]),
-        at_ms: 1,
-        by: None,
-        command: None,
-        compressed: bytes::Bytes::new(),
-    }
-    .encode_to_vec();
-    bytes.extend([0xc2, 0x01, 0x00]);
-    let error = decode_envelope(&bytes).unwrap_err();
-    assert_eq!(error, ConvertError::of("command", "unknown to this server"));
 }
 
 #[test]

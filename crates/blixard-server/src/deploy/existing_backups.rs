@@ -17,7 +17,8 @@ use tonic::{Code, Status};
 
 use super::Resolved;
 use super::data::HOSTS_AT_ONCE;
-use crate::{backups, status};
+use crate::data::backups;
+use crate::status;
 
 /// How long a deployment waits for one host to read a repository.
 const LIST_TIMEOUT: Duration = Duration::from_secs(45);

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::ConsoleAccess;
-use crate::leader::leases::tests::bench::Bench;
+use crate::fencing::leader::tests::bench::Bench;
 
 const DEPLOYMENT: DeploymentId = DeploymentId([1; 16]);
 

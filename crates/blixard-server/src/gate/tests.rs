@@ -22,7 +22,7 @@ use prost::Message as _;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::leader::leases::tests::bench::{Bench, HOST, settle};
+use crate::fencing::leader::tests::bench::{Bench, HOST, settle};
 use crate::roots::BuildsInFlight;
 use crate::{CallingNode, ConsoleAccess};
 

@@ -160,7 +160,7 @@ async fn fetch(server: &Server, fingerprint: Sha256Hash) -> Result<Arc<ClusterKe
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::leader::leases::tests::bench::Bench;
+    use crate::fencing::leader::tests::bench::Bench;
 
     #[tokio::test(start_paused = true)]
     async fn key_is_not_proposed_without_majority() {

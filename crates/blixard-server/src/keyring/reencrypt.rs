@@ -106,7 +106,7 @@ mod tests {
     use blixard_pki::ClusterKey;
 
     use super::*;
-    use crate::leader::leases::tests::bench::Bench;
+    use crate::fencing::leader::tests::bench::Bench;
 
     #[tokio::test(start_paused = true)]
     async fn new_leader_reencrypts_all_but_a_damaged_secret() {

@@ -147,7 +147,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::leader::leases::tests::bench::{Bench, HERE};
+    use crate::fencing::leader::tests::bench::{Bench, HERE};
 
     const CLUSTER: ClusterId = ClusterId([1; 16]);
 

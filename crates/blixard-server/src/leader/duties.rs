@@ -13,17 +13,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{
-    certificates, digest_check, gitops, key_rotation, members, notifications, retention, upkeep,
-    verifications,
-};
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
-use crate::{Server, status};
+use crate::{Server, cluster, data, gitops, ingress, notify, secret, status, vm};
 
 const RETRY_MAX: Duration = Duration::from_secs(16);
 /// The delays after consecutive failures of a duty.
-pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RETRY_MAX);
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RETRY_MAX);
 
 type Work = dyn Fn(Server) -> BoxFuture<'static, Result<(), Status>> + Send + Sync;
 
@@ -88,16 +84,16 @@ pub struct DutyPorts {
 
 /// The daemon adds the cluster's backup, which needs its files.
 pub fn all(DutyPorts { builds, hosts, acme, webhook, keep_generations }: DutyPorts) -> Vec<Duty> {
-    let mut all = certificates::duties(&hosts, &acme);
+    let mut all = ingress::leader::duties(&hosts, &acme);
     all.extend([
-        Duty { helps_upgrade: true, ..Duty::new("members", members::run) },
-        Duty::new("digest-check", digest_check::run),
-        key_rotation::duty(),
-        retention::duty(keep_generations),
-        upkeep::duty(Arc::clone(&hosts)),
-        verifications::duty(Arc::clone(&hosts)),
-        gitops::duty(builds, Arc::clone(&hosts)),
-        notifications::duty(hosts, webhook),
+        Duty { helps_upgrade: true, ..Duty::new("members", cluster::leader::run) },
+        Duty::new("digest-check", cluster::leader::digest_check::run),
+        secret::leader::duty(),
+        vm::leader::duty(keep_generations),
+        data::leader::upkeep::duty(Arc::clone(&hosts)),
+        data::leader::verifications::duty(Arc::clone(&hosts)),
+        gitops::leader::duty(builds, Arc::clone(&hosts)),
+        notify::leader::duty(hosts, webhook),
     ]);
     all
 }
@@ -136,7 +132,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use crate::leader::leases::tests::bench::{Bench, HERE};
+    use crate::fencing::leader::tests::bench::{Bench, HERE};
 
     #[tokio::test(start_paused = true)]
     async fn duty_backs_off_and_runs_only_on_the_leader() {

@@ -15,7 +15,7 @@ use tonic::server::NamedService;
 
 /// Wraps a gRPC service, and shortens its overlong error messages.
 #[derive(Debug, Clone)]
-pub struct Bounded<S>(pub(super) S);
+pub struct Bounded<S>(pub(crate) S);
 
 impl<S: NamedService> NamedService for Bounded<S> {
     const NAME: &'static str = S::NAME;

@@ -10,13 +10,13 @@ use blixard_model::NodeId;
 use blixard_nix::{LogFiles, NixCli};
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
+use blixard_server::leader;
 use blixard_server::leader::duties::{self, DutyPorts};
-use blixard_server::leader::{self};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, ReplacementCheck, Server, Services,
-    StateStore, access_service, auto_gc, bootstrap, fetch_authority, run_certificate_renewal, services,
-    store_service,
+    StateStore, access_service, auto_gc, bootstrap, fencing, fetch_authority, run_certificate_renewal,
+    services, store_service,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -188,7 +188,7 @@ async fn serve(
         )));
     }
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));
-    parts.spawn(run_until_stopped(leader::leases::run(
+    parts.spawn(run_until_stopped(fencing::leader::run(
         server.clone(),
         lease_requests,
         config.fencing.timings(),

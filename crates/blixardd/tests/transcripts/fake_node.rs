@@ -38,10 +38,9 @@ use blixard_server::leader::{self};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, CallingNode, Forwarding, Gate, Keyring, LeaseManagerHandle, Listener, LocalLogin,
-    LocalUser, PeerCertificate, PeerChannels, Server, Services, StateStore, bootstrap,
+    LocalUser, PeerCertificate, PeerChannels, Server, Services, StateStore, bootstrap, fencing,
 };
 use futures_util::StreamExt as _;
-use host::{FakeHost, Sockets};
 use system::{DataDisk, KernelEntropy, SystemClock};
 use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
@@ -49,6 +48,7 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
 
 use crate::HOME;
+use host::{FakeHost, Sockets};
 
 const FIRST: NodeId = NodeId(1);
 const FIRST_ROLES: [Role; 3] = [Role::Server, Role::Host, Role::Builder];
@@ -120,7 +120,7 @@ impl FakeNode {
         bootstrap::found_cluster(&server, &name, &roles).await.unwrap();
         bootstrap::announce(server.clone(), name, roles, hold_version).await;
         // No lease may expire because the machine is busy.
-        tokio::spawn(leader::leases::run(server.clone(), lease_requests, Some(Profile::Relaxed.timings())));
+        tokio::spawn(fencing::leader::run(server.clone(), lease_requests, Some(Profile::Relaxed.timings())));
         let (gate, routes) = (Gate::new(server.clone()), start_services(&server, webhook.clone()));
         let mut node = Self { server, gate, routes, nix, git, webhook, hosts: BTreeMap::new() };
         let mut alice = Extensions::new();

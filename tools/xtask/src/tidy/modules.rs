@@ -14,13 +14,16 @@ const CORE_ROOT: &str = "crates/blixard-core/src/";
 const SERVER_ROOT: &str = "crates/blixard-server/src/";
 
 /// The file names that every subject uses, each with the module whose layer it has.
-const SHARED_NAMES: [(&str, &str, &str); 6] = [
+const SHARED_NAMES: [(&str, &str, &str); 9] = [
     (CORE_ROOT, "state", "model"),
     (CORE_ROOT, "command", "model"),
     (CORE_ROOT, "error", "model"),
     (CORE_ROOT, "rules", "rules"),
     (CORE_ROOT, "frozen", "frozen"),
     (CORE_ROOT, "apply", "apply"),
+    (SERVER_ROOT, "status", "status"),
+    (SERVER_ROOT, "leader", "leader"),
+    (SERVER_ROOT, "service", "service"),
 ];
 
 const CORE: &[&[&str]] = &[
@@ -79,7 +82,20 @@ const SERVER: &[&[&str]] = &[
     &["proposer", "forward", "roots"],
     &["status", "unkept_files", "console_tail", "replacement", "capacity"],
     &["quorum", "principal"],
-    &["audit", "keyring", "bootstrap", "backups", "builders", "upload", "monitor"],
+    &["audit", "keyring", "bootstrap", "data", "builders", "upload", "monitor"],
+    &[
+        "access",
+        "cluster",
+        "vm",
+        "fencing",
+        "scheduler",
+        "rollout",
+        "network",
+        "ingress",
+        "secret",
+        "task",
+        "notify",
+    ],
     &["gate"],
     &["deploy"],
     &["gitops"],
@@ -171,7 +187,7 @@ fn paths(text: &str) -> Vec<Vec<&str>> {
     if name.is_empty() {
         return Vec::new();
     }
-    let tails = rest.strip_prefix("::").map(paths).unwrap_or_default();
+    let tails = rest.strip_prefix("::").map_or_default(paths);
     if tails.is_empty() {
         return vec![vec![name]];
     }
@@ -239,8 +255,8 @@ mod tests {
     fn server_cannot_reach_its_services_through_the_root_or_a_method() {
         for (path, content, count) in [
             ("gate.rs", "use crate::{Server, Services};", 1),
-            ("service/vm.rs", "use crate::Caller;", 0),
-            ("service/vm.rs", "\nimpl Server {\n    pub(crate) fn a() {}\n}", 1),
+            ("vm/service.rs", "use crate::Caller;", 0),
+            ("vm/service.rs", "\nimpl Server {\n    pub(crate) fn a() {}\n}", 1),
         ] {
             let text =
                 Text { path: format!("crates/blixard-server/src/{path}"), content: content.to_owned() };

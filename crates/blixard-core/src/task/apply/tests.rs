@@ -12,8 +12,8 @@ use crate::fixture::{Cluster, desired, failed, lost, place, report, restart, run
 use crate::model::command::{Command, FenceCommand, Outcome};
 use crate::model::rejection::Rejection;
 use crate::model::{Desired, Eligibility, HealthStatus, VmReport};
+use crate::scheduler;
 use crate::scheduler::drain::{self, DrainBlocker};
-use crate::scheduler::{self};
 use crate::time::UnixMillis;
 use crate::vm::state::pending::WaitingOn;
 

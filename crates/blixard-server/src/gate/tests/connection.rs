@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
 use super::*;
-use crate::leader::leases::tests::bench::settle;
+use crate::fencing::leader::tests::bench::settle;
 
 /// More than twice the frames at which a connection is closed.
 const FRAMES: usize = 5000;

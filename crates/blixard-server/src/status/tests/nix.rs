@@ -12,9 +12,9 @@ use blixard_core::ports::sources::TakeError;
 use blixard_model::{Sha256Hash, StorePath};
 
 use super::*;
+use crate::deploy::status::{build, evaluate};
 use crate::deploy::{DeployError, to_status};
 use crate::gate::Caller;
-use crate::status::nix::{build, evaluate};
 
 const DRV: &str = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web.drv";
 

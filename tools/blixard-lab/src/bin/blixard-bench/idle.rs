@@ -22,8 +22,8 @@ use blixard_pki::KeyFiles;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{
-    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Server, StateStore, leader,
-    services,
+    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Server, StateStore, fencing,
+    leader, services,
 };
 use clap::Args;
 use futures_util::future::BoxFuture;
@@ -124,7 +124,7 @@ pub(crate) async fn lead<T>(
         .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
     // Each runs as its own task, as in the daemon.
     let mut duties = tokio::task::JoinSet::new();
-    duties.spawn(leader::leases::run(server.clone(), lease_requests, None));
+    duties.spawn(fencing::leader::run(server.clone(), lease_requests, None));
     duties.spawn(leader::run(server.clone()));
     tokio::select! {
         served = serving => {

@@ -1,0 +1,4 @@
+//! The certificates of domains.
+
+pub(crate) mod leader;
+pub(crate) mod status;

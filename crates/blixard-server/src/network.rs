@@ -1,0 +1,4 @@
+//! The network map, and the requests that the ingress has logged.
+
+pub(crate) mod service;
+pub(crate) mod status;

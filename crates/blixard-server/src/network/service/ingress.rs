@@ -1,0 +1,117 @@
+//! Lists the domains, renews a certificate on request, and sends certificates to the ingress hosts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use blixard_api::v1::fetch_certificates_response::Bundle;
+use blixard_api::v1::{ListDomainsResponse, RenewCertificateRequest, RenewCertificateResponse};
+use blixard_convert::domain_view;
+use blixard_core::access::state::TenantRole;
+use blixard_core::ingress::state::Origin;
+use blixard_core::model::ClusterState;
+use blixard_core::model::command::{Command, IngressCommand};
+use blixard_core::model::rejection::IngressRejection;
+use blixard_core::status::ingress::ingress_problems;
+use blixard_model::{Domain, NodeId};
+use tonic::Status;
+
+use super::NetworkApi;
+use crate::status::{self, internal};
+use crate::{Caller, Server};
+
+/// How long a call waits for the order that it has asked for.
+const RENEWAL_WAIT: Duration = Duration::from_secs(45);
+const NAMES_MAX: usize = 100;
+
+pub(super) fn domain(text: &str) -> Result<Domain, Status> {
+    text.parse().map_err(|error: blixard_model::DomainError| Status::invalid_argument(error.to_string()))
+}
+
+impl NetworkApi {
+    pub(super) fn domains(&self, caller: &Caller) -> ListDomainsResponse {
+        let (server, now) = (&self.server, self.server.clock.wall());
+        server.state.read(|state| {
+            let sites = state.ingress.sites().filter(|site| caller.sees(site.workload.tenant()));
+            let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
+            domains.sort_by(|first, other| (&first.domain, &first.url).cmp(&(&other.domain, &other.url)));
+            let mut problems = ingress_problems(state);
+            let client = self.acme.as_ref().filter(|_| state.ingress.policy.acme.is_some());
+            let missing = client.and_then(|client| client.check().err());
+            problems.extend(missing.map(|problem| format!("{}: {problem}", state.name_of(server.node))));
+            let mut hosts: Vec<_> = state.ingress_hosts().map(|(id, _)| state.name_of(id)).collect();
+            hosts.sort();
+            ListDomainsResponse { domains, hosts, problems }
+        })
+    }
+
+    pub(super) async fn renew(
+        &self,
+        request: RenewCertificateRequest,
+        caller: &Caller,
+    ) -> Result<RenewCertificateResponse, Status> {
+        let server = &self.server;
+        let (id, domain) = (server.request_id(&request.request_id)?, domain(&request.domain)?);
+        caller.acts_on(&domain);
+        server.linearize().await?;
+        let workload = server
+            .state
+            .read(|state| Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.clone()));
+        let unknown =
+            || status::rejection(&IngressRejection::UnknownDomain { domain: domain.clone() }.into());
+        let workload = workload.filter(|workload| caller.sees(workload.tenant())).ok_or_else(unknown)?;
+        caller.require(workload.tenant(), TenantRole::Deployer)?;
+        let mut changes = server.state.changes();
+        let ends = |state: &ClusterState| {
+            state.ingress.certificate_of(&domain).map_or(0, |(_, record)| record.ended)
+        };
+        let before = server.state.read(ends);
+        server
+            .ask_for(
+                id,
+                caller.principal(),
+                Command::Ingress(IngressCommand::Renew { domain: domain.clone() }),
+            )
+            .await?;
+        let wait = async { while server.state.read(ends) == before && changes.changed().await.is_ok() {} };
+        let ended = tokio::time::timeout(RENEWAL_WAIT, wait).await.is_ok();
+        let view = |state: &ClusterState| {
+            let site =
+                state.ingress.sites().find(|site| *site.domain == domain && *site.workload == workload)?;
+            Some(domain_view(state, site, server.clock.wall()))
+        };
+        Ok(RenewCertificateResponse { ended, domain: Some(server.state.read(view).ok_or_else(unknown)?) })
+    }
+}
+
+/// The chains and keys for an ingress host.
+pub(crate) async fn certificates_for(
+    server: &Server,
+    node: NodeId,
+    names: &[String],
+) -> Result<BTreeMap<String, Bundle>, Status> {
+    if !server.state.read(|state| state.may_terminate_tls(node)) {
+        return Err(Status::permission_denied("this node is not in `blixard.cluster.ingress.nodes`"));
+    }
+    if names.len() > NAMES_MAX {
+        return Err(Status::invalid_argument(format!("names: the limit is {NAMES_MAX}")));
+    }
+    let mut bundles = BTreeMap::new();
+    for text in names {
+        let name = domain(text)?;
+        let Some(issued) = server.state.read(|state| state.ingress.certificates.get(&name)?.issued.clone())
+        else {
+            continue;
+        };
+        let pem = match issued.origin {
+            Origin::Acme { chain, key, nonce, .. } => {
+                chain + &server.key(key).await?.certificate_key(&name, nonce).map_err(internal)?.to_pem()
+            }
+            Origin::Secret { id, .. } => match server.supplied_certificate(&name, &id).await {
+                Ok((certificate, _)) if certificate.id() == issued.id => certificate.bundle(),
+                _ => continue,
+            },
+        };
+        bundles.insert(text.clone(), Bundle { id: issued.id.0.to_vec().into(), pem });
+    }
+    Ok(bundles)
+}

@@ -1,0 +1,4 @@
+//! Notifications of problems.
+
+pub(crate) mod leader;
+pub(crate) mod service;

@@ -1,0 +1,4 @@
+//! Deployments in progress and their history.
+
+pub(crate) mod service;
+pub(crate) mod status;

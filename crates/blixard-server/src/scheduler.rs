@@ -1,0 +1,4 @@
+//! Explanations of placements, rebalancing and standby copies.
+
+pub(crate) mod leader;
+pub(crate) mod service;

@@ -1,0 +1,78 @@
+//! Console services with fixed lines, for tests.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use blixard_api::v1::console_service_client::ConsoleServiceClient;
+use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
+use blixard_api::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
+use blixard_model::NodeId;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Response, Status};
+
+use super::{ConsoleAccess, ResponseStream, VmApi};
+use crate::fencing::leader::tests::bench::Bench;
+
+/// The time of the one new line that a followed console produces.
+pub(super) const LIVE_MS: u64 = 99;
+
+/// Fake console services of several hosts. A host that was not added never responds.
+#[derive(Default)]
+pub(super) struct TestHosts {
+    channels: BTreeMap<NodeId, Channel>,
+    servers: JoinSet<Result<(), tonic::transport::Error>>,
+}
+
+impl TestHosts {
+    /// Adds a host that has one console line at each of these times.
+    pub(super) async fn with(mut self, node: u64, times_ms: &[u64]) -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let service = ConsoleServiceServer::new(Console(times_ms.to_vec()));
+        let server = tonic::transport::Server::builder().add_service(service);
+        self.servers.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        self.channels.insert(NodeId(node), endpoint.connect_lazy());
+        self
+    }
+
+    pub(super) fn api(self, bench: &Bench) -> VmApi {
+        VmApi { server: bench.server.clone(), consoles: Arc::new(self) }
+    }
+}
+
+impl ConsoleAccess for TestHosts {
+    fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
+        match self.channels.get(&node) {
+            Some(channel) => Box::pin(std::future::ready(Ok(ConsoleServiceClient::new(channel.clone())))),
+            None => Box::pin(std::future::pending()),
+        }
+    }
+}
+
+struct Console(Vec<u64>);
+
+#[tonic::async_trait]
+impl ConsoleService for Console {
+    type LinesStream = ResponseStream<LogLine>;
+
+    async fn lines(&self, request: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
+        let request = request.into_inner();
+        let first = request.tail.map_or(0, |tail| self.0.len().saturating_sub(tail as usize));
+        let mut times = self.0[first..].to_vec();
+        times.retain(|&at_ms| Some(at_ms) >= request.since_ms);
+        times.extend(request.follow.then_some(LIVE_MS));
+        let lines = stream::iter(times).map(|at_ms| Ok(LogLine { at_ms, ..LogLine::default() }));
+        Ok(Response::new(Box::pin(lines)))
+    }
+
+    async fn state_dir(
+        &self,
+        request: Request<StateDirRequest>,
+    ) -> Result<Response<StateDirResponse>, Status> {
+        Ok(Response::new(StateDirResponse { path: format!("/srv/vms/{}", request.into_inner().vm) }))
+    }
+}
