@@ -9,6 +9,7 @@ pub mod hint;
 pub mod http2;
 pub mod missing_input;
 pub mod position;
+pub mod reason;
 pub mod restart;
 pub mod status_limit;
 pub mod view;

@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::http::header::SET_COOKIE;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use blixard_api::reason::{Reason, has_reason};
 use blixard_api::v1::WhoAmIRequest;
 use maud::html;
 use serde::Deserialize;
@@ -95,7 +96,7 @@ async fn with_token(dashboard: &Dashboard, token: &str) -> Result<BrowserSession
     let api = dashboard.api.with_token(token)?;
     let user = api.access().who_am_i(WhoAmIRequest::default()).await.map_err(|status| {
         // The API's own message describes an HTTP header.
-        if status.message().contains("Bearer") {
+        if has_reason(&status, Reason::NoCredential) {
             return Status::unauthenticated("this is not a whole API token; a token starts with `blx1.`");
         }
         status

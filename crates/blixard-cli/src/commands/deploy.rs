@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use blixard_api::missing_input::missing_input_of;
 use blixard_api::position::position_of;
+use blixard_api::reason::{Reason, has_reason};
 use blixard_api::v1::DeployRequest;
 use blixard_api::view::{lines, one_line};
 use clap::Args;
@@ -248,7 +249,7 @@ fn failed(status: Status, progress: &RolloutProgress, flake: &LockedFlake, prune
     let of_flake = matches!(status.code(), Code::InvalidArgument | Code::Aborted);
     let position = position_of(&status);
     let hint = match status.code() {
-        Code::InvalidArgument if prune && is_empty_flake(&status) => Some(
+        Code::InvalidArgument if prune && has_reason(&status, Reason::NoVms) => Some(
             "`--prune` never deletes all VMs of a flake; delete the last ones with `blixard vm delete`"
                 .to_owned(),
         ),
@@ -267,8 +268,4 @@ fn failed(status: Status, progress: &RolloutProgress, flake: &LockedFlake, prune
         failure.kind = ErrorKind::Flake;
     }
     with_background_hint(failure, progress)
-}
-
-fn is_empty_flake(status: &Status) -> bool {
-    status.message().contains("`microvms` is empty")
 }

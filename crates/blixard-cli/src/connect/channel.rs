@@ -13,7 +13,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use blixard_api::restart::{RESUMED, STOPPING};
+use blixard_api::reason::{self, Reason};
+use blixard_api::restart::RESUMED;
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
@@ -129,7 +130,9 @@ impl Channel {
 /// A call that has reached its own timeout is not repeated.
 fn is_daemon_away(result: &Result<Response<Body>, transport::Error>) -> bool {
     match result {
-        Ok(response) => response.headers().contains_key(STOPPING),
+        Ok(response) => {
+            response.headers().get(reason::KEY).is_some_and(|name| name == Reason::Stopping.name())
+        }
         Err(error) => {
             let first: &(dyn Error + 'static) = error;
             !std::iter::successors(Some(first), |&error| error.source())

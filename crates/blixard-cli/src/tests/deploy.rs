@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::rc::Rc;
 
 use blixard_api::hint::with_hint;
+use blixard_api::reason::{Reason, with_reason};
 use blixard_api::v1::deploy_event::{
     Accepted, Addresses, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned,
     StageReached,
@@ -449,7 +450,8 @@ async fn vm_without_host_is_pending_but_fails_in_json() {
 
 #[tokio::test]
 async fn pruning_empty_flake_hints_at_vm_delete() {
-    let events = vec![Err(Status::invalid_argument("the flake's `microvms` is empty"))];
+    let events =
+        vec![Err(with_reason(Status::invalid_argument("the flake's `microvms` is empty"), Reason::NoVms))];
     insta::assert_snapshot!(deploy(events, &FakeNix::new(), "--prune -q").await, @"
     --- stderr
     error: the flake's `microvms` is empty

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_api::hint::with_hint;
+use blixard_api::reason::{Reason, with_reason};
 use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_convert::vm_id;
 use blixard_model::VmId;
@@ -63,7 +64,8 @@ impl Filter {
         }
         let requested = guest_text(&self.query.units.join(" or "));
         let text = format!("the journal of {vm} has no entry of the unit {requested}");
-        Err(with_hint(Status::not_found(text), &format!("these units have entries: {}", names.join(", "))))
+        let status = with_reason(Status::not_found(text), Reason::NoJournalEntry);
+        Err(with_hint(status, &format!("these units have entries: {}", names.join(", "))))
     }
 
     fn select(&self, vm: &VmId, mut stored: Vec<Record>) -> Result<Vec<Record>, Status> {

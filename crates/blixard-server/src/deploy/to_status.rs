@@ -1,6 +1,7 @@
 //! Statuses and hints for failed deployments.
 
 use blixard_api::hint::with_hint;
+use blixard_api::reason::{Reason, with_reason};
 use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::validate::ValidationError;
 use blixard_model::chain;
@@ -25,10 +26,13 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
             Code::InvalidArgument,
             "run `nix flake lock` in a checkout, and commit flake.nix and flake.lock",
         ),
-        DeployError::NoVms => hinted(
-            Code::InvalidArgument,
-            "define at least one `microvms.<name>` output (the README has an example); to remove the last VM, run \
+        DeployError::NoVms => with_reason(
+            hinted(
+                Code::InvalidArgument,
+                "define at least one `microvms.<name>` output (the README has an example); to remove the last VM, run \
              `blixard vm delete`",
+            ),
+            Reason::NoVms,
         ),
         DeployError::Invalid(problems) => {
             hinted(Code::InvalidArgument, problems.first().map_or("", ValidationError::hint))

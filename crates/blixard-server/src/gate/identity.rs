@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_api::hint::with_hint;
+use blixard_api::reason::{Reason, with_reason};
 use blixard_convert::principal::told_principal;
 use blixard_core::access::methods::{Method, Need};
 use blixard_core::access::state::{Grants, UserName};
@@ -152,7 +153,9 @@ impl Credential {
     ) -> Result<Identity, Status> {
         let is_server = |node| state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server));
         match self {
-            Self::Unusable(reason) => Err(Status::unauthenticated(*reason)),
+            Self::Unusable(reason) => {
+                Err(with_reason(Status::unauthenticated(*reason), Reason::NoCredential))
+            }
             // This does not depend on the state, because a server that is joining or was removed is missing from it.
             Self::Local { uid: 0, .. } => Ok(Identity {
                 principal: Some(Principal::User { node: here, uid: 0 }),

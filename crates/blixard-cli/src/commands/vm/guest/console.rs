@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::pin::pin;
 use std::time::Duration;
 
+use blixard_api::reason::{Reason, has_reason};
 use blixard_api::v1::guest_open::Operation;
 use blixard_api::v1::guest_output::Output;
 use blixard_api::v1::{ConsoleAttached, Desired, GetVmRequest, GuestConsole};
@@ -189,7 +190,7 @@ async fn relay(
             match outputs.next().await {
                 Ok(Output::Data(bytes)) => display.show(&bytes)?,
                 // Other errors are normal when the VM or a daemon restarts.
-                Err(status) if status.message().contains("API token") => {
+                Err(status) if has_reason(&status, Reason::TokenUnchecked) => {
                     display.notice(&one_line(status.message()));
                     return Ok(());
                 }

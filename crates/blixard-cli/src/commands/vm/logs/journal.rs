@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use blixard_api::hint::hint_of;
+use blixard_api::reason::{Reason, has_reason};
 use blixard_api::v1::{GuestJournalEntry, JournalQuery};
 use blixard_api::view::{one_line, sanitize};
 use blixard_model::VmId;
@@ -78,9 +79,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) -
     if args.follow && !args.unit.is_empty() {
         // The unit may still start, so a name that the journal lacks is only worth a warning.
         let probe = JournalQuery { follow: false, tail: Some(0), ..query.clone() };
-        // For an unknown VM, the next call fails too, and the warning would repeat its error.
-        let unknown = open(session, probe).await.err().filter(|status| status.code() == Code::NotFound);
-        if let Some(status) = unknown.filter(|status| status.message().contains("journal")) {
+        if let Err(status) = open(session, probe).await
+            && has_reason(&status, Reason::NoJournalEntry)
+        {
             let hint = hint_of(&status).unwrap_or_default();
             session.reporter.warning(one_line(&format!("{} yet; {hint}", status.message())));
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use blixard_api::hint::with_hint;
+use blixard_api::reason::{Reason, with_reason};
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
@@ -52,8 +53,10 @@ async fn expire(server: Server) {
 }
 
 fn expired() -> Status {
+    let status =
+        Status::unavailable("ended the session: this server has no leader, so it cannot check the API token");
     with_hint(
-        Status::unavailable("ended the session: this server has no leader, so it cannot check the API token"),
+        with_reason(status, Reason::TokenUnchecked),
         "run the command again to use another server; `blixard cluster status` shows the servers",
     )
 }
