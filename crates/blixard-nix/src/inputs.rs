@@ -4,7 +4,6 @@
 //! input, a separate process with a network fetches that input, and the evaluation starts again.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Component, Path};
@@ -13,6 +12,7 @@ use std::time::Duration;
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixCommandError, NixProgress, ProgressSink};
 use blixard_core::ports::sandbox::LimitReached;
 use blixard_model::{STORE_DIR, Sha256Hash, StorePath, nix_string};
+use data_encoding::HEXLOWER;
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout};
@@ -59,12 +59,8 @@ impl LockedInput {
 
     /// Whether `message`, an evaluation error, reports that this flake input is missing from the Nix store.
     pub(crate) fn is_reported_missing(&self, message: &str) -> bool {
-        let mut url = MISSING_INPUT_URL.to_owned();
-        for byte in Sha256Hash::of(self.text("narHash").as_bytes()).0 {
-            // Writing to a String cannot fail.
-            let _ = write!(url, "{byte:02x}");
-        }
-        message.contains(&url)
+        let hash = Sha256Hash::of(self.text("narHash").as_bytes());
+        message.contains(&format!("{MISSING_INPUT_URL}{}", HEXLOWER.encode(&hash.0)))
     }
 
     pub(crate) fn missing(&self, reason: impl Into<String>) -> EvaluateError {

@@ -31,6 +31,7 @@ use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::volumes::{ImageOrigin, Loss, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_model::{Backing, Epoch, Sha256Hash, VmId, VolumeId, VolumeName};
+use data_encoding::HEXLOWER;
 
 use self::owners::OtherOwners;
 use crate::disk::{failed, make_dir, sync};
@@ -73,7 +74,7 @@ fn of_volume(error: CopyError) -> VolumeError {
 }
 
 pub(crate) fn short_hash(text: &str) -> String {
-    Sha256Hash::of(text.as_bytes()).0.map(|byte| format!("{byte:02x}")).into_iter().take(12).collect()
+    HEXLOWER.encode(&Sha256Hash::of(text.as_bytes()).0[..12])
 }
 
 fn place_file(state_dir: &Path, image: &str) -> PathBuf {

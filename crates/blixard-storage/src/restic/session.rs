@@ -12,6 +12,7 @@ use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Network, Pri
 use blixard_core::secret::formats::{self, FormatError};
 use blixard_launcher::SecretFile;
 use blixard_model::Sha256Hash;
+use data_encoding::HEXLOWER;
 use tokio::sync::Notify;
 
 use super::Restic;
@@ -136,9 +137,7 @@ impl<'a> ResticSession<'a> {
                 values.extend([("SSH_KEY", key.into()), ("SSH_HOSTS", known.into())]);
             }
         }
-        let dir = restic
-            .state_dir
-            .join(Sha256Hash::of(repository.url.as_bytes()).0.map(|byte| format!("{byte:02x}")).concat());
+        let dir = restic.state_dir.join(HEXLOWER.encode(&Sha256Hash::of(repository.url.as_bytes()).0));
 
         make_dir(&restic.state_dir, &dir.join("cache")).and_then(|()| set_mode(&dir.join("cache"), 0o777))?;
         let secrets = restic.new_secrets_dir()?;
