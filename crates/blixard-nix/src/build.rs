@@ -35,7 +35,7 @@ const STDERR_TAIL: usize = 5;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Client<'a> {
     pub(crate) nix: &'a Path,
-    pub(crate) cell: &'a SandboxProfile,
+    pub(crate) profile: &'a SandboxProfile,
     pub(crate) limits: &'a BuildLimits,
     pub(crate) caches: &'a Caches,
     /// Measures the file system that contains a directory.
@@ -78,7 +78,7 @@ async fn build_batch(
         .args(["--log-format", "internal-json"])
         .args(drvs.iter().map(|drv| format!("{drv}^*")));
     let mut nix_log = Interpreter::default();
-    let running = command.run_sandboxed(client.cell, |line| {
+    let running = command.run_sandboxed(client.profile, |line| {
         if let Some(reported) = nix_log.line(line) {
             progress(reported);
         }

@@ -191,7 +191,7 @@ impl NixCli {
             stderr_max: options.evaluation.output_max,
             ..client
         };
-        let cell = |purpose, network, limits| SandboxProfile {
+        let profile = |purpose, network, limits| SandboxProfile {
             sandbox: Arc::clone(sandbox),
             purpose,
             network,
@@ -206,12 +206,15 @@ impl NixCli {
             nix_store: options.nix_store,
             roots: RootsDir::new(options.roots),
             released: ReleasedPaths(options.released),
-            fetching: SandboxProfile { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
-            evaluation: cell("evaluate", network, evaluation),
+            fetching: SandboxProfile {
+                conf: options.fetch_conf,
+                ..profile("fetch", Network::Host, fetching)
+            },
+            evaluation: profile("evaluate", network, evaluation),
             cache: options.cache.map(|cache| Cache::new(cache, evaluate::fingerprint(&options.evaluation))),
             evaluation_limits: options.evaluation,
             batch_history: Arc::default(),
-            client: cell("build", Network::None, client),
+            client: profile("build", Network::None, client),
             builds: options.builds,
         }
     }
@@ -298,7 +301,7 @@ impl FlakeEvaluator for NixCli {
             let mut unfetched = call.inputs.clone();
             loop {
                 let evaluation = Evaluation {
-                    process: Process { nix: &self.nix, cell: &self.evaluation, call: &call },
+                    process: Process { nix: &self.nix, profile: &self.evaluation, call: &call },
                     queries: self.queries(),
                     cache: cache.as_ref(),
                     verdicts: &verdicts,
@@ -325,8 +328,8 @@ impl FlakeEvaluator for NixCli {
     fn check_cache(&self) -> BoxFuture<'_, Option<StaleResult>> {
         let Some(cache) = &self.cache else { return Box::pin(std::future::pending()) };
         let access = Access { is_background: true, ..Access::default() };
-        let cell = SandboxProfile { purpose: "check", access, ..self.evaluation.clone() };
-        Box::pin(async move { Checker { cli: self, nix: &self.nix, cell, cache }.next().await })
+        let profile = SandboxProfile { purpose: "check", access, ..self.evaluation.clone() };
+        Box::pin(async move { Checker { cli: self, nix: &self.nix, profile, cache }.next().await })
     }
 
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
@@ -359,7 +362,8 @@ impl NixStore for NixCli {
     fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>> {
         Box::pin(async move {
             let caches = &Caches::of_machine(&self.nix).await;
-            let client = Client { nix: &self.nix, cell: &self.client, limits: &self.builds, caches, space };
+            let client =
+                Client { nix: &self.nix, profile: &self.client, limits: &self.builds, caches, space };
             build::build(client, self.queries(), drvs, &progress).await
         })
     }

@@ -218,7 +218,7 @@ impl Evaluation<'_> {
     }
 
     fn count(&self, bytes: usize) -> Result<(), EvaluateError> {
-        let (bytes, limit) = (bytes as u64, self.process.cell.limits.stdout_max);
+        let (bytes, limit) = (bytes as u64, self.process.profile.limits.stdout_max);
         if self.result_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
             return Err(EvaluateError::OutputLimit { mib: limit >> 20 });
         }
@@ -228,7 +228,7 @@ impl Evaluation<'_> {
     /// After evaluating several VMs in one process has failed, finds the failing VMs and their errors. On timeout,
     /// reports those found so far.
     async fn diagnose(&self, wanted: Option<Vec<Wanted>>, nix_log: &Interpreter) -> EvaluateError {
-        let limit = DIAGNOSIS_TIMEOUT.min(Duration::from_millis(self.process.cell.limits.time_ms));
+        let limit = DIAGNOSIS_TIMEOUT.min(Duration::from_millis(self.process.profile.limits.time_ms));
         let mut found = Search::default();
         let searched = tokio::time::timeout(limit, self.search(wanted, &mut found)).await;
         if let Ok(Err(error @ EvaluateError::Failed { .. })) = searched {

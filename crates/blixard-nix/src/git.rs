@@ -165,8 +165,8 @@ fn internal(reason: impl std::fmt::Display) -> Obstacle {
     unfetched(format!("cannot run git: {reason}"), "see `journalctl -u blixardd` on the builder")
 }
 
-/// `cell` has a network.
-async fn fetch(nix: &Path, cell: &SandboxProfile, order: &FetchOrder) -> Result<Fetched, Obstacle> {
+/// `profile` has a network.
+async fn fetch(nix: &Path, profile: &SandboxProfile, order: &FetchOrder) -> Result<Fetched, Obstacle> {
     let policy = &order.policy;
     let remote = policy.remote().ok_or_else(|| internal("the URL is invalid"))?;
     let known: Vec<String> = order.known.iter().map(ToString::to_string).collect();
@@ -184,10 +184,10 @@ async fn fetch(nix: &Path, cell: &SandboxProfile, order: &FetchOrder) -> Result<
         if order.expects_known || !remote.is_ssh { "probes" } else { "" }.to_owned(),
     ];
     let stdout =
-        with_credential(NixCommand::new(Path::new("/bin/sh"), "git").args(arguments), cell, order).await?;
+        with_credential(NixCommand::new(Path::new("/bin/sh"), "git").args(arguments), profile, order).await?;
     let fetched = Printed(&stdout).fetched(order).ok_or_else(|| internal("unexpected output"))?;
     if let Fetched::New { source, .. } = &fetched {
-        fetch_inputs(nix, cell, order, source).await?;
+        fetch_inputs(nix, profile, order, source).await?;
     }
     Ok(fetched)
 }
@@ -195,7 +195,7 @@ async fn fetch(nix: &Path, cell: &SandboxProfile, order: &FetchOrder) -> Result<
 /// Copies the inputs that may use the credential to the store. No code of the flake runs, so it cannot read the credential.
 async fn fetch_inputs(
     nix: &Path,
-    cell: &SandboxProfile,
+    profile: &SandboxProfile,
     order: &FetchOrder,
     source: &LockedSource,
 ) -> Result<(), Obstacle> {
@@ -211,7 +211,7 @@ async fn fetch_inputs(
                 "--expr",
                 &input.expression(),
             ]);
-            with_credential(command, cell, order).await.map_err(|cause| unfetched(one_line(&input.missing(cause.reason).to_string()), "check that the input's revision is pushed, and that the credential may read its repository"))?;
+            with_credential(command, profile, order).await.map_err(|cause| unfetched(one_line(&input.missing(cause.reason).to_string()), "check that the input's revision is pushed, and that the credential may read its repository"))?;
         }
     }
     Ok(())
@@ -220,7 +220,7 @@ async fn fetch_inputs(
 /// Returns the command's standard output.
 async fn with_credential(
     command: NixCommand,
-    cell: &SandboxProfile,
+    profile: &SandboxProfile,
     order: &FetchOrder,
 ) -> Result<String, Obstacle> {
     let policy = &order.policy;
@@ -230,15 +230,17 @@ async fn with_credential(
         .as_ref()
         .map(|bytes| String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').trim().to_owned());
     // `/tmp` may be in memory.
-    let limits = Limits { memory_max: cell.limits.memory_max + (policy.max_size_mib << 21), ..cell.limits };
-    let cell = SandboxProfile { purpose: "git", conf: None, limits, ..cell.clone() };
-    let program = command.sandboxed_program(&cell);
+    let limits =
+        Limits { memory_max: profile.limits.memory_max + (policy.max_size_mib << 21), ..profile.limits };
+    let profile = SandboxProfile { purpose: "git", conf: None, limits, ..profile.clone() };
+    let program = command.sandboxed_program(&profile);
     let mut program = program.map_err(|error| internal(chain(&error)))?;
     let files = files(order, remote.is_ssh, credential.as_deref())?;
     let secrets: Vec<_> = files.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
     program.environment.extend(git_environment(remote, !remote.is_ssh && credential.is_some()));
     let mut stderr = Vec::new();
-    let output = cell.launcher().run(program, &secrets, &mut |bytes| stderr.extend_from_slice(bytes)).await;
+    let output =
+        profile.launcher().run(program, &secrets, &mut |bytes| stderr.extend_from_slice(bytes)).await;
     let output = output.map_err(|error| match error {
         SandboxError::Limit(limit) => unfetched(
             format!("the fetch was stopped: {limit}"),
@@ -259,8 +261,8 @@ async fn with_credential(
     }
 }
 
-/// `cell` is that of evaluations. Nix reads the inputs of `flake.nix`, and fetches none that is locked.
-async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) -> Result<(), LockError> {
+/// `profile` is that of evaluations. Nix reads the inputs of `flake.nix`, and fetches none that is locked.
+async fn check_lock(nix: &Path, profile: &SandboxProfile, source: &LockedSource) -> Result<(), LockError> {
     let dir = if source.subdir.is_empty() { String::new() } else { format!("?dir={}", source.subdir) };
     let command = NixCommand::new(nix, "flake metadata")
         .args(["flake", "metadata", "--json", "--offline", "--no-update-lock-file"])
@@ -268,7 +270,7 @@ async fn check_lock(nix: &Path, cell: &SandboxProfile, source: &LockedSource) ->
         .args(["--extra-experimental-features", "nix-command flakes", "--option", "flake-registry", ""])
         .args(["--log-format", "internal-json"]);
     let mut log = Interpreter::default();
-    let finished = command.run_sandboxed(cell, |line| drop(log.line(line))).await?;
+    let finished = command.run_sandboxed(profile, |line| drop(log.line(line))).await?;
     if finished.status.success() {
         return Ok(());
     }

@@ -155,14 +155,14 @@ fn check_readable(conf: &Path) -> Result<(), EvaluateError> {
 /// Fetches flake inputs for one evaluation, within one time limit for all of them.
 pub(crate) struct Fetcher<'a> {
     nix: &'a Path,
-    cell: &'a SandboxProfile,
+    profile: &'a SandboxProfile,
     queries: StoreQueries<'a>,
     time_left: Duration,
 }
 
 impl<'a> Fetcher<'a> {
-    pub(crate) fn new(nix: &'a Path, cell: &'a SandboxProfile, queries: StoreQueries<'a>) -> Self {
-        Self { nix, cell, queries, time_left: Duration::from_millis(cell.limits.time_ms) }
+    pub(crate) fn new(nix: &'a Path, profile: &'a SandboxProfile, queries: StoreQueries<'a>) -> Self {
+        Self { nix, profile, queries, time_left: Duration::from_millis(profile.limits.time_ms) }
     }
 
     /// Puts a flake input into the Nix store, from a binary cache or from its origin.
@@ -171,14 +171,14 @@ impl<'a> Fetcher<'a> {
         input: &LockedInput,
         progress: &ProgressSink,
     ) -> Result<(), EvaluateError> {
-        if let Some(conf) = &self.cell.conf {
+        if let Some(conf) = &self.profile.conf {
             check_readable(conf)?;
         }
         progress(NixProgress::Fetching { inputs: 1 });
         let started = Instant::now();
         let fetched = timeout(self.time_left, self.substitute_or_download(input)).await;
         self.time_left = self.time_left.saturating_sub(started.elapsed());
-        fetched.map_err(|_| EvaluateError::FetchTimeLimit { seconds: self.cell.limits.time_ms / 1000 })?
+        fetched.map_err(|_| EvaluateError::FetchTimeLimit { seconds: self.profile.limits.time_ms / 1000 })?
     }
 
     async fn substitute_or_download(&self, input: &LockedInput) -> Result<(), EvaluateError> {
@@ -214,7 +214,7 @@ impl<'a> Fetcher<'a> {
             // instead.
             .args(["--option", "connect-timeout", "15", "--option", "download-attempts", "2"]);
         let mut output = Interpreter::default();
-        command.run_sandboxed(self.cell, |line| drop(output.line(line))).await.map_err(stopped)?;
+        command.run_sandboxed(self.profile, |line| drop(output.line(line))).await.map_err(stopped)?;
         Ok(output)
     }
 }

@@ -229,7 +229,7 @@ impl Volumes for DiskVolumes {
                     register: Register::read(state_dir, &vm)?,
                     owner,
                     formatter,
-                    shares: places::home(state_dir, &vm),
+                    shares: places::vm_shares_dir(state_dir, &vm),
                     vm,
                 };
                 work.clear_conflicts(&images)?;
@@ -248,7 +248,7 @@ impl Volumes for DiskVolumes {
             });
             let made = prepared.await?;
             for name in made.iter().filter(|name| placed.contains(name)) {
-                if let Err(error) = self.remember(&id, name).await {
+                if let Err(error) = self.record_origin(&id, name).await {
                     tracing::warn!(vm = %id, volume = %name, error = chain(&error), "cannot record where a volume's data is");
                 }
             }
@@ -293,7 +293,7 @@ impl Volumes for DiskVolumes {
         Box::pin(async move {
             self.settle_stopped(&vm, |name, entry| Ok((name, entry.instance) == (&volume, instance))).await?;
             self.script
-                .remove(&places::home(&self.state_dir, &vm).join(share_name(&volume, instance)))
+                .remove(&places::vm_shares_dir(&self.state_dir, &vm).join(share_name(&volume, instance)))
                 .await?;
             self.with_vm_lock(&vm.clone(), move |state_dir| {
                 let mut register = Register::read(state_dir, &vm)?;
@@ -320,7 +320,7 @@ impl Volumes for DiskVolumes {
 
     fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
         Box::pin(async move {
-            self.script.remove(&places::home(&self.state_dir, &vm)).await?;
+            self.script.remove(&places::vm_shares_dir(&self.state_dir, &vm)).await?;
             self.with_vm_lock(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove()).await
         })
     }

@@ -81,13 +81,13 @@ fn place_file(state_dir: &Path, image: &str) -> PathBuf {
     state_dir.join(PLACES).join(short_hash(image))
 }
 
-pub(crate) fn home(state_dir: &Path, vm: &VmId) -> PathBuf {
+pub(crate) fn vm_shares_dir(state_dir: &Path, vm: &VmId) -> PathBuf {
     shares_dir(&state_dir.to_string_lossy(), vm).into()
 }
 
-pub(crate) fn make_home(state_dir: &Path, vm: &VmId) -> Result<PathBuf, VolumeError> {
-    let home = home(state_dir, vm);
-    make_dir(&state_dir.join(SHARES), &home).map(|()| home).map_err(of_volume)
+pub(crate) fn create_vm_shares_dir(state_dir: &Path, vm: &VmId) -> Result<PathBuf, VolumeError> {
+    let vm_shares = vm_shares_dir(state_dir, vm);
+    make_dir(&state_dir.join(SHARES), &vm_shares).map(|()| vm_shares).map_err(of_volume)
 }
 
 /// The image or the directory of a registered volume.
@@ -95,7 +95,7 @@ pub(crate) fn data_path(state_dir: &Path, volume: &VolumeId, entry: &Entry) -> P
     match entry.backing() {
         backing if backing.is_in_place() => backing.path().into(),
         backing if backing.is_directory() => {
-            home(state_dir, &volume.vm).join(share_name(&volume.name, entry.instance))
+            vm_shares_dir(state_dir, &volume.vm).join(share_name(&volume.name, entry.instance))
         }
         _ => state_dir.join("vms").join(volume.vm.to_string()).join(&entry.image),
     }
@@ -141,7 +141,7 @@ impl DiskVolumes {
     }
 
     /// Records that whatever is at a registered volume's path now is its data.
-    pub(crate) async fn remember(&self, vm: &VmId, name: &VolumeName) -> Result<(), VolumeError> {
+    pub(crate) async fn record_origin(&self, vm: &VmId, name: &VolumeName) -> Result<(), VolumeError> {
         let register = Register::read(&self.state_dir, vm)?;
         let Some(entry) = register.get(name) else { return Ok(()) };
         if entry.backing().is_in_place() {
@@ -170,10 +170,10 @@ impl DiskVolumes {
             }
             let purpose = if made == Creation::Created { Purpose::Use } else { Purpose::Create };
             self.claim(vm, &wanted.name, &wanted.image, purpose).await?;
-            return self.give_place(wanted, owner).await;
+            return self.change_owner(wanted, owner).await;
         }
-        let home = make_home(&self.state_dir, vm)?;
-        let mut dir = home.join(share_name(&wanted.name, instance));
+        let vm_shares = create_vm_shares_dir(&self.state_dir, vm)?;
+        let mut dir = vm_shares.join(share_name(&wanted.name, instance));
         if import.is_some() || !dir.exists() {
             dir.set_extension("new");
             self.script.on_path("create", &dir).await?;
@@ -181,7 +181,7 @@ impl DiskVolumes {
         let others = if import.is_some() { OtherOwners::Replace } else { OtherOwners::Refuse };
         if let Some(archive) = import {
             let extracted = async { Ok(self.script.extract(archive, &dir).await?) };
-            if let Err(error) = crate::copies::file::within_space(&home, extracted).await {
+            if let Err(error) = crate::copies::file::within_space(&vm_shares, extracted).await {
                 return self.script.remove(&dir).await.and(Err(of_volume(error)));
             }
         }
@@ -195,7 +195,7 @@ impl DiskVolumes {
     }
 
     /// A restore or a copy brings files that belong to the account of another VM.
-    async fn give_place(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
+    async fn change_owner(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let Some((owner, mut place)) = owner.zip(self.place(&wanted.image)) else { return Ok(()) };
         if wanted.is_9p && place.account != Some(owner.user) {
             // The guest can still read the files, and an earlier release has started it without this step.
@@ -217,7 +217,7 @@ impl DiskVolumes {
         if backing.is_in_place() {
             backing.path().into()
         } else {
-            home(&self.state_dir, vm).join(share_name(name, instance))
+            vm_shares_dir(&self.state_dir, vm).join(share_name(name, instance))
         }
     }
 }

@@ -29,7 +29,8 @@ pub enum DataRejection {
     )]
     NotLive { vm: VmId, hypervisor: String },
     #[error("the volumes of VM {vm} are on several hosts")]
-    Apart { vm: VmId },
+    #[serde(rename = "apart")]
+    OnSeveralHosts { vm: VmId },
     #[error("cannot use {node} for the volumes of VM {vm}: {reason}")]
     Host { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
     #[error("the version of Blixard on {node} has no snapshots or backups")]
@@ -87,7 +88,8 @@ pub enum DataRejection {
     #[error("cannot rename {from} to {to}: {reason}")]
     Rename { from: String, to: String, reason: RenameObstacle },
     #[error("the version of Blixard on {node} is too old for this")]
-    HostLacksIdentities { node: NodeName },
+    #[serde(rename = "host-lacks-identities")]
+    HostLacksFeature { node: NodeName },
     #[error("the copy lacks volume {volume}, which is on {host}, so it would start empty on {node}")]
     LacksVolume { volume: Box<VolumeId>, host: String, node: NodeName },
     #[error("VM {vm} has data in shared directories of {host}, which it would leave behind")]
@@ -117,7 +119,8 @@ pub enum RenameObstacle {
     #[error("only a part of the flake is deployed, so it may still declare the old name")]
     PartOfFlake,
     #[error("the old VM has an update or an operation in progress, or waits for a decision about its data")]
-    Unsettled,
+    #[serde(rename = "unsettled")]
+    OldVmBusy,
 }
 
 /// Why a VM cannot move to any host.
@@ -169,7 +172,8 @@ pub enum VolumeRejection {
     #[error("the image {image:?} belongs to volume {owner}")]
     ImageTaken { image: String, owner: VolumeId },
     #[error("volume {one} of VM {vm} is on node {node}, but volume {other} is on node {elsewhere}")]
-    Apart { vm: VmId, one: VolumeName, node: NodeId, other: VolumeName, elsewhere: NodeId },
+    #[serde(rename = "apart")]
+    OnSeveralHosts { vm: VmId, one: VolumeName, node: NodeId, other: VolumeName, elsewhere: NodeId },
     #[error("volume {id} is on node {host}, so VM {} cannot be placed on node {node}", .id.vm)]
     Elsewhere { id: VolumeId, host: NodeId, node: NodeId },
     #[error("volume {id} is being deleted")]

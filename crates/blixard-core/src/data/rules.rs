@@ -63,7 +63,7 @@ impl ClusterState {
             | OperationRequest::PinnedBackup { repository, initializes } => {
                 self.usable_repository(id.tenant(), repository)?;
                 let (repository, initializes) = (repository.clone(), *initializes);
-                if self.volumes.contains_key(id) && self.doubt(id).is_some() {
+                if self.volumes.contains_key(id) && self.blocker_needing_choice(id).is_some() {
                     // The backup would count as the newest data.
                     return Err(Refused::Blocked { vm: id.clone() }.into());
                 }
@@ -160,7 +160,7 @@ impl ClusterState {
         for (name, volume) in created {
             let host = self.host_for(id, name, volume);
             if *node.get_or_insert(host) != host {
-                return Err(Refused::Apart { vm: id.clone() }.into());
+                return Err(Refused::OnSeveralHosts { vm: id.clone() }.into());
             }
             let image =
                 Image { image: volume.image.clone(), size_mib: volume.size_mib, instance: volume.instance };

@@ -31,13 +31,13 @@ pub(crate) enum Blocker<'a> {
 
 impl ClusterState {
     pub(crate) fn blocker<'a>(&'a self, id: &'a VmId) -> Option<Blocker<'a>> {
-        self.doubt(id)
+        self.blocker_needing_choice(id)
             .or_else(|| self.handover_blocker(id))
             .or_else(|| self.awaits_volume_rename(id).then_some(Blocker::Rename))
     }
 
     /// The blocker that only an operator's choice or a restore removes.
-    pub(crate) fn doubt(&self, id: &VmId) -> Option<Blocker<'_>> {
+    pub(crate) fn blocker_needing_choice(&self, id: &VmId) -> Option<Blocker<'_>> {
         let newest = self.rivals_of(id).max_by_key(|(_, image)| image.instance);
         newest
             .map(|(_, image)| Blocker::Rival(image.node))
@@ -46,7 +46,7 @@ impl ClusterState {
 
     /// Whether the VM waits for an operator's choice of its data, or for a restore.
     pub fn is_in_doubt(&self, id: &VmId) -> bool {
-        self.doubt(id).is_some()
+        self.blocker_needing_choice(id).is_some()
     }
 
     pub(crate) fn rivals_of(&self, id: &VmId) -> impl Iterator<Item = &(VolumeName, Volume)> {

@@ -35,7 +35,7 @@ static COPYING: Mutex<()> = Mutex::new(());
 pub(crate) struct Checker<'a> {
     pub(crate) cli: &'a NixCli,
     pub(crate) nix: &'a Path,
-    pub(crate) cell: SandboxProfile,
+    pub(crate) profile: SandboxProfile,
     pub(crate) cache: &'a Arc<Cache>,
 }
 
@@ -113,15 +113,17 @@ impl Run<'_> {
         let call = self.call().await?;
         let messages = Messages::default();
         let progress = messages.recording(&call.source.path, &silent());
-        let is_wrong =
-            match (Process { nix: checker.nix, cell: &checker.cell, call }).describe(vm, &progress).await {
-                Ok(json) => json != reused.json,
-                Err(EvaluateError::Failed { .. }) => true,
-                Err(error) => {
-                    skip(vm, &error);
-                    return Ok(false);
-                }
-            };
+        let is_wrong = match (Process { nix: checker.nix, profile: &checker.profile, call })
+            .describe(vm, &progress)
+            .await
+        {
+            Ok(json) => json != reused.json,
+            Err(EvaluateError::Failed { .. }) => true,
+            Err(error) => {
+                skip(vm, &error);
+                return Ok(false);
+            }
+        };
         cache.update(&subject, |results| {
             if is_wrong {
                 results.distrust();
@@ -148,9 +150,9 @@ impl Run<'_> {
         };
         // A build reads the source without being observed.
         call.limits.allow_import_from_derivation = false;
-        let (copy, mut cell) = (checker.cache.scratch.join(COPY), checker.cell.clone());
+        let (copy, mut profile) = (checker.cache.scratch.join(COPY), checker.profile.clone());
         let opens = Opens::watch(&copy, &stand_in.directories)?;
-        cell.access.mounts.push(Mount {
+        profile.access.mounts.push(Mount {
             from: copy,
             to: stand_in.path.to_string().into(),
             mode: MountMode::Read,
@@ -158,7 +160,7 @@ impl Run<'_> {
 
         let (messages, used) = (Messages::default(), Arc::new(Mutex::new(BTreeSet::new())));
         let progress = noting_attributes(Arc::clone(&used), messages.recording(&stand_in.path, &silent()));
-        let process = Process { nix: checker.nix, cell: &cell, call: &call };
+        let process = Process { nix: checker.nix, profile: &profile, call: &call };
         let (result, opened) = opens.during(process.describe(vm, &progress)).await;
         // Every evaluation opens flake.nix.
         let opened = opened.filter(|opened| !opened.is_empty());

@@ -45,7 +45,7 @@ impl NixCommand {
     /// The exit status is not checked.
     pub(crate) async fn run_sandboxed(
         &self,
-        cell: &SandboxProfile,
+        profile: &SandboxProfile,
         mut on_line: impl FnMut(&[u8]) + Send,
     ) -> Result<Finished, NixCommandError> {
         let mut splitter = LineSplitter::default();
@@ -56,13 +56,13 @@ impl NixCommand {
         };
         tracing::debug!(command = self.label, "starting in a sandbox");
         let mut take = |bytes: &[u8]| splitter.push(bytes, &mut watch);
-        let ended = cell.launcher().run(self.sandboxed_program(cell)?, &[], &mut take).await;
+        let ended = profile.launcher().run(self.sandboxed_program(profile)?, &[], &mut take).await;
         splitter.finish(&mut watch);
         let output = ended.map_err(|error| self.sandbox_error(error))?;
         let status = match output.end {
             ProgramEnd::Exited(0) => ExitStatus::default(),
             // A failed allocation means that the memory limit was reached, however the process ended.
-            _ if heap_is_full => return Err(self.limit(LimitReached::Memory(cell.limits.memory_max))),
+            _ if heap_is_full => return Err(self.limit(LimitReached::Memory(profile.limits.memory_max))),
             // Encode the exit code as a wait(2) status.
             ProgramEnd::Exited(code) => ExitStatus::from_raw(code << 8),
             ProgramEnd::Killed(signal) => ExitStatus::from_raw(signal),
@@ -73,9 +73,9 @@ impl NixCommand {
 
     pub(crate) fn sandboxed_program(
         &self,
-        cell: &SandboxProfile,
+        profile: &SandboxProfile,
     ) -> Result<SandboxedProgram, NixCommandError> {
-        let launcher = cell.launcher();
+        let launcher = profile.launcher();
         let program = if self.program.components().count() > 1 {
             std::path::absolute(&self.program).ok()
         } else {
@@ -87,16 +87,16 @@ impl NixCommand {
         })?;
         let mut argv = vec![program.to_string_lossy().into_owned()];
         argv.extend(self.arguments.iter().cloned());
-        let mut command = launcher.command(cell.purpose, argv, cell.limits);
-        command.environment.extend(environment(&cell.limits));
-        if let Some(bytes) = memory::initial_heap(cell.limits.memory_max, memory::available()) {
+        let mut command = launcher.command(profile.purpose, argv, profile.limits);
+        command.environment.extend(environment(&profile.limits));
+        if let Some(bytes) = memory::initial_heap(profile.limits.memory_max, memory::available()) {
             command.environment.insert("GC_INITIAL_HEAP_SIZE".to_owned(), bytes.to_string());
         }
         Ok(SandboxedProgram {
-            files: cell.conf.iter().map(|file| ("NIX_USER_CONF_FILES".to_owned(), file.clone())).collect(),
+            files: profile.conf.iter().map(|file| ("NIX_USER_CONF_FILES".to_owned(), file.clone())).collect(),
             groups: daemon_group(Path::new(DAEMON_SOCKET_DIR)).into_iter().collect(),
-            network: cell.network,
-            access: cell.access.clone(),
+            network: profile.network,
+            access: profile.access.clone(),
             ..command
         })
     }

@@ -17,7 +17,7 @@ use crate::upload_spool::space;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Process<'a> {
     pub(crate) nix: &'a Path,
-    pub(crate) cell: &'a SandboxProfile,
+    pub(crate) profile: &'a SandboxProfile,
     pub(crate) call: &'a FlakeCall,
 }
 
@@ -67,7 +67,7 @@ impl Process<'_> {
         let command = self.call.command(self.nix, apply, trace);
         let mut nix_log = Interpreter::default();
         let build_started = Notify::new();
-        let running = command.run_sandboxed(self.cell, |line| {
+        let running = command.run_sandboxed(self.profile, |line| {
             if let Some(reported) = nix_log.line(line) {
                 if matches!(reported, NixProgress::BuildStarted { .. }) {
                     build_started.notify_one();

@@ -35,7 +35,7 @@ fn source() -> FlakeCall {
     FlakeCall { source, lock_hash: None, stand_in: None, inputs: Vec::new(), limits, builds, caches }
 }
 
-fn cell() -> SandboxProfile {
+fn profile() -> SandboxProfile {
     let limits = Limits {
         time_ms: 60_000,
         memory_max: 1 << 30,
@@ -54,13 +54,13 @@ fn cell() -> SandboxProfile {
     }
 }
 
-fn evaluation<'a>(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Evaluation<'a> {
+fn evaluation<'a>(nix: &'a Path, profile: &'a SandboxProfile, call: &'a FlakeCall) -> Evaluation<'a> {
     Evaluation {
-        process: Process { nix, cell, call },
+        process: Process { nix, profile, call },
         queries: StoreQueries::new(nix),
         cache: None,
         verdicts: Box::leak(Box::<Verdicts>::default()),
-        sizer: BatchSizer::new(1, cell.limits.time_ms).into(),
+        sizer: BatchSizer::new(1, profile.limits.time_ms).into(),
         partial: &drop,
         result_bytes: 0.into(),
     }
@@ -239,17 +239,17 @@ fn program(dir: &tempfile::TempDir, script: &str) -> PathBuf {
 const FULL: &str = "echo 'GC Warning: Out of Memory! Heap size: 9 MiB. Returning NULL!' >&2; exit 1";
 
 /// Evaluates with a shell script in place of Nix.
-async fn with_nix(script: &str, cell: &SandboxProfile) -> EvaluateError {
+async fn with_nix(script: &str, profile: &SandboxProfile) -> EvaluateError {
     let dir = tempfile::tempdir().unwrap();
     let (nix, source) = (program(&dir, script), source());
-    evaluation(&nix, cell, &source).run(Selection::All, &silent()).await.unwrap_err()
+    evaluation(&nix, profile, &source).run(Selection::All, &silent()).await.unwrap_err()
 }
 
 #[tokio::test]
 async fn full_heap_while_listing_names_no_vm() {
     let calls = tempfile::NamedTempFile::new().unwrap();
     let script = format!("echo x >> {}; {FULL}", calls.path().display());
-    let error = with_nix(&script, &cell()).await;
+    let error = with_nix(&script, &profile()).await;
     assert_matches!(error, EvaluateError::MemoryLimit { mib: 1024, vm: None });
     assert_eq!(std::fs::read_to_string(calls.path()).unwrap(), "x\n");
 }
@@ -273,9 +273,9 @@ async fn in_batches(jobs: usize, cases: &str) -> (Option<String>, String) {
         names = names.join(","),
         dir = dir.path().display(),
     );
-    let (nix, cell, source) = (program(&dir, &script), cell(), source());
+    let (nix, profile, source) = (program(&dir, &script), profile(), source());
     let evaluation =
-        Evaluation { sizer: BatchSizer::new(jobs, 60_000).into(), ..evaluation(&nix, &cell, &source) };
+        Evaluation { sizer: BatchSizer::new(jobs, 60_000).into(), ..evaluation(&nix, &profile, &source) };
     let error = evaluation.run(Selection::All, &silent()).await.err().map(|error| error.to_string());
     (error, std::fs::read_to_string(dir.path().join("calls")).unwrap())
 }
@@ -324,7 +324,7 @@ async fn errors_of_later_batches_are_reported_too() {
 async fn joint_error_is_reported_when_search_times_out() {
     let dir = tempfile::tempdir().unwrap();
     let (nix, source) = (program(&dir, "exec sleep 1000"), source());
-    let mut short = cell();
+    let mut short = profile();
     short.limits.time_ms = 100;
     let nix_log =
         nix_log(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
@@ -335,9 +335,9 @@ async fn joint_error_is_reported_when_search_times_out() {
 
 #[tokio::test]
 async fn endless_output_and_runtime_hit_their_limits() {
-    let error = with_nix("while :; do echo too much >&2; done", &cell()).await;
+    let error = with_nix("while :; do echo too much >&2; done", &profile()).await;
     assert_matches!(error, EvaluateError::OutputLimit { mib: 1 });
-    let mut short = cell();
+    let mut short = profile();
     short.limits.time_ms = 1_000;
     let error = with_nix("exec sleep 1000", &short).await;
     assert_matches!(error, EvaluateError::TimeLimit { seconds: 1, vm: None });
@@ -355,7 +355,7 @@ async fn oversized_trace_is_retried_without_trace() {
         esac
         exit 1"#
     );
-    let mut wide = cell();
+    let mut wide = profile();
     wide.limits.stderr_max = 4 << 20;
     let error = with_nix(&script, &wide).await;
     assert_eq!(error.to_string(), "evaluation failed: microvms.web: stack overflow");
@@ -369,8 +369,8 @@ async fn vms_are_listed_although_the_configurations_cannot_be() {
         r#"case "$*" in *"withConfigurations = true"*) echo '{line}' >&2; exit 1 ;; esac
         echo '{{"provides":true,"missing":[],"vms":[{{"output":"microvms","name":"web"}}]}}'"#
     );
-    let (nix, cell, source) = (program(&dir, &script), cell(), source());
-    let (flake, vms) = evaluation(&nix, &cell, &source).select(Selection::All, &silent()).await.unwrap();
+    let (nix, profile, source) = (program(&dir, &script), profile(), source());
+    let (flake, vms) = evaluation(&nix, &profile, &source).select(Selection::All, &silent()).await.unwrap();
     assert_eq!((flake.configurations, vms[0].attribute()), (None, "microvms.web".to_owned()));
 }
 

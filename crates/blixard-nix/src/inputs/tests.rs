@@ -112,7 +112,7 @@ async fn fetch(locked: Value, working: &str) -> String {
     let script = r#"echo "$1" >> "$here/calls"; [ "$1" = VERB ] || { echo "$1 failed" >&2; exit 1; }; : > "$here/valid""#;
     let nix = install("nix", &script.replace("VERB", working));
     let nix_store = install("nix-store", r#"[ -e "$here/valid" ] || echo "$3""#);
-    let cell = SandboxProfile {
+    let profile = SandboxProfile {
         sandbox: Arc::new(ChildProcesses),
         purpose: "fetch",
         network: Network::None,
@@ -128,7 +128,7 @@ async fn fetch(locked: Value, working: &str) -> String {
     };
     let progress: ProgressSink = Arc::new(drop);
     let result =
-        Fetcher::new(&nix, &cell, StoreQueries::new(&nix_store)).fetch(&input(locked), &progress).await;
+        Fetcher::new(&nix, &profile, StoreQueries::new(&nix_store)).fetch(&input(locked), &progress).await;
     let calls = std::fs::read_to_string(dir.path().join("calls")).unwrap();
     calls + &result.err().map_or_default(|error| error.to_string())
 }

@@ -75,9 +75,9 @@ impl AccessService for AccessApi {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
-        caller.acts_on("policy");
+        caller.audit_object("policy");
         self.server.require_trusted_node(&caller, "apply a policy")?;
         let id = server.request_id(&request.request_id)?;
         let has_default = server.state.read(|state| state.require_everywhere(Feature::PrivateEgress).is_ok());
@@ -181,9 +181,9 @@ impl AccessService for AccessApi {
         require_root_or_admin(request.extensions(), "the API's key", "rotate-api-key")?;
         let (request, caller) = server.called(request)?;
         if !request.confirm {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
-        caller.acts_on("API key");
+        caller.audit_object("API key");
         let request_id = server.request_id(&request.request_id)?;
         server.check_key_rotation().await?;
         let fingerprint = if request.confirm { Some(server.prepare_rotation().await?) } else { None };
@@ -221,7 +221,7 @@ fn users(state: &ClusterState, caller: &Caller) -> Vec<User> {
 }
 
 fn tenants(state: &ClusterState, caller: &Caller) -> Vec<TenantUse> {
-    let visible = state.tenant_use().into_iter().filter(|(name, _)| caller.sees(name));
+    let visible = state.tenant_use().into_iter().filter(|(name, _)| caller.has_role_in(name));
     let of = |used, quota| Some(QuotaUse { used, quota });
     visible
         .map(|(name, used)| {

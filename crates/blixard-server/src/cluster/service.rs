@@ -62,7 +62,7 @@ pub(crate) fn listed_node(mut view: Node, raft_status: &RaftStatus, caller: &Cal
     }
     if let Some(terms) = view.facts.as_mut().and_then(|facts| facts.terms.as_mut()) {
         for tenant in &mut terms.tenants {
-            if tenant.parse().is_ok_and(|tenant| !caller.sees(&tenant)) {
+            if tenant.parse().is_ok_and(|tenant| !caller.has_role_in(&tenant)) {
                 "(another tenant)".clone_into(tenant);
             }
         }
@@ -72,9 +72,9 @@ pub(crate) fn listed_node(mut view: Node, raft_status: &RaftStatus, caller: &Cal
 }
 
 /// Names a node as the object of a call's audit entry, unless the name is invalid.
-fn acts_on_node(caller: &Caller, node: &str) {
+fn audit_node(caller: &Caller, node: &str) {
     if let Ok(name) = node.parse::<NodeName>() {
-        caller.acts_on(name);
+        caller.audit_object(name);
     }
 }
 
@@ -152,7 +152,7 @@ impl ClusterService for ClusterApi {
         require_root_or_admin(request.extensions(), "the certificate authority", "rotate-ca")?;
         let (request, caller) = self.server.called(request)?;
         if request.status_only {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         self.rotate(request, caller.principal()).await.map(Response::new)
     }
@@ -162,7 +162,7 @@ impl ClusterService for ClusterApi {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        acts_on_node(&caller, &request.node);
+        audit_node(&caller, &request.node);
         self.request_removal(request, caller.principal()).await.map(Response::new)
     }
 
@@ -171,7 +171,7 @@ impl ClusterService for ClusterApi {
         request: Request<RenameNodeRequest>,
     ) -> Result<Response<RenameNodeResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        acts_on_node(&caller, &request.node);
+        audit_node(&caller, &request.node);
         caller.describe("node rename", &request.name);
         self.rename(request, caller.principal()).await.map(Response::new)
     }
@@ -182,7 +182,7 @@ impl ClusterService for ClusterApi {
     ) -> Result<Response<SetAdmissionResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
         caller.describe(admission_action(&request), "");
-        acts_on_node(&caller, &request.node);
+        audit_node(&caller, &request.node);
         self.admit(request, caller.principal()).await.map(Response::new)
     }
 
@@ -192,9 +192,9 @@ impl ClusterService for ClusterApi {
     ) -> Result<Response<DeclareLostResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
-        acts_on_node(&caller, &request.node);
+        audit_node(&caller, &request.node);
         self.request_declare_lost(request, caller.principal()).await.map(Response::new)
     }
 

@@ -57,7 +57,7 @@ fn view(state: &ClusterState, caller: &Caller, operation: &Operation) -> v1::Ope
 fn find<'a>(state: &'a ClusterState, caller: &Caller, id: OperationId) -> Result<&'a Operation, Status> {
     let found =
         state.data.operation(id).ok_or_else(|| refused(DataRejection::UnknownOperation { operation: id }))?;
-    if caller.sees(found.vm.tenant()) {
+    if caller.has_role_in(found.vm.tenant()) {
         Ok(found)
     } else {
         Err(Status::permission_denied(format!("operation {id} belongs to another tenant")))
@@ -205,7 +205,7 @@ impl OperationService for DataApi {
         self.server.linearize_unless(request.stale).await?;
         let operations = self.server.state.read(|state| {
             let is_listed = |found: &&Operation| {
-                caller.sees(found.vm.tenant()) && vm.as_ref().is_none_or(|vm| *vm == found.vm)
+                caller.has_role_in(found.vm.tenant()) && vm.as_ref().is_none_or(|vm| *vm == found.vm)
             };
             state.data.all_operations().filter(is_listed).map(|found| view(state, &caller, found)).collect()
         });

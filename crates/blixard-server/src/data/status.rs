@@ -41,13 +41,13 @@ fn hint(rejection: &Refused) -> Option<String> {
             format!("try again when `blixard vm show {vm}` shows that it runs or has stopped")
         }
         Refused::NotLive { vm, .. } => format!("stop it first with `blixard vm stop {vm}`"),
-        Refused::Apart { .. } => {
+        Refused::OnSeveralHosts { .. } => {
             "run `blixard volume list`, and delete the volume that is left over".to_owned()
         }
         Refused::Host { node, .. } => {
             format!("run `blixard node show {node}`; a backup can be restored on another host with `--node`")
         }
-        Refused::OldHost { node } | Refused::HostLacksIdentities { node } => {
+        Refused::OldHost { node } | Refused::HostLacksFeature { node } => {
             format!("upgrade blixardd on {node}")
         }
         Refused::MayRun { node, .. } => {
@@ -142,7 +142,7 @@ fn rename_hint(from: &str, to: &str, reason: RenameObstacle) -> String {
         RenameObstacle::PartOfFlake => {
             format!("deploy the whole flake, or first run `blixard vm delete {from}`, which keeps its data")
         }
-        RenameObstacle::Unsettled => {
+        RenameObstacle::OldVmBusy => {
             format!("run `blixard vm show {from}`, and deploy again when that is over")
         }
     }

@@ -184,7 +184,7 @@ async fn run(
     effect: Effect,
 ) -> Result<(), Status> {
     if matches!(effect, Effect::DryRun | Effect::Plan) {
-        call.caller.only_reads();
+        call.caller.audit_only_refusal();
     }
     let failed = |error| crate::deploy::to_status(&error, &call.caller);
     let resolved =

@@ -66,7 +66,7 @@ impl Caller {
 
     /// Whether the caller has any role in `tenant`.
     #[must_use]
-    pub fn sees(&self, tenant: &TenantName) -> bool {
+    pub fn has_role_in(&self, tenant: &TenantName) -> bool {
         self.grants().has(tenant, TenantRole::Viewer)
     }
 
@@ -83,7 +83,7 @@ impl Caller {
         let denied = Status::permission_denied(text);
         // A name without a tenant is in the default tenant, which is rarely what a user of another one means.
         let first_tenant = self.grants().roles.keys().next();
-        match first_tenant.filter(|_| *tenant == TenantName::default() && !self.sees(tenant)) {
+        match first_tenant.filter(|_| *tenant == TenantName::default() && !self.has_role_in(tenant)) {
             Some(tenant) => Err(with_hint(
                 denied,
                 &format!(
@@ -96,18 +96,18 @@ impl Caller {
 
     /// Names a VM as the object of the call, and fails unless the caller has `role` in its tenant.
     pub fn require_on(&self, vm: &VmId, role: TenantRole) -> Result<(), Status> {
-        self.acts_on(vm);
+        self.audit_object(vm);
         self.require(vm.tenant(), role)
     }
 
     /// Names the object of the call's audit entry, and records that the call has begun.
-    pub fn acts_on(&self, object: impl Display) {
+    pub fn audit_object(&self, object: impl Display) {
         if let Some(record) = self.record() {
             record.begin(&object.to_string());
         }
     }
 
-    /// Replaces the action of the call's audit entry with a more precise one. Call it before [`Self::acts_on`].
+    /// Replaces the action of the call's audit entry with a more precise one. Call it before [`Self::audit_object`].
     pub fn describe(&self, action: &'static str, detail: &str) {
         if let Some(record) = self.record() {
             record.describe(action, detail);
@@ -129,7 +129,7 @@ impl Caller {
     }
 
     /// Audits the call only if it is refused, because it changes nothing.
-    pub fn only_reads(&self) {
+    pub fn audit_only_refusal(&self) {
         if let Some(record) = self.record() {
             record.only_if_refused();
         }

@@ -90,7 +90,7 @@ impl GitopsApi {
         control: GitopsControl,
     ) -> Result<Response<GitopsRepository>, Status> {
         let (server, name) = (&self.server, parse(&name)?);
-        caller.acts_on(format_args!("repository {name}"));
+        caller.audit_object(format_args!("repository {name}"));
         server.linearize().await?;
         self.read(&name, caller)?;
         let command = Command::Automation(AutomationCommand::Control { name: name.clone(), control });

@@ -62,7 +62,7 @@ impl api::NotificationService for NotificationApi {
         let (TestReceiverRequest { name }, caller) = server.called(request)?;
         let name: ReceiverName =
             name.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))?;
-        caller.acts_on(format_args!("receiver {name}"));
+        caller.audit_object(format_args!("receiver {name}"));
         server.linearize().await?;
         let policy =
             server.state.read(|state| Some(state.receivers.get(&name)?.policy.clone())).ok_or_else(|| {

@@ -58,7 +58,7 @@ fn notes(state: &ClusterState, caller: &Caller, number: u64) -> Option<Deploymen
         .iter()
         .map(|note| (&note.vm, if is_undone(note) { format!("undone: {note}") } else { note.to_string() }));
     let notes = planned.chain(kept).chain(remainder.iter().map(|note| (&note.vm, note.to_string())));
-    let visible = notes.filter(|(vm, _)| caller.sees(vm.tenant()));
+    let visible = notes.filter(|(vm, _)| caller.has_role_in(vm.tenant()));
     Some(DeploymentNotes { lines: visible.map(|(_, line)| caller.redact(state, &line)).collect() })
 }
 
@@ -70,8 +70,9 @@ impl DeploymentService for DeploymentApi {
     ) -> Result<Response<ListDeploymentsResponse>, Status> {
         let (ListDeploymentsRequest { tenant, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
-        let is_listed =
-            |vm: &VmId| caller.sees(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant);
+        let is_listed = |vm: &VmId| {
+            caller.has_role_in(vm.tenant()) && (tenant.is_empty() || vm.tenant().as_str() == tenant)
+        };
         let deployments = self.server.state.read(|state| {
             let waiting = frozen::waiting(state, self.server.clock.wall());
             let listed = visible(state, &caller).filter(|(_, record)| record.vms().any(is_listed));
@@ -145,7 +146,7 @@ impl DeploymentService for DeploymentApi {
         };
         // Without `to`, only `apply` knows which VMs the rollback changes.
         if let (None, Outcome::Deployed { vms, .. }) = (to, &outcome) {
-            caller.acts_on(audit_object(&caller, vms.iter().map(|deployed| &deployed.vm)));
+            caller.audit_object(audit_object(&caller, vms.iter().map(|deployed| &deployed.vm)));
         }
         self.announce(request, caller, outcome)
     }
@@ -258,7 +259,7 @@ impl DeploymentApi {
     fn respond(&self, number: u64, caller: &Caller) -> Result<Response<DeploymentRecord>, Status> {
         self.server.state.read(|state| {
             let record = find(state, number)?;
-            if !record.vms().any(|vm| caller.sees(vm.tenant())) {
+            if !record.vms().any(|vm| caller.has_role_in(vm.tenant())) {
                 return Err(denied(&format!("deployment {number} has no VM of your tenants")));
             }
             let waiting = frozen::waiting(state, self.server.clock.wall());

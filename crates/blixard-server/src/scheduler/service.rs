@@ -52,9 +52,9 @@ impl PlacementService for PlacementApi {
     ) -> Result<Response<RebalanceResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
         if request.dry_run && !request.stop {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
-        caller.acts_on("cluster");
+        caller.audit_object("cluster");
         self.server.linearize().await?;
         if request.stop {
             self.propose(&request.request_id, caller.principal(), PlacementCommand::EndRebalance).await?;

@@ -31,7 +31,7 @@ pub struct SecretApi {
 impl SecretApi {
     /// Checks that the caller may change these secrets.
     async fn admit(&self, ids: &BTreeSet<SecretId>, caller: &Caller) -> Result<(), Status> {
-        caller.acts_on(ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
+        caller.audit_object(ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
         ids.iter().try_for_each(|id| caller.require(id.tenant(), TenantRole::Deployer))?;
         // This server may not have applied a rotation yet.
         self.server.linearize().await?;
@@ -138,7 +138,7 @@ impl SecretService for SecretApi {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
         let (request_id, id) = (server.request_id(&request.request_id)?, secret_id(&request.secret)?);
-        caller.acts_on(&id);
+        caller.audit_object(&id);
         caller.require(id.tenant(), TenantRole::Deployer)?;
         server.linearize().await?;
         check_loss(server.state.read(|state| last_copy::of_secret(state, &id)), request.confirm)?;
@@ -166,10 +166,10 @@ impl SecretService for SecretApi {
         require_root_or_admin(request.extensions(), "the cluster key", "rotate-key")?;
         let (request, caller) = server.called(request)?;
         if request.status_only {
-            caller.only_reads();
+            caller.audit_only_refusal();
             server.linearize().await?;
         } else {
-            caller.acts_on("cluster key");
+            caller.audit_object("cluster key");
             let request_id = server.request_id(&request.request_id)?;
             server.check_key_rotation().await?;
             let command = SecretCommand::RotateKey { fingerprint: server.prepare_rotation().await? };
@@ -189,7 +189,9 @@ fn views(state: &ClusterState, caller: &Caller, tenant: &str) -> Vec<SecretInfo>
     let secrets: BTreeMap<_, _> = state.secrets.staged.iter().chain(&state.secrets.values).collect();
     secrets
         .into_iter()
-        .filter(|(id, _)| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant))
+        .filter(|(id, _)| {
+            caller.has_role_in(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant)
+        })
         .map(|(id, secret)| SecretInfo {
             secret: id.to_string(),
             version: secret.version,

@@ -70,8 +70,9 @@ impl TaskService for TaskApi {
     async fn list(&self, request: Request<ListTasksRequest>) -> Result<Response<ListTasksResponse>, Status> {
         let (ListTasksRequest { tenant, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
-        let is_listed =
-            |id: &VmId| caller.sees(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant);
+        let is_listed = |id: &VmId| {
+            caller.has_role_in(id.tenant()) && (tenant.is_empty() || id.tenant().as_str() == tenant)
+        };
         let tasks = self.server.state.read(|state| {
             let views = Views::new(state, &caller, self.server.clock.wall());
             let tasks = state.vms.iter().filter(|(id, vm)| is_listed(id) && state.is_task(vm));

@@ -157,7 +157,7 @@ impl VmService for VmApi {
             let waiting = scheduler::plan(state, now).waiting;
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|wanted| wanted == id.tenant()));
-            let visible = wanted.filter(|(id, _)| caller.sees(id.tenant()));
+            let visible = wanted.filter(|(id, _)| caller.has_role_in(id.tenant()));
             let vms = visible.map(|(id, vm)| {
                 vm_view_at(state, id, vm, waiting.get(id), Some(now))
                     .map(|vm| redacted(state, &caller, id, vm))

@@ -211,7 +211,7 @@ impl DiskCopies {
         let installed = self.volumes.with_vm_lock(vm, move |state_dir| {
             let (vm_dir, register) = (VmDir::make(state_dir, &id)?, Register::read(state_dir, &id)?);
             let work = Work {
-                shares: crate::places::home(state_dir, &id),
+                shares: crate::places::vm_shares_dir(state_dir, &id),
                 vm: id,
                 vm_dir,
                 register,
@@ -223,7 +223,7 @@ impl DiskCopies {
         });
         let result = installed.await??;
         for name in &names {
-            self.volumes.remember(vm, name).await?;
+            self.volumes.record_origin(vm, name).await?;
         }
         Ok(result)
     }

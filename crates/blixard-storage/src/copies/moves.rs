@@ -95,7 +95,7 @@ impl DiskCopies {
                 }
             }
             let mut work = Work {
-                shares: crate::places::home(state_dir, &vm),
+                shares: crate::places::vm_shares_dir(state_dir, &vm),
                 vm,
                 vm_dir,
                 register,

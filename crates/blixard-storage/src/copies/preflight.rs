@@ -18,7 +18,7 @@ use crate::disk::{failed, make_dir, remove};
 use crate::image::VmDir;
 use crate::import::RESERVE_MIB;
 use crate::places::{
-    Amount, MountTable, Purpose, Room, Transfer, clone_file, has_reflinks, is_on_zfs, make_home,
+    Amount, MountTable, Purpose, Room, Transfer, clone_file, create_vm_shares_dir, has_reflinks, is_on_zfs,
 };
 
 /// What a restore writes to one file system.
@@ -152,11 +152,11 @@ impl DiskCopies {
     ) -> Result<(), CopyError> {
         let work = self.work_dir(job);
         let script = &self.volumes.script;
-        let home = make_home(&self.volumes.state_dir, &job.vm)?;
+        let vm_shares = create_vm_shares_dir(&self.volumes.state_dir, &job.vm)?;
         let live = self.volumes.share_path(&job.vm, name, &volume.image, volume.instance);
         let source = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
         if !volume.backing().is_in_place() && !live.exists() {
-            return demands.add_at(&home, self.check_copy(&source, &home, &BTreeSet::new()).await?);
+            return demands.add_at(&vm_shares, self.check_copy(&source, &vm_shares, &BTreeSet::new()).await?);
         }
         let layout = script.layout(&live).await?;
         let notes = File::create(notes_in(&work, name)).map_err(failed("write to", &work))?;
@@ -173,7 +173,7 @@ impl DiskCopies {
         // The present files are kept in a snapshot, or else beside the relative shares.
         let kept_in = match (is_kept, &layout.snapshot) {
             (true, None) => &work,
-            (false, _) if has_data => &home,
+            (false, _) if has_data => &vm_shares,
             _ => return Ok(()),
         };
         demands.add_at(kept_in, self.check_copy(&live, kept_in, &layout.preserved).await?)

@@ -64,12 +64,12 @@ fn move_volume(
     register.inherit_origin(&to.name, &earlier, &from.name)?;
     let new_path = places::data_path(state_dir, to, &new);
     let is_replaced = earlier.is_replaced(&from.name, &places::data_path(state_dir, from, &old));
-    let share = places::home(state_dir, &from.vm).join(share_name(&from.name, instance));
+    let share = places::vm_shares_dir(state_dir, &from.vm).join(share_name(&from.name, instance));
     if share.exists() {
-        let home = places::make_home(state_dir, &to.vm)?;
-        std::fs::rename(&share, home.join(share_name(&to.name, new.instance)))
+        let vm_shares = places::create_vm_shares_dir(state_dir, &to.vm)?;
+        std::fs::rename(&share, vm_shares.join(share_name(&to.name, new.instance)))
             .map_err(failed("rename", &share))?;
-        sync(&home)?;
+        sync(&vm_shares)?;
     }
     let image = old.backing().is_managed_image().then_some((old.image, new.image));
     for (before, after) in image.into_iter().chain([(import_name(&from.name), import_name(&to.name))]) {

@@ -24,7 +24,8 @@ use super::install::lost_marker;
 use super::{DiskCopies, file};
 use crate::disk::{failed, make_dir, names, read_json, remove, sync, write_json};
 use crate::places::{
-    Claimed, Layout, Purpose, Transfer, check_origin, has_data, make_home, refused, replaced, short_hash,
+    Claimed, Layout, Purpose, Transfer, check_origin, create_vm_shares_dir, has_data, refused, replaced,
+    short_hash,
 };
 use crate::register::Register;
 
@@ -325,7 +326,7 @@ impl DiskCopies {
             return Ok(());
         }
         let live = self.volumes.share_path(vm, name, &share.image, share.instance);
-        let home = make_home(&self.volumes.state_dir, vm)?;
+        let vm_shares = create_vm_shares_dir(&self.volumes.state_dir, vm)?;
         let claimed = if share.backing().is_in_place() {
             if *vm != job.vm {
                 return Err(refused(&share.image, "it belongs to another VM").into());
@@ -356,7 +357,7 @@ impl DiskCopies {
                     self.freeze(self.begin_share(&live, &layout, dir, name).await?, None).await?;
                 }
                 None if claimed.has_data => {
-                    let path = replaced(&home.join(format!("{name}.new")));
+                    let path = replaced(&vm_shares.join(format!("{name}.new")));
                     self.copy_files(&live, &layout, &path).await?;
                     tracing::warn!(kept = %path.display(), "a restore replaces the files of a directory, which are kept");
                 }

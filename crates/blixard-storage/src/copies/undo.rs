@@ -43,7 +43,7 @@ impl DiskCopies {
                 self.return_share(job, (name, volume), &kept).await?;
             }
             if !missing.contains(name) {
-                self.volumes.remember(&job.vm, name).await?;
+                self.volumes.record_origin(&job.vm, name).await?;
             }
         }
         Ok(PhaseResult { missing, ..PhaseResult::default() })

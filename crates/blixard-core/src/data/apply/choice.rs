@@ -80,7 +80,12 @@ impl ClusterState {
                 self.volumes.contains_key(id)
             }
         });
-        let held = self.data.holds.keys().chain(self.abandoned.keys()).filter(|id| self.doubt(id).is_some());
+        let held = self
+            .data
+            .holds
+            .keys()
+            .chain(self.abandoned.keys())
+            .filter(|id| self.blocker_needing_choice(id).is_some());
         for id in held.cloned().collect::<Vec<_>>() {
             self.stop_for_operation(&id, context);
         }
@@ -92,7 +97,7 @@ impl ClusterState {
         choice: DataChoice,
         context: ApplyContext,
     ) -> Result<(), Rejection> {
-        let is_open = self.doubt(id).is_some()
+        let is_open = self.blocker_needing_choice(id).is_some()
             && match choice {
                 DataChoice::Empty => !self.volumes.contains_key(id),
                 DataChoice::Current => self.volumes.contains_key(id),

@@ -22,7 +22,7 @@ impl ClusterState {
     /// The host that a VM would move from, and the images that it would take along. Fails if it can move nowhere.
     pub fn move_source(&self, id: &VmId) -> Result<(NodeId, Images), Rejection> {
         self.check_idle(id)?;
-        if self.doubt(id).is_some() {
+        if self.blocker_needing_choice(id).is_some() {
             return Err(Refused::Blocked { vm: id.clone() }.into());
         }
         let (vm, refused) = (self.vms.get(id), |reason| Refused::Unmovable { vm: id.clone(), reason });
@@ -41,7 +41,7 @@ impl ClusterState {
                 (placed.ok_or_else(|| refused(Unmovable::Nowhere))?, Images::new())
             }
             (Ok((node, _)), Some(host)) if node != host => {
-                return Err(Refused::Apart { vm: id.clone() }.into());
+                return Err(Refused::OnSeveralHosts { vm: id.clone() }.into());
             }
             (found, _) => found?,
         };

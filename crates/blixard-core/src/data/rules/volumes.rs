@@ -100,7 +100,7 @@ impl ClusterState {
                 None => first = Some((name, node)),
                 Some((other, elsewhere)) if *elsewhere != node => {
                     let (vm, other, elsewhere) = (vm.clone(), other.clone(), *elsewhere);
-                    return Err(Refused::Apart { vm, one: name, node, other, elsewhere }.into());
+                    return Err(Refused::OnSeveralHosts { vm, one: name, node, other, elsewhere }.into());
                 }
                 Some(_) => {}
             }

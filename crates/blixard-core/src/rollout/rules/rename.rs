@@ -34,9 +34,9 @@ impl ClusterState {
             return Err(RenameObstacle::BothHaveData.between(old, new));
         }
         let is_restoring = self.data.operations.get(old).is_some_and(Operation::is_restore);
-        let is_in_doubt = self.has_data(old) && self.doubt(old).is_some();
-        if self.is_on_trial(old) || is_restoring || is_in_doubt {
-            return Err(RenameObstacle::Unsettled.between(old, new));
+        let needs_choice = self.has_data(old) && self.blocker_needing_choice(old).is_some();
+        if self.is_on_trial(old) || is_restoring || needs_choice {
+            return Err(RenameObstacle::OldVmBusy.between(old, new));
         }
         self.check_no_lost_writer(old)?;
         self.check_renaming_hosts(old)
@@ -47,7 +47,7 @@ impl ClusterState {
         let hosts: BTreeSet<NodeId> =
             self.volumes_of(id).filter_map(|(_, volume)| volume.stored_on()).collect();
         if hosts.len() > 1 {
-            return Err(Refused::Apart { vm: id.clone() }.into());
+            return Err(Refused::OnSeveralHosts { vm: id.clone() }.into());
         }
         hosts.iter().try_for_each(|node| self.data_host(id, *node).map(drop))?;
         let of_snapshots = self.data.snapshots_of(id).map(|(_, snapshot)| snapshot.node);
@@ -63,7 +63,7 @@ impl ClusterState {
         let old = self.nodes.get(&node).filter(|host| {
             host.session.as_ref().is_some_and(|open| !open.facts.machine_version.has(feature))
         });
-        old.map_or(Ok(()), |host| Err(Refused::HostLacksIdentities { node: host.name.clone() }))
+        old.map_or(Ok(()), |host| Err(Refused::HostLacksFeature { node: host.name.clone() }))
     }
 
     /// Fails while a rename may still move the data to or from this name.

@@ -27,7 +27,7 @@ impl AccessApi {
         let server = &self.server;
         let CreateApiTokenRequest { user, ttl_ms, note, addresses } = request;
         let user = user.parse::<UserName>().map_err(|error| Status::invalid_argument(error.to_string()))?;
-        caller.acts_on(format_args!("user {user}"));
+        caller.audit_object(format_args!("user {user}"));
         self.server.require_trusted_node(caller, "create an API token")?;
         if note.len() > NOTE_PROPOSED_MAX {
             return Err(Status::invalid_argument("the note is too long"));
@@ -108,7 +108,7 @@ impl AccessApi {
         server.linearize().await?;
         let (hash, shown) = self.find(&id, caller)?;
         caller.describe("token renew", &format!("ID {}", shown.id));
-        caller.acts_on(format_args!("user {}", shown.user));
+        caller.audit_object(format_args!("user {}", shown.user));
         let command = Command::Access(AccessCommand::RenewToken { hash, ttl_ms });
         server.ask_for(request_id, caller.principal(), command).await?;
         Ok(self.find(&shown.id, caller)?.1)
@@ -119,7 +119,7 @@ impl AccessApi {
         server.linearize().await?;
         let (hash, shown) = self.find(wanted, caller)?;
         caller.describe("token revoke", &format!("revoked {}", shown.id));
-        caller.acts_on(format_args!("user {}", shown.user));
+        caller.audit_object(format_args!("user {}", shown.user));
         let command = Command::Access(AccessCommand::RevokeToken { hash });
         server.proposer().by(caller.principal()).submit(command).await?;
         Ok(shown)

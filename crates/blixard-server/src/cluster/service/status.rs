@@ -162,7 +162,7 @@ impl ClusterApi {
 
 /// The number of VMs in the caller's tenants, and how many of them are healthy.
 pub(super) fn count_vms(state: &ClusterState, caller: &Caller) -> (u64, u64) {
-    let visible = state.vms.iter().filter(|(id, _)| caller.sees(id.tenant()));
+    let visible = state.vms.iter().filter(|(id, _)| caller.has_role_in(id.tenant()));
     visible.fold((0, 0), |(all, healthy), (_, vm)| {
         let passes_checks =
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. });

@@ -169,7 +169,9 @@ pub(crate) fn visible(state: &ClusterState, caller: &Caller, event: &model::Even
             let build = state.failed_builds.get(&number)?;
             return build::may_read(state, caller, build, TenantRole::Viewer).then_some(view);
         }
-        Audience::Tenant(tenant) if caller.sees(tenant) => caller.redact_reason(state, tenant, &view.detail),
+        Audience::Tenant(tenant) if caller.has_role_in(tenant) => {
+            caller.redact_reason(state, tenant, &view.detail)
+        }
         Audience::Repository(name) if gitops::service::sees(state, caller, state.gitops.get(name)?) => {
             caller.redact(state, &view.detail)
         }

@@ -48,7 +48,7 @@ impl DataApi {
         let source = request.source.unwrap_or_default();
         let vm = vm_id(&source.vm)?;
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         caller.require_on(&vm, role)?;
         if !StoredBackup::is_id(&request.id) {
@@ -96,7 +96,7 @@ impl VolumeBackupService for DataApi {
         self.server.linearize_unless(request.stale).await?;
         let now = self.server.clock.wall();
         Ok(Response::new(self.server.state.read(|state| {
-            let vms = state.data.protected.keys().filter(|vm| caller.sees(vm.tenant()));
+            let vms = state.data.protected.keys().filter(|vm| caller.has_role_in(vm.tenant()));
             let redacted_view = |vm: &VmId| {
                 let mut status = backup_status_view(state, Some(vm), now)?;
                 if let Some(checks) = &mut status.checks {
@@ -223,7 +223,7 @@ impl VolumeBackupService for DataApi {
         let from = vm_id(&source.vm)?;
         let vm = parse_optional(&request.to_vm)?.unwrap_or_else(|| from.clone());
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         let id = if StoredBackup::is_id(&request.id) { &request.id } else { "the newest backup" };
         caller.describe("backup restore", &format!("{id} of {from}"));

@@ -16,7 +16,7 @@ impl DataApi {
         let (vm, from) = (vm_id(&request.vm)?, vm_id(&request.from_vm)?);
         let (volume, snapshot) = (parse_optional(&request.volume)?, parse_optional(&request.snapshot)?);
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         caller.describe("volume copy", &format!("from {from}"));
         caller.require(from.tenant(), TenantRole::Deployer)?;

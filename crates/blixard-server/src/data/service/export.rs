@@ -48,7 +48,7 @@ impl DataApi {
         let (request, caller) = self.server.called(request)?;
         let (id, snapshot) = (volume_id(&request.volume)?, parse_optional(&request.snapshot)?);
         caller.describe("volume export", &request.snapshot);
-        caller.acts_on(&id);
+        caller.audit_object(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         let VolumeId { vm, name: volume } = id;
         let operation = if request.operation == 0 {

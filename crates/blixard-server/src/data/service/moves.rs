@@ -50,7 +50,7 @@ impl Server {
     ) -> Result<MoveVmResponse, Status> {
         let vm = vm_id(&request.vm)?;
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         caller.describe(LEAVE_SHARES_ACTION, "");
         caller.require_on(&vm, TenantRole::Deployer)?;
@@ -84,7 +84,7 @@ impl Server {
     ) -> Result<MoveVmResponse, Status> {
         let (vm, live) = (vm_id(&request.vm)?, request.live);
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         caller.describe("vm move", &request.node);
         caller.require_on(&vm, TenantRole::Operator)?;
@@ -125,11 +125,11 @@ impl Server {
         request: MoveVolumesRequest,
     ) -> Result<MoveVolumesResponse, Status> {
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         self.linearize().await?;
         let node = self.state.read(|state| find_node(state, &request.node))?;
-        caller.acts_on(self.state.read(|state| state.name_of(node)));
+        caller.audit_object(self.state.read(|state| state.name_of(node)));
         if !request.dry_run {
             let (max_parallel, within_ms) = (request.max_parallel, request.deadline_in_ms);
             let command =

@@ -47,7 +47,7 @@ impl SnapshotService for DataApi {
         self.server.linearize_unless(request.stale).await?;
         let snapshots = self.server.state.read(|state| {
             let is_listed =
-                |vm: &VmId| caller.sees(vm.tenant()) && only.as_ref().is_none_or(|only| only == vm);
+                |vm: &VmId| caller.has_role_in(vm.tenant()) && only.as_ref().is_none_or(|only| only == vm);
             let vms = state.data.snapshots.iter().filter(|(vm, _)| is_listed(vm));
             let mut all: Vec<_> =
                 vms.flat_map(|(vm, all)| all.iter().map(move |(name, found)| (vm, name, found))).collect();
@@ -85,7 +85,7 @@ impl SnapshotService for DataApi {
         let (server, vm) = (&self.server, vm_id(&request.vm)?);
         let source = request.source.unwrap_or(Source::Snapshot(String::new()));
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         match &source {
             Source::Snapshot(name) => caller.describe("snapshot restore", snapshot_name(name)?.as_str()),

@@ -116,8 +116,10 @@ impl VolumeService for VolumeApi {
         let response = self.server.state.read(|state| {
             let is_listed = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
             let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.abandoned.keys()).collect();
-            let volumes =
-                vms.into_iter().filter(|vm| is_listed(vm) && caller.sees(vm.tenant())).flat_map(|vm| {
+            let volumes = vms
+                .into_iter()
+                .filter(|vm| is_listed(vm) && caller.has_role_in(vm.tenant()))
+                .flat_map(|vm| {
                     state.images_of(vm).map(|(name, volume)| {
                         volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
                     })
@@ -135,9 +137,9 @@ impl VolumeService for VolumeApi {
         let (request, caller) = self.server.called(request)?;
         let (id, instance) = (volume_id(&request.volume)?, request.life.map(Epoch));
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
-        caller.acts_on(&id);
+        caller.audit_object(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         self.server.linearize().await?;
         let checked = self.server.state.read(|state| {
@@ -223,9 +225,9 @@ impl VolumeService for VolumeApi {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         if request.dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
-        caller.acts_on(&vm);
+        caller.audit_object(&vm);
         let name = parse_optional::<VolumeName>(&request.name)?;
         self.server.linearize().await?;
         let found = self.server.state.read(|state| {

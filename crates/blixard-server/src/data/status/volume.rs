@@ -38,7 +38,7 @@ pub(crate) fn rejection(rejection: &VolumeRejection) -> Status {
             "give the new volume a different name and image, or stop the VM and delete the old volume and \
              its data with `blixard volume delete`",
         ),
-        VolumeRejection::Apart { .. } => precondition(
+        VolumeRejection::OnSeveralHosts { .. } => precondition(
             "a VM's local volumes must be on one host; stop the VM and delete one volume and its data with \
              `blixard volume delete`",
         ),

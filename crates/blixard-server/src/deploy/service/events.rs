@@ -106,7 +106,7 @@ impl Observer for Call {
     }
 
     fn affects(&self, vms: &BTreeSet<VmId>) {
-        self.caller.acts_on(audit_object(vms));
+        self.caller.audit_object(audit_object(vms));
     }
 
     fn accepted(&self) {

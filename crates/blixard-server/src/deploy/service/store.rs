@@ -145,7 +145,7 @@ impl ClusterStores {
         let (CollectGarbageRequest { request_id, dry_run, keep, node }, caller) =
             self.server.called(request)?;
         if dry_run {
-            caller.only_reads();
+            caller.audit_only_refusal();
         }
         let by = caller.principal();
         if matches!(by, Some(Principal::Node { .. })) {

@@ -31,7 +31,7 @@ impl NetworkApi {
     pub(super) fn domains(&self, caller: &Caller) -> ListDomainsResponse {
         let (server, now) = (&self.server, self.server.clock.wall());
         server.state.read(|state| {
-            let sites = state.ingress.sites().filter(|site| caller.sees(site.workload.tenant()));
+            let sites = state.ingress.sites().filter(|site| caller.has_role_in(site.workload.tenant()));
             let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
             domains.sort_by(|first, other| (&first.domain, &first.url).cmp(&(&other.domain, &other.url)));
             let mut problems = ingress_problems(state);
@@ -51,14 +51,15 @@ impl NetworkApi {
     ) -> Result<RenewCertificateResponse, Status> {
         let server = &self.server;
         let (id, domain) = (server.request_id(&request.request_id)?, domain(&request.domain)?);
-        caller.acts_on(&domain);
+        caller.audit_object(&domain);
         server.linearize().await?;
         let workload = server
             .state
             .read(|state| Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.clone()));
         let unknown =
             || status::rejection(&IngressRejection::UnknownDomain { domain: domain.clone() }.into());
-        let workload = workload.filter(|workload| caller.sees(workload.tenant())).ok_or_else(unknown)?;
+        let workload =
+            workload.filter(|workload| caller.has_role_in(workload.tenant())).ok_or_else(unknown)?;
         caller.require(workload.tenant(), TenantRole::Deployer)?;
         let mut changes = server.state.changes();
         let ends = |state: &ClusterState| {

@@ -69,7 +69,7 @@ impl NetworkApi {
             Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.tenant().clone())
         });
         let unknown = || status::rejection(&IngressRejection::UnknownDomain { domain }.into());
-        let tenant = tenant.filter(|tenant| caller.sees(tenant)).ok_or_else(unknown)?;
+        let tenant = tenant.filter(|tenant| caller.has_role_in(tenant)).ok_or_else(unknown)?;
         caller.require(&tenant, TenantRole::Operator)?;
         Ok(tenant)
     }

@@ -114,12 +114,14 @@ fn describe(
     let (number, waiting) = (undone.named(), BTreeMap::new());
     let newest = state.newest_deployment_like(find(state, number)?);
     let named = view(state, caller, number, find(state, number)?, &waiting);
-    let visible = undone.records(state).filter(|(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())));
+    let visible =
+        undone.records(state).filter(|(_, record)| record.vms().any(|vm| caller.has_role_in(vm.tenant())));
     let mut left = not_restored(state, caller, undone);
     left.extend(rollback::untouched(state, record).iter().map(ToString::to_string));
-    let kept = record.notes.iter().filter(|note| caller.sees(note.vm.tenant()));
+    let kept = record.notes.iter().filter(|note| caller.has_role_in(note.vm.tenant()));
     left.extend(kept.map(|note| caller.redact(state, &format!("{}: {}", note.vm, note.text))));
-    let warnings = rollback::warnings(state, record).into_iter().filter(|(vm, _)| caller.sees(vm.tenant()));
+    let warnings =
+        rollback::warnings(state, record).into_iter().filter(|(vm, _)| caller.has_role_in(vm.tenant()));
     Ok(RollbackPreview {
         deployment: Some(DeploymentRecord { steps: Vec::new(), removed: Vec::new(), ..named }),
         undone: visible.map(|(number, _)| number).collect(),
@@ -133,7 +135,8 @@ fn describe(
 
 /// What a rollback cannot restore in the caller's tenants.
 pub(super) fn not_restored(state: &ClusterState, caller: &Caller, undone: Undone) -> Vec<String> {
-    let left = undone.not_restored(state).into_iter().filter(|change| caller.sees(change.vm().tenant()));
+    let left =
+        undone.not_restored(state).into_iter().filter(|change| caller.has_role_in(change.vm().tenant()));
     left.map(|change| change.to_string()).collect()
 }
 

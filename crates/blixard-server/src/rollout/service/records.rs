@@ -21,7 +21,7 @@ pub(crate) fn visible<'a>(
     caller: &'a Caller,
 ) -> impl Iterator<Item = (u64, &'a Deployment)> {
     let records = state.rollouts.deployments.iter().rev().map(|(number, record)| (*number, record));
-    records.filter(move |(_, record)| record.vms().any(|vm| caller.sees(vm.tenant())))
+    records.filter(move |(_, record)| record.vms().any(|vm| caller.has_role_in(vm.tenant())))
 }
 
 /// The caller's newest deployment in progress, or else their newest one.
@@ -61,7 +61,7 @@ fn may_control(caller: &Caller, record: &Deployment) -> bool {
 /// Names the record's tenants in the audit entry, and fails unless the caller is a deployer in all of them.
 pub(super) fn require_deployer(state: &ClusterState, caller: &Caller, number: u64) -> Result<(), Status> {
     let record = find(state, number)?;
-    caller.acts_on(audit_object(caller, record.vms()));
+    caller.audit_object(audit_object(caller, record.vms()));
     if may_control(caller, record) {
         return Ok(());
     }
@@ -75,7 +75,7 @@ pub(super) fn denied(text: &str) -> Status {
 
 /// Callers can read their own audit entries, so other tenants are left out.
 pub(super) fn audit_object<'a>(caller: &Caller, vms: impl Iterator<Item = &'a VmId>) -> String {
-    let tenants: BTreeSet<_> = vms.map(VmId::tenant).filter(|tenant| caller.sees(tenant)).collect();
+    let tenants: BTreeSet<_> = vms.map(VmId::tenant).filter(|tenant| caller.has_role_in(tenant)).collect();
     tenants.iter().map(|tenant| format!("{tenant}/*")).collect::<Vec<_>>().join(", ")
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn view(
     record: &Deployment,
     waiting: &BTreeMap<VmId, Wait>,
 ) -> DeploymentRecord {
-    let mut view = deployment_view(state, number, record, waiting, |vm| caller.sees(vm.tenant()));
+    let mut view = deployment_view(state, number, record, waiting, |vm| caller.has_role_in(vm.tenant()));
     view.control_denied = !may_control(caller, record);
     for reason in view.steps.iter_mut().map(|step| &mut step.reason).chain([&mut view.reason]) {
         *reason = caller.redact(state, reason);

@@ -20,7 +20,7 @@ fn lack_of_space_suggests_deleting_snapshots() {
 #[test]
 fn hint_names_the_host_that_needs_attention() {
     assert_precondition(Data::OldHost { node: parse("n2") }, "upgrade blixardd on n2");
-    assert_precondition(Data::HostLacksIdentities { node: parse("n2") }, "upgrade blixardd on n2");
+    assert_precondition(Data::HostLacksFeature { node: parse("n2") }, "upgrade blixardd on n2");
     let may_run = Data::MayRun { vm: web(), node: parse("n2") };
     assert_precondition(may_run, "powered off and run `blixard node lost n2 --confirm`");
     let lacks = Data::LacksVolume { volume: Box::new(volume()), host: "n1".to_owned(), node: parse("n2") };
@@ -32,7 +32,7 @@ fn rejected_snapshot_or_restore_names_the_next_step() {
     let volumes = || "data".to_owned();
     for (rejected, hint) in [
         (Data::NotLive { vm: web(), hypervisor: "firecracker".to_owned() }, "`blixard vm stop shop/web`"),
-        (Data::Apart { vm: web() }, "`blixard volume list`"),
+        (Data::OnSeveralHosts { vm: web() }, "`blixard volume list`"),
         (Data::SnapshotInUse { vm: web(), name: parse("daily") }, "`blixard operation list`"),
         (Data::NoSnapshotOf { vm: web(), generation: None }, "`blixard snapshot restore shop/web NAME`"),
         (Data::Replica { vm: web() }, "without `--with-data`"),
@@ -86,7 +86,7 @@ fn hint_for_an_unmovable_vm_depends_on_the_reason() {
 fn blocked_rename_names_the_former_vm() {
     let rename = |reason| Data::Rename { from: "shop/old".to_owned(), to: "shop/web".to_owned(), reason };
     assert_precondition(rename(RenameObstacle::PartOfFlake), "`blixard vm delete shop/old`");
-    assert_precondition(rename(RenameObstacle::Unsettled), "`blixard vm show shop/old`");
+    assert_precondition(rename(RenameObstacle::OldVmBusy), "`blixard vm show shop/old`");
     assert_precondition(Data::Renaming { vm: parse("shop/old") }, "`blixard volume forget shop/old`");
 }
 
@@ -98,7 +98,7 @@ fn abandoned_volume_is_deleted_by_its_instance() {
 
 #[test]
 fn volume_conflict_names_the_next_step() {
-    let apart = VolumeRejection::Apart {
+    let apart = VolumeRejection::OnSeveralHosts {
         vm: web(),
         one: parse("data"),
         node: NodeId(1),

@@ -9,7 +9,7 @@ use blixard_api::view::{one_line, sanitize};
 use blixard_model::VmId;
 use serde::Serialize;
 use tokio_stream::StreamExt as _;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::resume::{self, Lines};
 use super::{LogsArgs, OfReplica, write_prefix};

@@ -260,7 +260,7 @@ fn vm_returns_to_host_of_readded_volume() {
     cluster.ok(place("db", 2, 4));
     let both = [("data", 100, VolumeKind::Local), ("more", 50, VolumeKind::Local)];
     let apart = refused(cluster.apply(deploy(vec![definition("db", "d", with(&both))])));
-    assert_matches!(apart, VolumeRejection::Apart { .. }, "{apart}");
+    assert_matches!(apart, VolumeRejection::OnSeveralHosts { .. }, "{apart}");
 }
 
 #[test]

@@ -363,7 +363,7 @@ fn run(ops: &[Op]) -> BTreeMap<&'static str, u32> {
 fn kind(command: &Command, refused: Option<&Rejection>) -> &'static str {
     use crate::model::rejection::VolumeRejection as Refused;
     match (command, refused) {
-        (Command::Deploy(_), Some(Rejection::Volume(Refused::Apart { .. }))) => "apart refused",
+        (Command::Deploy(_), Some(Rejection::Volume(Refused::OnSeveralHosts { .. }))) => "apart refused",
         (Command::Deploy(_), Some(Rejection::InsufficientCapacity { .. })) => "no capacity to grow",
         (Command::Place { .. }, Some(Rejection::Volume(Refused::Elsewhere { .. }))) => "elsewhere refused",
         (Command::Place { .. }, Some(Rejection::Volume(Refused::Going { .. }))) => "going refused",
