@@ -4,7 +4,7 @@ use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 use prost::Message as _;
 
-use super::membership::roles_to;
+use super::roles_to;
 use super::{ConvertError, node_address, node_name, roles_from};
 use crate::v1::{ListedNode, NodeDirectory};
 

@@ -8,7 +8,7 @@ use blixard_core::time::UnixMillis;
 use blixard_model::{Feature, NodeId, RequestId, StateMachineVersion};
 use prost::Message;
 
-use super::command::{command_from, command_to, id};
+use super::legacy::{command_from, command_to, id};
 use super::{ConvertError, decode_json, encode_json, random_id};
 use crate::v1::{self, envelope};
 

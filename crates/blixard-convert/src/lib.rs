@@ -9,7 +9,6 @@
 
 mod closure;
 mod cluster;
-mod command;
 mod data;
 mod deploy;
 mod deployment;
@@ -19,16 +18,14 @@ mod directory;
 mod envelope;
 mod event;
 mod facts;
-mod fence;
 mod gitops;
 mod host;
 mod ingress;
-mod membership;
+mod legacy;
 mod network;
 mod outcome;
 mod placement;
 pub mod principal;
-mod secret;
 mod status;
 mod task;
 mod vm;
@@ -37,7 +34,8 @@ mod volume;
 use blixard_api::v1;
 use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
 use blixard_model::{
-    ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, StorePath, VmId, VolumeId, VolumeName,
+    ClosureRef, GenerationNumber, NodeAddress, NodeName, SecretId, Sha256Hash, StorePath, VmId, VolumeId,
+    VolumeName,
 };
 
 pub use closure::{ManifestReader, fetch_closure, manifest_parts, manifest_request};
@@ -54,21 +52,18 @@ pub use envelope::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
 pub use envelope::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as};
 pub use event::event_view;
 pub(crate) use facts::{facts_from, facts_to};
-pub use fence::eligibility_from;
 pub use gitops::{failed_build_view, gitops_view};
 pub use host::{
     Hello, HostReport, SESSION_TAKEN, decode_grant, decode_heartbeat, decode_hello, decode_host_report,
     encode_grant, encode_heartbeat, encode_hello, encode_host_report,
 };
 pub use ingress::domain_view;
-pub use membership::roles_to;
 pub use network::{
     address_range, address_view, decode_map_change, decode_network_report, encode_map_change,
     encode_network_report, port_number,
 };
 pub use outcome::{OutcomeError, decode_outcome, encode_outcome};
-pub use placement::{preemption, rebalance_view};
-pub use secret::secret_id;
+pub use placement::{eligibility_from, preemption, rebalance_view};
 pub use status::{deployment_status_to, gitops_status_to, problem_view, severity_to, vm_status_to};
 pub use task::task_run_view;
 pub use vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
@@ -129,6 +124,11 @@ pub(crate) fn volume_name(text: &str) -> Result<VolumeName, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("volume", &error))
 }
 
+/// Parses the ID of a secret.
+pub fn secret_id(text: &str) -> Result<SecretId, ConvertError> {
+    text.parse().map_err(|error| ConvertError::of("secret", &error))
+}
+
 pub(crate) fn store_path(field: &'static str, text: &str) -> Result<StorePath, ConvertError> {
     text.parse().map_err(|error| ConvertError::of(field, &error))
 }
@@ -166,6 +166,12 @@ pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, Conve
 
 pub(crate) fn legacy_spec_from(json: &str) -> Result<blixard_model::Definition, ConvertError> {
     blixard_model::legacy::read(&decode_json("spec", json)?).map_err(|error| ConvertError::of("spec", &error))
+}
+
+/// Converts roles to their proto enum numbers.
+#[must_use]
+pub fn roles_to(roles: &Roles) -> Vec<i32> {
+    roles.iter().map(|&role| role_to(role).into()).collect()
 }
 
 pub(crate) fn role_to(role: Role) -> v1::Role {

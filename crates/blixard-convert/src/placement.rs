@@ -1,62 +1,11 @@
-//! Converts placement commands and rebalance plans.
+//! Converts the settings for placement, and rebalance plans.
 
-use blixard_core::model::command::PlacementCommand;
-use blixard_core::model::{ClusterState, Preemption};
+use blixard_core::model::{ClusterState, Eligibility, Preemption};
 use blixard_core::scheduler::rebalance::plan::{Move, RebalancePlan, Share};
-use blixard_model::{Epoch, NodeId};
+use blixard_core::time::UnixMillis;
+use blixard_model::NodeId;
 
-use super::{ConvertError, vm_id};
-use crate::v1::{self, placement_command as message};
-
-pub(crate) fn placement_to(command: &PlacementCommand) -> v1::PlacementCommand {
-    use message::Command as To;
-    let command = match command {
-        PlacementCommand::Rebalance { moves, max_parallel } => To::Rebalance(message::Rebalance {
-            moves: moves
-                .iter()
-                .map(|(vm, epoch)| message::Placed { vm: vm.to_string(), epoch: epoch.0 })
-                .collect(),
-            max_parallel: *max_parallel,
-        }),
-        PlacementCommand::EndRebalance => To::EndRebalance(message::EndRebalance {}),
-        PlacementCommand::SetPreemption { preemption } => {
-            To::SetPreemption(message::Preemption { on: *preemption == Preemption::On })
-        }
-        PlacementCommand::SetStandby { vm, epoch, node } => To::SetStandby(message::Standby {
-            vm: vm.to_string(),
-            epoch: epoch.0,
-            node: node.map(|node| node.0),
-        }),
-        PlacementCommand::Preempt { vm, epoch, by } => {
-            To::Preempt(message::Preempt { vm: vm.to_string(), epoch: epoch.0, by: by.to_string() })
-        }
-    };
-    v1::PlacementCommand { command: Some(command) }
-}
-
-pub(crate) fn placement_from(command: v1::PlacementCommand) -> Result<PlacementCommand, ConvertError> {
-    use message::Command as From;
-    let unknown = || ConvertError::of("placement", "unknown to this server");
-    Ok(match command.command.ok_or_else(unknown)? {
-        From::Rebalance(begin) => {
-            let placed = |entry: &message::Placed| Ok((vm_id(&entry.vm)?, Epoch(entry.epoch)));
-            let moves = begin.moves.iter().map(placed).collect::<Result<_, ConvertError>>()?;
-            PlacementCommand::Rebalance { moves, max_parallel: begin.max_parallel }
-        }
-        From::EndRebalance(message::EndRebalance {}) => PlacementCommand::EndRebalance,
-        From::SetPreemption(set) => PlacementCommand::SetPreemption { preemption: preemption(set.on) },
-        From::SetStandby(set) => PlacementCommand::SetStandby {
-            vm: vm_id(&set.vm)?,
-            epoch: Epoch(set.epoch),
-            node: set.node.map(NodeId),
-        },
-        From::Preempt(preempt) => PlacementCommand::Preempt {
-            vm: vm_id(&preempt.vm)?,
-            epoch: Epoch(preempt.epoch),
-            by: vm_id(&preempt.by)?,
-        },
-    })
-}
+use crate::{ConvertError, v1};
 
 /// Converts the protobuf boolean to the cluster's preemption setting.
 #[must_use]
@@ -89,5 +38,22 @@ pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::Rebalan
         unfinished: 0,
         under_way: under_way as u64,
         revision: state.applied.revision().0,
+    }
+}
+
+/// Decodes a host's eligibility for new VMs.
+/// Fails if the enum value is unspecified or unknown.
+pub fn eligibility_from(
+    eligibility: i32,
+    max_parallel: u32,
+    deadline: Option<UnixMillis>,
+) -> Result<Eligibility, ConvertError> {
+    match v1::Admission::try_from(eligibility) {
+        Ok(v1::Admission::Open) => Ok(Eligibility::Open),
+        Ok(v1::Admission::Cordoned) => Ok(Eligibility::Cordoned),
+        Ok(v1::Admission::Draining) => Ok(Eligibility::Draining { max_parallel, deadline }),
+        Ok(v1::Admission::Unspecified) | Err(_) => {
+            Err(ConvertError::of("admission", &format!("unknown value {eligibility}")))
+        }
     }
 }

@@ -1,36 +1,10 @@
-//! Converts the commands and the runs of tasks.
+//! Converts the runs of tasks.
 
-use blixard_core::model::command::TaskCommand;
 use blixard_core::model::{ClusterState, RunResult, TaskRun, Trigger};
-use blixard_core::time::UnixMillis;
 use blixard_core::vm::state::pending::WaitingOn;
-use blixard_model::{GenerationNumber, VmId};
+use blixard_model::VmId;
 
-use super::{ConvertError, vm_id};
-use crate::v1::{self, TaskRunStatus, TaskTrigger, envelope};
-
-pub(super) fn task_to(command: &TaskCommand) -> envelope::Command {
-    use envelope::Command as To;
-    match command {
-        TaskCommand::Run { vm, arguments } => {
-            To::RunTask(envelope::RunTask { vm: vm.to_string(), arguments: arguments.clone() })
-        }
-        TaskCommand::TimeOut { vm } => To::TimeOutTask(vm.to_string()),
-        TaskCommand::Cancel { vm } => To::CancelTask(envelope::CancelTask { vm: vm.to_string() }),
-        TaskCommand::Fire { vm, generation, due } => {
-            To::FireTask(envelope::FireTask { vm: vm.to_string(), generation: generation.0, due_ms: due.0 })
-        }
-    }
-}
-
-pub(super) fn run_from(run: envelope::RunTask) -> Result<TaskCommand, ConvertError> {
-    Ok(TaskCommand::Run { vm: vm_id(&run.vm)?, arguments: run.arguments })
-}
-
-pub(super) fn fire_from(fire: &envelope::FireTask) -> Result<TaskCommand, ConvertError> {
-    let (generation, due) = (GenerationNumber(fire.generation), UnixMillis(fire.due_ms));
-    Ok(TaskCommand::Fire { vm: vm_id(&fire.vm)?, generation, due })
-}
+use crate::v1::{self, TaskRunStatus, TaskTrigger};
 
 /// Converts a run of a task to its client API form. `waiting` is the scheduler's reason for not placing the task.
 #[must_use]
@@ -69,16 +43,4 @@ pub fn task_run_view(
         reason,
         arguments: run.arguments.clone(),
     }
-}
-
-/// One command of each kind, for the tests of the log's encoding.
-#[cfg(test)]
-pub(super) fn examples() -> [TaskCommand; 4] {
-    let vm = || "shop/report".parse().unwrap();
-    [
-        TaskCommand::Run { vm: vm(), arguments: vec!["--all".to_owned()] },
-        TaskCommand::TimeOut { vm: vm() },
-        TaskCommand::Cancel { vm: vm() },
-        TaskCommand::Fire { vm: vm(), generation: GenerationNumber(2), due: UnixMillis(60_000) },
-    ]
 }

@@ -1,17 +1,10 @@
 //! Converts the commands that change cluster membership.
 
-use blixard_core::model::Roles;
 use blixard_core::model::command::{AdmitNode, MembershipCommand, RotationReport};
 use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 
-use super::{ConvertError, hash, hash_bytes, node_address, node_name, role_to, roles_from};
 use crate::v1::{MembershipChange, RotationPhase, membership_change as change};
-
-/// Converts roles to their proto enum numbers.
-#[must_use]
-pub fn roles_to(roles: &Roles) -> Vec<i32> {
-    roles.iter().map(|&role| role_to(role).into()).collect()
-}
+use crate::{ConvertError, hash, hash_bytes, node_address, node_name, roles_from, roles_to};
 
 pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
     use change::Change as To;

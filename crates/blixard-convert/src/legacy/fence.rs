@@ -6,10 +6,10 @@ use blixard_core::model::{Eligibility, LeaderStamp};
 use blixard_core::time::UnixMillis;
 use blixard_model::{DaemonId, Incarnation, NodeId, Revision};
 
-use super::{ConvertError, random_id};
 use crate::v1::{self, fence_command as message};
+use crate::{ConvertError, eligibility_from, random_id};
 
-pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
+pub(super) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
     use message::Command as To;
     let command = match *command {
         FenceCommand::NodeLost { node, stamp } => {
@@ -64,7 +64,7 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
     v1::FenceCommand { command: Some(command) }
 }
 
-pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, ConvertError> {
+pub(super) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, ConvertError> {
     use message::Command as From;
     let unknown = || ConvertError::of("fence", "unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
@@ -129,7 +129,7 @@ fn stamp_from(stamp: Option<&message::Authority>) -> Result<LeaderStamp, Convert
     Ok(LeaderStamp { incarnation: Incarnation(stamp.incarnation), term: stamp.term })
 }
 
-pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
+fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
     let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } =
         timings;
     v1::LeaseTimes {
@@ -143,7 +143,7 @@ pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
 }
 
 /// Decodes lease timings without validating them. `apply` checks that they are safe.
-pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
+fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
     let &v1::LeaseTimes {
         heartbeat_ms,
         lease_ms,
@@ -156,28 +156,11 @@ pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
 }
 
 /// Returns a host's eligibility for new VMs in protobuf form, and for a drain its parallelism and deadline.
-pub(crate) fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, Option<UnixMillis>) {
+fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, Option<UnixMillis>) {
     match eligibility {
         Eligibility::Open => (v1::Admission::Open, 0, None),
         Eligibility::Cordoned => (v1::Admission::Cordoned, 0, None),
         Eligibility::Draining { max_parallel, deadline } => (v1::Admission::Draining, max_parallel, deadline),
-    }
-}
-
-/// Decodes a host's eligibility for new VMs.
-/// Fails if the enum value is unspecified or unknown.
-pub fn eligibility_from(
-    eligibility: i32,
-    max_parallel: u32,
-    deadline: Option<UnixMillis>,
-) -> Result<Eligibility, ConvertError> {
-    match v1::Admission::try_from(eligibility) {
-        Ok(v1::Admission::Open) => Ok(Eligibility::Open),
-        Ok(v1::Admission::Cordoned) => Ok(Eligibility::Cordoned),
-        Ok(v1::Admission::Draining) => Ok(Eligibility::Draining { max_parallel, deadline }),
-        Ok(v1::Admission::Unspecified) | Err(_) => {
-            Err(ConvertError::of("admission", &format!("unknown value {eligibility}")))
-        }
     }
 }
 

@@ -284,9 +284,9 @@ fn commands() -> Vec<Command> {
     let tunnel = NetworkCommand::AnnounceTunnel { node: NodeId(2), key: "key".to_owned(), port: u16::MAX };
     let network = NetworkCommand::Report { node: NodeId(2), report: crate::network::example_report() };
     all.extend([enable, tunnel, network].map(Command::Network));
-    all.extend(crate::secret::examples().map(Command::Secret));
+    all.extend(super::secret::examples().map(Command::Secret));
     all.extend(super::access::examples().map(Command::Access));
-    all.extend(crate::task::examples().map(Command::Task));
+    all.extend(super::task::examples().map(Command::Task));
     let rollouts = [
         RolloutCommand::Advance,
         RolloutCommand::Control { deployment: 4, control: Control::Abort },

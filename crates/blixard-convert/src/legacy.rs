@@ -1,8 +1,14 @@
 //! The protobuf form of the commands of state machine versions up to 12. Later versions store their serde form.
 
 mod access;
+mod fence;
 mod flake_name;
+mod membership;
+mod placement;
 mod rollout;
+mod secret;
+mod task;
+mod volume;
 
 use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_core::deploy::state::signature::{BuilderSignature, NodeKey};
@@ -13,14 +19,14 @@ use blixard_core::model::{CachedVm, EvaluationKey, Files};
 use blixard_model::settings::OnFailure;
 use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision};
 
+use self::fence::{fence_from, fence_to};
+use self::membership::{membership_from, membership_to};
+use self::placement::{placement_from, placement_to};
+use self::secret::{adopt_key_from, delete_secret_from, secret_to, set_secret_from};
+use self::task::{fire_from, run_from, task_to};
+use self::volume::{volume_from, volume_to};
 use super::data::{decode_json, encode_json};
-use super::fence::{fence_from, fence_to};
-use super::membership::{membership_from, membership_to};
-use super::placement::{placement_from, placement_to};
-use super::secret::{self, adopt_key_from, delete_secret_from, secret_to, set_secret_from};
-use super::task::{fire_from, run_from, task_to};
 use super::vm::{desired, desired_to};
-use super::volume::{volume_from, volume_to};
 use super::{
     ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, legacy_spec_from,
     random_id, report_from, report_to, role_to, roles_from, store_path, vm_id,

@@ -3,13 +3,8 @@
 use blixard_core::model::command::{Command, SecretCommand};
 use blixard_model::{SecretId, Sha256Hash};
 
-use super::{ConvertError, hash, hash_bytes};
 use crate::v1::envelope;
-
-/// Parses the ID of a secret.
-pub fn secret_id(text: &str) -> Result<SecretId, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("secret", &error))
-}
+use crate::{ConvertError, hash, hash_bytes, secret_id};
 
 pub(super) fn secret_to(command: &SecretCommand) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
