@@ -37,6 +37,11 @@ pub(crate) fn id(bytes: [u8; 16]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&bytes)
 }
 
+/// The error for a command that was added after version 12, and so has no protobuf form.
+fn too_new() -> ConvertError {
+    ConvertError::of("command", "needs state machine version 13; upgrade every server")
+}
+
 pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     Ok(match command {
@@ -91,14 +96,14 @@ pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, Convert
             To::ForgetGenerations(envelope::ForgetGenerations { keep: *keep })
         }
         Command::CacheEvaluation(remember) => To::RememberEvaluation(cache_evaluation_to(remember)),
-        Command::Volume(command) => To::Volume(volume_to(command)),
-        Command::Placement(command) => To::Placement(placement_to(command)),
-        Command::Fence(command) => To::Fence(fence_to(command)),
-        Command::Membership(command) => To::Membership(membership_to(command)),
-        Command::Network(command) => network_to(command),
+        Command::Volume(command) => To::Volume(volume_to(command)?),
+        Command::Placement(command) => To::Placement(placement_to(command)?),
+        Command::Fence(command) => To::Fence(fence_to(command)?),
+        Command::Membership(command) => To::Membership(membership_to(command)?),
+        Command::Network(command) => network_to(command)?,
         Command::Secret(command) => secret_to(command)?,
-        Command::Access(command) => access::access_to(command),
-        Command::Task(command) => task_to(command),
+        Command::Access(command) => access::access_to(command)?,
+        Command::Task(command) => task_to(command)?,
         Command::Rollout(command) => To::Rollout(encode_json("rollout", command)?),
         Command::Data(command) => To::Data(encode_json("data", command)?),
         Command::Automation(command) => To::Automation(encode_json("automation", command)?),
@@ -115,6 +120,7 @@ pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, Convert
         Command::AnnounceVersion { node, newest } => {
             To::KnowRules(envelope::KnowRules { node: node.0, newest: newest.0 })
         }
+        _ => return Err(too_new()),
     })
 }
 
@@ -216,8 +222,8 @@ pub(crate) fn command_from(command: envelope::Command) -> Result<Command, Conver
     })
 }
 
-fn network_to(command: &NetworkCommand) -> envelope::Command {
-    match command {
+fn network_to(command: &NetworkCommand) -> Result<envelope::Command, ConvertError> {
+    Ok(match command {
         NetworkCommand::Enable { range } => {
             envelope::Command::EnableNetwork(envelope::EnableNetwork { range: range.to_string() })
         }
@@ -229,7 +235,8 @@ fn network_to(command: &NetworkCommand) -> envelope::Command {
             let report = Some(super::network::encode_network_report(report));
             envelope::Command::ReportNetwork(envelope::ReportNetwork { node: node.0, report })
         }
-    }
+        _ => return Err(too_new()),
+    })
 }
 
 fn report_network_from(message: envelope::ReportNetwork) -> Result<Command, ConvertError> {

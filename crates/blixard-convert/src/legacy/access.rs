@@ -3,6 +3,7 @@
 use blixard_core::access::state::{Policy, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 
+use super::too_new;
 use crate::v1::envelope;
 use crate::{ConvertError, hash, hash_bytes};
 
@@ -10,9 +11,9 @@ pub(super) fn user_name(text: &str) -> Result<UserName, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("user", &error))
 }
 
-pub(super) fn access_to(command: &AccessCommand) -> envelope::Command {
+pub(super) fn access_to(command: &AccessCommand) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
-    match command {
+    Ok(match command {
         AccessCommand::ApplyPolicy { policy } => {
             To::ApplyPolicy(envelope::ApplyPolicy { policy: policy.to_json() })
         }
@@ -27,7 +28,8 @@ pub(super) fn access_to(command: &AccessCommand) -> envelope::Command {
             To::RenewApiToken(envelope::RenewApiToken { hash: hash_bytes(*hash), ttl_ms: *ttl_ms })
         }
         AccessCommand::RecordTokenUse { hash } => To::RecordApiTokenUse(hash_bytes(*hash)),
-    }
+        _ => return Err(too_new()),
+    })
 }
 
 pub(super) fn apply_policy_from(apply: &envelope::ApplyPolicy) -> Result<Command, ConvertError> {

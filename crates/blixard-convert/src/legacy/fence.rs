@@ -6,10 +6,11 @@ use blixard_core::model::{Eligibility, LeaderStamp};
 use blixard_core::time::UnixMillis;
 use blixard_model::{DaemonId, Incarnation, NodeId, Revision};
 
+use super::too_new;
 use crate::v1::{self, fence_command as message};
 use crate::{ConvertError, eligibility_from, random_id};
 
-pub(super) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
+pub(super) fn fence_to(command: &FenceCommand) -> Result<v1::FenceCommand, ConvertError> {
     use message::Command as To;
     let command = match *command {
         FenceCommand::NodeLost { node, stamp } => {
@@ -60,8 +61,9 @@ pub(super) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
                 deadline_ms: deadline.map(|at| at.0),
             })
         }
+        _ => return Err(too_new()),
     };
-    v1::FenceCommand { command: Some(command) }
+    Ok(v1::FenceCommand { command: Some(command) })
 }
 
 pub(super) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, ConvertError> {
@@ -204,7 +206,7 @@ mod tests {
                 .map(|eligibility| FenceCommand::SetEligibility { node, eligibility }),
         );
         for command in commands {
-            assert_eq!(fence_from(fence_to(&command)), Ok(command));
+            assert_eq!(fence_from(fence_to(&command).unwrap()), Ok(command));
         }
     }
 

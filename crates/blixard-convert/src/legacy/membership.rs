@@ -3,10 +3,11 @@
 use blixard_core::model::command::{AdmitNode, MembershipCommand, RotationReport};
 use blixard_model::{CertificateSerial, NodeId, Sha256Hash};
 
+use super::too_new;
 use crate::v1::{MembershipChange, RotationPhase, membership_change as change};
 use crate::{ConvertError, hash, hash_bytes, node_address, node_name, roles_from, roles_to};
 
-pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
+pub(super) fn membership_to(command: &MembershipCommand) -> Result<MembershipChange, ConvertError> {
     use change::Change as To;
     let change = match command {
         MembershipCommand::AdoptAuthority { fingerprint } => {
@@ -49,8 +50,9 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
         MembershipCommand::ReportRotation { node, fingerprint, report } => {
             To::ReportRotation(report_to(*node, *fingerprint, *report))
         }
+        _ => return Err(too_new()),
     };
-    MembershipChange { change: Some(change) }
+    Ok(MembershipChange { change: Some(change) })
 }
 
 pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCommand, ConvertError> {

@@ -4,10 +4,11 @@ use blixard_core::model::Preemption;
 use blixard_core::model::command::PlacementCommand;
 use blixard_model::{Epoch, NodeId};
 
+use super::too_new;
 use crate::v1::{self, placement_command as message};
 use crate::{ConvertError, preemption, vm_id};
 
-pub(super) fn placement_to(command: &PlacementCommand) -> v1::PlacementCommand {
+pub(super) fn placement_to(command: &PlacementCommand) -> Result<v1::PlacementCommand, ConvertError> {
     use message::Command as To;
     let command = match command {
         PlacementCommand::Rebalance { moves, max_parallel } => To::Rebalance(message::Rebalance {
@@ -29,8 +30,9 @@ pub(super) fn placement_to(command: &PlacementCommand) -> v1::PlacementCommand {
         PlacementCommand::Preempt { vm, epoch, by } => {
             To::Preempt(message::Preempt { vm: vm.to_string(), epoch: epoch.0, by: by.to_string() })
         }
+        _ => return Err(too_new()),
     };
-    v1::PlacementCommand { command: Some(command) }
+    Ok(v1::PlacementCommand { command: Some(command) })
 }
 
 pub(super) fn placement_from(command: v1::PlacementCommand) -> Result<PlacementCommand, ConvertError> {

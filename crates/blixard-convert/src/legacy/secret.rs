@@ -3,6 +3,7 @@
 use blixard_core::model::command::{Command, SecretCommand};
 use blixard_model::{SecretId, Sha256Hash};
 
+use super::too_new;
 use crate::v1::envelope;
 use crate::{ConvertError, hash, hash_bytes, secret_id};
 
@@ -29,6 +30,7 @@ pub(super) fn secret_to(command: &SecretCommand) -> Result<envelope::Command, Co
             To::ReencryptSecret(encrypted(id, ciphertext, key))
         }
         SecretCommand::RotateApiKey { fingerprint } => To::RotateApiKey(key(fingerprint)),
+        _ => return Err(too_new()),
     })
 }
 

@@ -4,12 +4,13 @@ use blixard_core::model::command::TaskCommand;
 use blixard_core::time::UnixMillis;
 use blixard_model::GenerationNumber;
 
+use super::too_new;
 use crate::v1::envelope;
 use crate::{ConvertError, vm_id};
 
-pub(super) fn task_to(command: &TaskCommand) -> envelope::Command {
+pub(super) fn task_to(command: &TaskCommand) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
-    match command {
+    Ok(match command {
         TaskCommand::Run { vm, arguments } => {
             To::RunTask(envelope::RunTask { vm: vm.to_string(), arguments: arguments.clone() })
         }
@@ -18,7 +19,8 @@ pub(super) fn task_to(command: &TaskCommand) -> envelope::Command {
         TaskCommand::Fire { vm, generation, due } => {
             To::FireTask(envelope::FireTask { vm: vm.to_string(), generation: generation.0, due_ms: due.0 })
         }
-    }
+        _ => return Err(too_new()),
+    })
 }
 
 pub(super) fn run_from(run: envelope::RunTask) -> Result<TaskCommand, ConvertError> {

@@ -3,10 +3,11 @@
 use blixard_core::model::command::VolumeCommand;
 use blixard_model::Epoch;
 
+use super::too_new;
 use crate::v1::{self, volume_command as message};
 use crate::{ConvertError, vm_id, volume_id, volume_name};
 
-pub(super) fn volume_to(command: &VolumeCommand) -> v1::VolumeCommand {
+pub(super) fn volume_to(command: &VolumeCommand) -> Result<v1::VolumeCommand, ConvertError> {
     use message::Command as To;
     let command = match command {
         VolumeCommand::Delete { volume, instance } => To::Delete(message::Delete {
@@ -17,8 +18,9 @@ pub(super) fn volume_to(command: &VolumeCommand) -> v1::VolumeCommand {
             let name = volume.as_ref().map_or_default(ToString::to_string);
             To::Forget(message::Forget { vm: vm.to_string(), name })
         }
+        _ => return Err(too_new()),
     };
-    v1::VolumeCommand { command: Some(command) }
+    Ok(v1::VolumeCommand { command: Some(command) })
 }
 
 pub(super) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, ConvertError> {

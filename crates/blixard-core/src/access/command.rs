@@ -9,6 +9,7 @@ use super::state::{Policy, UserName};
 /// A change of the policy or of an API token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum AccessCommand {
     /// Replaces the policy, and revokes the tokens of the users that it lacks. Needs an admin.
     ApplyPolicy { policy: Box<Policy> },

@@ -8,6 +8,7 @@ use crate::model::Roles;
 /// A change of cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum MembershipCommand {
     /// Sets the cluster's first certificate authority. Only a rotation replaces it.
     AdoptAuthority {

@@ -204,6 +204,7 @@ pub struct PhaseResult {
 /// A change to a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum VolumeCommand {
     /// Orders the volume's host to delete the volume.
     Delete {

@@ -9,6 +9,7 @@ use crate::model::{Eligibility, LeaderStamp};
 /// A change to the state of hosts and their leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum FenceCommand {
     /// A host's heartbeat timeout has passed, so its lease has expired and no VM that depends on the lease runs there.
     NodeLost {

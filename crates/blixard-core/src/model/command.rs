@@ -51,6 +51,7 @@ pub struct Envelope {
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum Command {
     /// Gives a new cluster its identity. It is the first command of every log.
     InitCluster {

@@ -9,6 +9,7 @@ use crate::model::NodeReport;
 /// A change of the cluster network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum NetworkCommand {
     /// Enables the network, or moves it to another range.
     Enable { range: AddressRange },

@@ -8,6 +8,7 @@ use crate::model::Preemption;
 /// A change that affects placed VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum PlacementCommand {
     /// Starts moving VMs to even out the hosts' load, replacing any running rebalance.
     Rebalance {

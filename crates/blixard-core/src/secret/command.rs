@@ -10,6 +10,7 @@ use crate::model::Generated;
 /// A change of the cluster key or of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum SecretCommand {
     /// Selects the cluster key, which a majority of the voters has stored. Only the first such command has an effect.
     AdoptKey { fingerprint: Sha256Hash },

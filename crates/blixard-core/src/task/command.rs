@@ -8,6 +8,7 @@ use crate::time::UnixMillis;
 /// Starts or cancels a run of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub enum TaskCommand {
     /// Starts a run. It is rejected while another one is in progress.
     Run {
