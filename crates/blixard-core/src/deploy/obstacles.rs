@@ -1,11 +1,10 @@
 //! Explains to a plan why a new generation would not be rolled back.
 
-use std::collections::BTreeMap;
-
 use blixard_model::VmId;
 use blixard_model::definition::VmKind;
 
 use crate::model::{ClusterState, HealthHistory, Restart, Vm};
+use crate::vm::rules::rollback::RollbackObstacle;
 
 /// The conditions of `rollback_target` that the VM's new target generation does not meet, as warnings.
 pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String> {
@@ -22,25 +21,26 @@ pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String>
     let Some((to, before, then)) = earlier else {
         return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
     };
-    let defined = BTreeMap::from([(id, then)]);
-    // Several checks visit every VM. Skip them in the common case that only the runner changes.
     let differs = spec != then;
-    let same_volumes = state.has_same_volumes(id, spec, then);
     // A new volume also ends the placement, but the VM may then return to the same host.
     let moves = vm.restart == Restart::Leaves;
-    let obstacles = [
-        (then.kind != VmKind::Service, "it is a task"),
-        (!state.has_volumes_for_rollback(id, then, spec), "the volumes differ"),
-        (differs && !state.can_reclaim(id, spec, then), "another VM takes one of its exclusive resources"),
-        (moves && same_volumes, "the VM moves, and the new host may be unable to run it"),
-        (
-            differs && !moves && !state.stays(&defined, id, &before.system, then),
-            "the VM's host cannot run it",
-        ),
-        (differs && state.check_tenant_limits(&defined).is_err(), "the tenant's quota or `allow` forbids it"),
-    ];
-    let warning = |(_, why): (bool, &str)| format!("no automatic rollback to generation {to}: {why}");
-    obstacles.into_iter().filter(|&(applies, _)| applies).map(warning).collect()
+    let explain = |obstacle: RollbackObstacle| {
+        // Several checks visit every VM. Skip them in the common case that only the runner changes.
+        let (needs_check, reason) = match obstacle {
+            RollbackObstacle::WasTask => (true, "it is a task"),
+            RollbackObstacle::OtherVolumes => (true, "the volumes differ"),
+            RollbackObstacle::ResourceTaken => (differs, "another VM takes one of its exclusive resources"),
+            RollbackObstacle::HostUnfit if moves => {
+                let reason = "the VM moves, and the new host may be unable to run it";
+                return state.has_same_volumes(id, spec, then).then_some(reason);
+            }
+            RollbackObstacle::HostUnfit => (differs, "the VM's host cannot run it"),
+            RollbackObstacle::TenantLimits => (differs, "the tenant's quota or `allow` forbids it"),
+        };
+        (needs_check && obstacle.applies(state, id, spec, before, then)).then_some(reason)
+    };
+    let reasons = RollbackObstacle::ALL.into_iter().filter_map(explain);
+    reasons.map(|reason| format!("no automatic rollback to generation {to}: {reason}")).collect()
 }
 
 /// Why a generation that has never been healthy stays, although an earlier one was.

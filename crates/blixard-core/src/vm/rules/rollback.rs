@@ -3,13 +3,49 @@
 use std::collections::BTreeMap;
 
 use blixard_model::definition::VmKind;
-use blixard_model::{GenerationNumber, VmId};
+use blixard_model::{Definition, GenerationNumber, VmId};
 
 use super::retry::{BACKOFF_FIRST_MS, FAILURES_MAX};
 use crate::model::{ClusterState, Feature, Generation, HealthHistory, InPartition, Run, Unplaced, Vm};
 
 /// Number of failed starts after which a host failure, such as a missing bridge, causes a rollback.
 const HOST_ATTEMPTS_MAX: u32 = 2;
+
+/// Why a service cannot return to an earlier generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RollbackObstacle {
+    /// Tasks have no health checks.
+    WasTask,
+    OtherVolumes,
+    ResourceTaken,
+    HostUnfit,
+    /// The tenant may have used the quota that the failed generation freed.
+    TenantLimits,
+}
+
+impl RollbackObstacle {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::WasTask, Self::OtherVolumes, Self::ResourceTaken, Self::HostUnfit, Self::TenantLimits];
+
+    /// Whether this keeps a VM with `spec` from the generation `before`, whose spec is `then`.
+    pub(crate) fn applies(
+        self,
+        state: &ClusterState,
+        id: &VmId,
+        spec: &Definition,
+        before: &Generation,
+        then: &Definition,
+    ) -> bool {
+        let defined = || BTreeMap::from([(id, then)]);
+        match self {
+            Self::WasTask => then.kind != VmKind::Service,
+            Self::OtherVolumes => !state.has_volumes_for_rollback(id, then, spec),
+            Self::ResourceTaken => !state.can_reclaim(id, spec, then),
+            Self::HostUnfit => !state.stays(&defined(), id, &before.system, then),
+            Self::TenantLimits => state.check_tenant_limits(&defined()).is_err(),
+        }
+    }
+}
 
 impl ClusterState {
     /// Whether the latest failure of a VM's target generation triggers a rollback.
@@ -65,15 +101,8 @@ impl ClusterState {
         }
         let (to, before) = self.fallback(id, vm)?;
         let then = self.specs.get(&before.spec)?;
-        // Tasks have no health checks.
-        let alike = spec.kind == VmKind::Service
-            && then.kind == VmKind::Service
-            && self.has_volumes_for_rollback(id, then, spec);
-        let defined = BTreeMap::from([(id, then)]);
-        let fits =
-            alike && self.can_reclaim(id, spec, then) && self.stays(&defined, id, &before.system, then);
-        // The tenant may have used the quota that the failed generation freed.
-        let fits = fits && self.check_tenant_limits(&defined).is_ok();
-        fits.then(|| (to, self.partition_rule(id, then, vm.run.host())))
+        let is_possible = spec.kind == VmKind::Service
+            && !RollbackObstacle::ALL.iter().any(|obstacle| obstacle.applies(self, id, spec, before, then));
+        is_possible.then(|| (to, self.partition_rule(id, then, vm.run.host())))
     }
 }
