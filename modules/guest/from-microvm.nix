@@ -441,7 +441,7 @@ let
         devices = map (device: device.path) microvm.devices;
         credentials = builtins.mapAttrs (_: toString) (microvm.credentialFiles or { });
       }
-      # `LABEL_NO_QMP` in blixard-core/src/data/rules/moves.rs.
+      # blixard-model/src/legacy/labels.rs reads these labels.
       // (if microvm.hypervisor == "qemu" && microvm.socket or "" == null then { labels."blixard/no-qmp" = "true"; } else { })
       // (if microvm.blixardOverlays or false then { labels."blixard/overlays" = "true"; } else { });
     in
