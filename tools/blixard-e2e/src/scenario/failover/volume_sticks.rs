@@ -99,6 +99,10 @@ fn deploy(queried: &Host, data_mib: u64) -> anyhow::Result<crate::process::Outpu
 fn flake_with(queried: &Host, data_mib: u64) -> anyhow::Result<String> {
     let flake = fixture::prepare(queried, Fixture::Volumes)?;
     queried.write(&format!("{flake}/sizes.nix"), format!("{{ data = {data_mib}; }}\n"), 0o644)?;
+    // An update that can revert the data ends the placement, and with it the ephemeral volume.
+    queried.shell(&format!(
+        "sed -i 's/spec.volumes =/spec.update.rollbackData = false; &/' {flake}/flake.nix"
+    ))?;
     Ok(flake)
 }
 
