@@ -14,17 +14,25 @@ pub enum Family {
 
 #[must_use]
 pub fn table(family: Family) -> KeptTable {
+    // The kernel forwards no IPv4 packet that claims an address of the host, but does not check IPv6.
+    let forged = (family == Family::Ipv6).then(|| {
+        "chain forged { type filter hook forward priority 0; meta nfproto ipv6 ct state new fib saddr type local drop; }"
+            .to_owned()
+    });
     let family = match family {
         Family::Ipv4 => "ipv4",
         Family::Ipv6 => "ipv6",
     };
     let on_link = |link: &str| format!("iifname \"{link}\" accept; oifname \"{link}\" accept;");
-    // The host's own packets, and those that a bridge passes on, have no input interface here.
+    // The host's own packets, and those that a bridge passes on, have no input interface here. The packets of the
+    // host's tunnels have one, so they are recognized by their source address.
     let chain = format!(
         "chain forwarded {{ type filter hook postrouting priority 110; ct state established,related accept; \
-         meta iif 0 accept; meta nfproto != {family} accept; ct status snat,dnat accept; {} {} drop; }}",
+         meta iif 0 accept; meta nfproto != {family} accept; ct status snat,dnat accept; {} {} \
+         fib saddr type local accept; drop; }}",
         on_link(&format!("{LINK_PREFIX}*")),
         on_link(TUNNEL_LINK)
     );
-    KeptTable::new(&format!("blixard_forwarding_{family}"), &[chain])
+    let chains: Vec<String> = forged.into_iter().chain([chain]).collect();
+    KeptTable::new(&format!("blixard_forwarding_{family}"), &chains)
 }
