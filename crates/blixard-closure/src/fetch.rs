@@ -17,9 +17,10 @@ mod stream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore;
-use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::store::transfer::PeerFault;
 use blixard_model::{ClosureRef, NodeId, VmId};
 use tonic::transport::Channel;
@@ -30,9 +31,10 @@ use crate::limits::{FetchLimits, Throttle};
 
 /// Connects to other nodes. The HTTP/2 stream and connection windows must be [`FetchLimits::window`], which bounds the
 /// memory that one peer can occupy.
+#[async_trait]
 pub trait PeerAccess: Send + Sync + 'static {
     /// Returns a channel to the node's closure service.
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>>;
+    async fn channel(&self, node: NodeId) -> Result<Channel, String>;
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,23 +85,22 @@ impl Fetcher {
     }
 }
 
+#[async_trait]
 impl ClosureFetcher for Fetcher {
-    fn fetch(
+    async fn fetch(
         &self,
         vm: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         progress: FetchProgress,
-    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
-        Box::pin(async move {
-            if peers.is_empty() {
-                return Err(FetchError::NoPeers);
-            }
-            let _turn = self.turn.lock().await;
-            let (manifest, honest) = manifest::fetch(self.peers.as_ref(), &closure, &peers).await?;
-            let peers = honest.into_iter().take(self.limits.peers).collect();
-            session::run(self, &vm, closure, manifest, peers, &progress).await
-        })
+    ) -> Result<HeldClosure, FetchError> {
+        if peers.is_empty() {
+            return Err(FetchError::NoPeers);
+        }
+        let _turn = self.turn.lock().await;
+        let (manifest, honest) = manifest::fetch(self.peers.as_ref(), &closure, &peers).await?;
+        let peers = honest.into_iter().take(self.limits.peers).collect();
+        session::run(self, &vm, closure, manifest, peers, &progress).await
     }
 }
 

@@ -8,8 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use blixard_core::ports::Clock;
 use blixard_core::ports::moves::Pace;
-use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::store::transfer::RateLimiter;
 use parking_lot::Mutex;
 
@@ -48,9 +49,10 @@ impl Throttle {
     }
 }
 
+#[async_trait]
 impl Pace for Throttle {
-    fn pace(&self, bytes: usize) -> BoxFuture<'_, ()> {
-        Box::pin(self.wait(bytes))
+    async fn pace(&self, bytes: usize) {
+        self.wait(bytes).await;
     }
 }
 

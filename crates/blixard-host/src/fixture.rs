@@ -3,15 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_convert::Hello;
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::fencing::assignment::{RunIntent, VolumeInstance};
 use blixard_core::host::unit::HostLayout;
 use blixard_core::model::{Creation, HostPolicy, NodeFacts};
+use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
-use blixard_core::ports::{BoxFuture, Clock};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
@@ -36,27 +37,30 @@ use crate::{AccessError, Host, Offload, ServerAccess};
 /// A stub for the unused ports, with a fixed clock.
 struct Stub;
 
+#[async_trait]
 impl ServerAccess for Stub {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-        Box::pin(std::future::ready(Err(AccessError { reason: "there is none".to_owned() })))
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
+        Err(AccessError { reason: "there is none".to_owned() })
     }
 }
 
+#[async_trait]
 impl ClosureFetcher for Stub {
-    fn fetch(
+    async fn fetch(
         &self,
         _: VmId,
         _: ClosureRef,
         _: Vec<NodeId>,
         _: FetchProgress,
-    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
-        Box::pin(std::future::ready(Err(FetchError::NoPeers)))
+    ) -> Result<HeldClosure, FetchError> {
+        Err(FetchError::NoPeers)
     }
 }
 
+#[async_trait]
 impl HealthProbe for Stub {
-    fn check(&self, _: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
-        Box::pin(std::future::ready(Ok(CheckPass::Answered)))
+    async fn check(&self, _: Check) -> Result<CheckPass, CheckFailure> {
+        Ok(CheckPass::Answered)
     }
 }
 

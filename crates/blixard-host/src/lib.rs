@@ -28,11 +28,13 @@ mod state_dir;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_convert::Hello;
 use blixard_core::host::unit::HostLayout;
+use blixard_core::ports::Clock;
 use blixard_core::ports::accounts::Accounts;
 use blixard_core::ports::closure::ClosureFetcher;
 use blixard_core::ports::devices::Devices;
@@ -45,7 +47,6 @@ use blixard_core::ports::sleep_inhibitor::SleepInhibitor;
 use blixard_core::ports::taps::Networks;
 use blixard_core::ports::units::UnitManager;
 use blixard_core::ports::volumes::Volumes;
-use blixard_core::ports::{BoxFuture, Clock};
 use blixard_model::definition::Account;
 use tonic::transport::Channel;
 
@@ -112,17 +113,18 @@ pub struct AccessError {
 }
 
 /// Connects to the leader's host service.
+#[async_trait]
 pub trait ServerAccess: Send + Sync + 'static {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>>;
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError>;
 
     /// Connects to any server, to fetch the secrets of a VM.
-    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
-        Box::pin(std::future::ready(Err(AccessError { reason: "no server offers secrets".to_owned() })))
+    async fn secrets(&self) -> Result<SecretPeerServiceClient<Channel>, AccessError> {
+        Err(AccessError { reason: "no server offers secrets".to_owned() })
     }
 
     /// Connects to any server, to report about an operation.
-    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, tonic::Status>> {
-        Box::pin(std::future::ready(Err(tonic::Status::unimplemented("no server offers operations"))))
+    async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, tonic::Status> {
+        Err(tonic::Status::unimplemented("no server offers operations"))
     }
 
     /// Adapts a timeout that suits nodes in one data centre to the configured profile.
@@ -131,14 +133,15 @@ pub trait ServerAccess: Send + Sync + 'static {
     }
 
     /// Waits until the leader changes. The connection to a leader that lost power does not close by itself.
-    fn moved(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::pending())
+    async fn moved(&self) {
+        std::future::pending().await;
     }
 }
 
 /// Measures the disk of a host.
+#[async_trait]
 pub trait DiskGauge: Send + Sync + 'static {
     /// The current capacity for volumes in MiB, as in [`blixard_core::model::NodeFacts`]. `None` if it
     /// cannot be measured.
-    fn disk_mib(&self) -> BoxFuture<'_, Option<u64>>;
+    async fn disk_mib(&self) -> Option<u64>;
 }

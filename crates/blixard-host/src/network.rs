@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_network_service_server::{HostNetworkService, HostNetworkServiceServer};
 use blixard_api::v1::{
     AnnounceTunnelRequest, AwaitRoutesRequest, AwaitRoutesResponse, InspectNetworkRequest,
@@ -22,7 +23,6 @@ use blixard_core::fencing::assignment::Attachment;
 use blixard_core::model::NodeReport;
 use blixard_core::network::map::{NetworkMap, OutboundLimit};
 use blixard_core::network::report::ReportBudget;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{HostNetwork, HostNetworkError, NetworkHealth, Refusals};
 use blixard_core::ports::ingress::Proxy;
 use blixard_model::network::GUEST_MTU;
@@ -142,15 +142,16 @@ impl ClusterNetwork {
     }
 }
 
+#[async_trait]
 impl NetworkHealth for ClusterNetwork {
     fn lasting_problems(&self) -> Vec<String> {
         let Some(shared) = &self.0 else { return Vec::new() };
         shared.applied.borrow().streak.lasting_problems().to_vec()
     }
 
-    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals> {
-        let Some(shared) = &self.0 else { return Box::pin(std::future::ready(Refusals::new())) };
-        shared.kernel.refusals(instances)
+    async fn refusals(&self, instances: BTreeSet<VmId>) -> Refusals {
+        let Some(shared) = &self.0 else { return Refusals::new() };
+        shared.kernel.refusals(instances).await
     }
 }
 

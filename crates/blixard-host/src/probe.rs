@@ -5,7 +5,7 @@ mod round;
 
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
 use blixard_model::definition::{Check, CheckTarget, HttpOptions};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Take};
@@ -21,11 +21,10 @@ const HEAD_MAX_BYTES: u64 = 64 * 1024;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NetworkProbe;
 
+#[async_trait]
 impl HealthProbe for NetworkProbe {
-    fn check(&self, check: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
-        Box::pin(async move {
-            ask(&check).await.map_err(|reason| CheckFailure { check: describe(&check.target), reason })
-        })
+    async fn check(&self, check: Check) -> Result<CheckPass, CheckFailure> {
+        ask(&check).await.map_err(|reason| CheckFailure { check: describe(&check.target), reason })
     }
 }
 

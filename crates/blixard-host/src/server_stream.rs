@@ -192,7 +192,7 @@ mod tests {
         AnnounceTunnelRequest, AnnounceTunnelResponse, AssignmentSet, Grant, NetworkMapChange, Retained,
         WatchNetworkRequest, grant,
     };
-    use blixard_core::ports::BoxFuture;
+
     use futures_util::stream::BoxStream;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
@@ -248,25 +248,27 @@ mod tests {
     /// A leader that hangs if there is no channel, and a signal for a leader change.
     struct Leader(Option<Channel>, Notify);
 
+    #[async_trait::async_trait]
     impl ServerAccess for Leader {
-        fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+        async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
             match self.0.clone() {
-                Some(channel) => Box::pin(std::future::ready(Ok(HostServiceClient::new(channel)))),
-                None => Box::pin(std::future::pending()),
+                Some(channel) => Ok(HostServiceClient::new(channel)),
+                None => std::future::pending().await,
             }
         }
 
-        fn moved(&self) -> BoxFuture<'_, ()> {
-            Box::pin(self.1.notified())
+        async fn moved(&self) {
+            self.1.notified().await;
         }
     }
 
     /// Servers without a leader. Each connection attempt is sent to the channel.
     struct Electing(mpsc::Sender<()>);
 
+    #[async_trait::async_trait]
     impl ServerAccess for Electing {
-        fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-            Box::pin(self.0.send(()).map(|_| Err(AccessError { reason: "no leader".to_owned() })))
+        async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
+            self.0.send(()).map(|_| Err(AccessError { reason: "no leader".to_owned() })).await
         }
     }
 

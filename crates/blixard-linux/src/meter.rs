@@ -12,7 +12,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::meter::{Inodes, MachineReading, Meter, Readings, Space, VmReading};
 use blixard_model::VmId;
 use blixard_model::unit::RunUnitName;
@@ -47,18 +47,20 @@ impl KernelMeter {
     }
 }
 
+#[async_trait]
 impl Meter for KernelMeter {
-    fn read(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Readings> {
+    async fn read(&self, vms: BTreeSet<VmId>) -> Readings {
         let root = self.root.clone();
-        Box::pin(on_one_thread(&self.reading, move || {
+        on_one_thread(&self.reading, move || {
             let taps = links::of_taps(&root);
             let measure = |id: VmId| vm(&root, &id, taps.get(&id).copied()).map(|reading| (id, reading));
             Readings { machine: machine(&root), vms: vms.into_iter().filter_map(measure).collect() }
-        }))
+        })
+        .await
     }
 
-    fn space(&self, directory: String) -> BoxFuture<'_, Option<Space>> {
-        Box::pin(on_one_thread(&self.measuring_space, move || {
+    async fn space(&self, directory: String) -> Option<Space> {
+        on_one_thread(&self.measuring_space, move || {
             let stat = rustix::fs::statvfs(directory).ok()?;
             let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
             Some(Space {
@@ -66,7 +68,8 @@ impl Meter for KernelMeter {
                 size_bytes: bytes(stat.f_blocks),
                 inodes: Inodes::of(stat.f_favail, stat.f_files),
             })
-        }))
+        })
+        .await
     }
 }
 

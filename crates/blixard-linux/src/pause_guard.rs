@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::sandbox::{Access, Input, Limits, Network, SandboxedProgram};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 /// Shorter than the time after which a guard resumes the guest.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(8);
@@ -29,5 +33,24 @@ pub(crate) fn guard(script: &str, argument: &str, connection: Input) -> Sandboxe
             stderr_max: 4096,
         },
         access: Access { input: Some(connection), ..Access::default() },
+    }
+}
+
+/// Tasks that continue when their caller is cancelled, because they must resume a guest. They end with this value.
+#[derive(Debug, Default)]
+pub(crate) struct PauseTasks(Mutex<JoinSet<()>>);
+
+impl PauseTasks {
+    pub(crate) async fn run(
+        &self,
+        pause: impl Future<Output = Result<(), HypervisorError>> + Send + 'static,
+    ) -> Result<(), HypervisorError> {
+        let (sender, result) = oneshot::channel();
+        {
+            let mut tasks = self.0.lock();
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(async move { drop(sender.send(pause.await)) });
+        }
+        result.await.unwrap_or_else(|lost| Err(HypervisorError::Failed { reason: lost.to_string() }))
     }
 }

@@ -14,6 +14,7 @@ use std::os::unix::fs::{chown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_model::VmId;
@@ -77,18 +78,19 @@ impl VfioDevices {
     }
 }
 
+#[async_trait]
 impl Devices for VfioDevices {
-    fn prepare(
+    async fn prepare(
         &self,
         vm: VmId,
         account: Option<Account>,
         devices: Vec<String>,
-    ) -> BoxFuture<'_, Result<Vec<String>, DeviceError>> {
-        self.run_blocking(move |tree| tree.prepare(&vm, account.as_ref(), &devices))
+    ) -> Result<Vec<String>, DeviceError> {
+        self.run_blocking(move |tree| tree.prepare(&vm, account.as_ref(), &devices)).await
     }
 
-    fn release(&self, vm: VmId) -> BoxFuture<'_, Result<(), DeviceError>> {
-        self.run_blocking(move |tree| tree.release(&vm))
+    async fn release(&self, vm: VmId) -> Result<(), DeviceError> {
+        self.run_blocking(move |tree| tree.release(&vm)).await
     }
 }
 

@@ -14,7 +14,7 @@ use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown};
 use serde::Deserialize;
@@ -73,17 +73,18 @@ impl Qmp {
     }
 }
 
+#[async_trait]
 impl Hypervisor for Qmp {
-    fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
-        Box::pin(self.call(guest, TIMEOUT, QmpSession::pause))
+    async fn pause_of(&self, guest: RunningGuest) -> Result<Option<Pause>, HypervisorError> {
+        self.call(guest, TIMEOUT, QmpSession::pause).await
     }
 
-    fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(self.call(guest, TIMEOUT, QmpSession::resume))
+    async fn resume(&self, guest: RunningGuest) -> Result<(), HypervisorError> {
+        self.call(guest, TIMEOUT, QmpSession::resume).await
     }
 
-    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
-        Box::pin(self.call(guest, TIMEOUT, QmpSession::activate))
+    async fn activate(&self, guest: RunningGuest) -> Result<bool, HypervisorError> {
+        self.call(guest, TIMEOUT, QmpSession::activate).await
     }
 }
 

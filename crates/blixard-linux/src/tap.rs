@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_model::VmId;
 use tokio::sync::Mutex;
@@ -50,55 +50,48 @@ impl IpNetworks {
     }
 }
 
+#[async_trait]
 impl Networks for IpNetworks {
-    fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> BoxFuture<'_, Result<(), NetworkError>> {
-        Box::pin(async move {
-            let mut owners = self.owners.lock().await;
-            if taps.is_empty() && owners.as_ref().is_some_and(|owners| !owners.contains(&vm)) {
-                return Ok(());
-            }
-            let links = self.list_links(&mut owners).await?;
-            check(&links, &vm, &taps)?;
-            if let Some(owners) = owners.as_mut().filter(|_| !taps.is_empty()) {
-                owners.insert(vm.clone());
-            }
-            for link in links.iter().filter(|link| link.vm() == Some(&vm) || link.name == UNMARKED) {
-                self.ip.delete(&link.name).await?;
-            }
-            for tap in &taps {
-                self.ip.make(&vm, tap).await?;
-            }
-            Ok(())
-        })
+    async fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> Result<(), NetworkError> {
+        let mut owners = self.owners.lock().await;
+        if taps.is_empty() && owners.as_ref().is_some_and(|owners| !owners.contains(&vm)) {
+            return Ok(());
+        }
+        let links = self.list_links(&mut owners).await?;
+        check(&links, &vm, &taps)?;
+        if let Some(owners) = owners.as_mut().filter(|_| !taps.is_empty()) {
+            owners.insert(vm.clone());
+        }
+        for link in links.iter().filter(|link| link.vm() == Some(&vm) || link.name == UNMARKED) {
+            self.ip.delete(&link.name).await?;
+        }
+        for tap in &taps {
+            self.ip.make(&vm, tap).await?;
+        }
+        Ok(())
     }
 
-    fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>> {
-        Box::pin(async move {
-            // List the host's interfaces instead of trusting the cached list of VMs that have some: another process may
-            // have started this VM and created interfaces.
-            let mut owners = self.owners.lock().await;
-            for link in self.list_links(&mut owners).await?.iter().filter(|link| link.vm() == Some(&vm)) {
-                self.ip.delete(&link.name).await?;
-            }
-            Ok(())
-        })
+    async fn remove(&self, vm: VmId) -> Result<(), NetworkError> {
+        // List the host's interfaces instead of trusting the cached list of VMs that have some: another process may
+        // have started this VM and created interfaces.
+        let mut owners = self.owners.lock().await;
+        for link in self.list_links(&mut owners).await?.iter().filter(|link| link.vm() == Some(&vm)) {
+            self.ip.delete(&link.name).await?;
+        }
+        Ok(())
     }
 
     fn removal(&self, tap: &Tap) -> Vec<String> {
         self.ip.removal(tap)
     }
 
-    fn has_link(&self, name: String) -> BoxFuture<'_, Result<bool, NetworkError>> {
-        Box::pin(async move {
-            Ok(self.ip.links().await?.iter().any(|link| link.name == name && link.vm().is_none()))
-        })
+    async fn has_link(&self, name: String) -> Result<bool, NetworkError> {
+        Ok(self.ip.links().await?.iter().any(|link| link.name == name && link.vm().is_none()))
     }
 
-    fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
-        Box::pin(async move {
-            let links = self.list_links(&mut *self.owners.lock().await).await?;
-            Ok(links.iter().filter_map(HostInterface::vm).cloned().collect())
-        })
+    async fn vms(&self) -> Result<BTreeSet<VmId>, NetworkError> {
+        let links = self.list_links(&mut *self.owners.lock().await).await?;
+        Ok(links.iter().filter_map(HostInterface::vm).cloned().collect())
     }
 }
 

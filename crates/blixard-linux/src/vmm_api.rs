@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::pause::Pauses;
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::control_socket;
-use crate::pause_guard::{PAUSE_MAX, guard, too_long};
+use crate::pause_guard::{PAUSE_MAX, PauseTasks, guard, too_long};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// cloud-hypervisor describes the whole VM with its state.
@@ -80,8 +80,7 @@ pub struct ApiPauses {
     /// The directory that contains `proc` and `sys`.
     root: PathBuf,
     sandbox: Arc<dyn Sandbox>,
-    /// A pause continues when its caller is cancelled, because it must resume the guest.
-    pauses: Mutex<JoinSet<()>>,
+    pauses: PauseTasks,
 }
 
 struct Guest {
@@ -93,29 +92,25 @@ impl ApiPauses {
     /// `sandbox` runs the program that resumes a guest if the daemon dies.
     #[must_use]
     pub fn new(sandbox: Arc<dyn Sandbox>) -> Self {
-        Self { root: "/".into(), sandbox, pauses: Mutex::default() }
+        Self { root: "/".into(), sandbox, pauses: PauseTasks::default() }
     }
 }
 
+#[async_trait]
 impl Pauses for ApiPauses {
-    fn controls(&self, guest: RunningGuest) -> BoxFuture<'_, bool> {
+    async fn controls(&self, guest: RunningGuest) -> bool {
         // A socket that cannot be used fails the pause, with its cause.
-        Box::pin(async {
-            !matches!(control_socket::connect(self.root.clone(), guest, Api::of).await, Ok(None))
-        })
+        !matches!(control_socket::connect(self.root.clone(), guest, Api::of).await, Ok(None))
     }
 
-    fn while_paused(&self, guest: RunningGuest, work: InPause) -> BoxFuture<'_, Result<(), HypervisorError>> {
+    async fn while_paused(&self, guest: RunningGuest, work: InPause) -> Result<(), HypervisorError> {
         let guest = Guest { root: self.root.clone(), guest };
         let sandbox = Arc::clone(&self.sandbox);
-        let (sender, done) = oneshot::channel();
-        let mut pauses = self.pauses.lock();
-        while pauses.try_join_next().is_some() {}
-        pauses.spawn(async move { drop(sender.send(guest.pause_for(work, &*sandbox).await)) });
-        Box::pin(async {
-            let result = done.await.unwrap_or_else(|lost| Err(io::Error::other(lost)));
+        let pause = async move {
+            let result = guest.pause_for(work, &*sandbox).await;
             result.map_err(|error| HypervisorError::Failed { reason: error.to_string() })
-        })
+        };
+        self.pauses.run(pause).await
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use atomic_write_file::AtomicWriteFile;
 use blixard_core::model::{NodeReport, PortConflict, REPORT_ENTRIES_MAX};
 use blixard_core::network::forwarding::Family;
@@ -15,7 +16,6 @@ use blixard_core::network::map::NetworkMap;
 use blixard_core::network::plan::{LINK_PREFIX, Underlay};
 use blixard_core::network::ports::PortTable;
 use blixard_core::network::{guard, ipv6, probes, table};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, Refusals, ServiceKind,
 };
@@ -322,95 +322,82 @@ async fn look_up(address: String) -> Option<(String, IpAddr)> {
     Some((address, found.map(|socket| socket.ip()).min_by_key(IpAddr::is_ipv6)?))
 }
 
+#[async_trait]
 impl HostNetwork for LinuxNetwork {
-    fn stored_map(&self) -> BoxFuture<'_, Option<NetworkMap>> {
-        Box::pin(read_map())
+    async fn stored_map(&self) -> Option<NetworkMap> {
+        read_map().await
     }
 
-    fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>> {
-        Box::pin(async {
-            let key = self.applied.lock().await.tunnel.public_key(&self.settings).await?;
-            Ok((key, self.settings.port))
-        })
+    async fn tunnel_identity(&self) -> Result<(String, u16), HostNetworkError> {
+        let key = self.applied.lock().await.tunnel.public_key(&self.settings).await?;
+        Ok((key, self.settings.port))
     }
 
-    fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
-        Box::pin(async move {
-            let mut applied = self.applied.lock().await;
-            let forwarding = self.forwarding();
-            let followed =
-                self.follows_setting.get_or_try_init(|| forwarding.follow_setting()).await.copied();
-            if let Some(range) = map.active_range() {
-                return self.activate(&mut applied, map, range).await.and(followed);
-            }
-            self.deactivate(&mut applied).await?;
-            applied.test_firewall(&self.settings).await;
-            followed
-        })
+    async fn apply(&self, map: &NetworkMap) -> Result<(), HostNetworkError> {
+        let mut applied = self.applied.lock().await;
+        let forwarding = self.forwarding();
+        let followed = self.follows_setting.get_or_try_init(|| forwarding.follow_setting()).await.copied();
+        if let Some(range) = map.active_range() {
+            return self.activate(&mut applied, map, range).await.and(followed);
+        }
+        self.deactivate(&mut applied).await?;
+        applied.test_firewall(&self.settings).await;
+        followed
     }
 
-    fn problems(&self) -> BoxFuture<'_, Vec<String>> {
-        Box::pin(async {
+    async fn problems(&self) -> Vec<String> {
+        let applied = self.applied.lock().await;
+        let mut problems = applied.problems();
+        // `inspect` leaves this out, because it probes every host.
+        if applied.is_tunnel_silent {
+            problems.push(format!(
+                "other hosts do not reply through the tunnel: if they are up, open UDP port {} between the hosts",
+                self.settings.port
+            ));
+        }
+        problems
+    }
+
+    async fn report(&self) -> Option<NodeReport> {
+        self.applied.lock().await.report.clone()
+    }
+
+    async fn refusals(&self, instances: BTreeSet<VmId>) -> Refusals {
+        let range = self.applied.lock().await.map.as_ref().and_then(|map| map.range);
+        self.refusals.of(instances, range).await
+    }
+
+    async fn inspect(&self, map: &NetworkMap, probe: bool) -> Inspection {
+        let routes = inspect::routes("all").await.unwrap_or_default();
+        let mut found =
+            Inspection { routes: routes.iter().map(ToString::to_string).collect(), ..Inspection::default() };
+        if probe && map.active_range().is_some() {
+            let peers = inspect::peers(map, self.settings.node);
+            found.peers = tokio::join!(peers, self.await_firewall_test()).0;
             let applied = self.applied.lock().await;
-            let mut problems = applied.problems();
-            // `inspect` leaves this out, because it probes every host.
-            if applied.is_tunnel_silent {
-                problems.push(format!(
-                    "other hosts do not reply through the tunnel: if they are up, open UDP port {} between the hosts",
-                    self.settings.port
+            found.problems = applied.problems();
+            let failure = applied.traffic_probe.failure();
+            found.problems.extend(failure.map(|error| format!("cannot test the firewall: {error}")));
+            let fix = "stop the program, or publish another port";
+            found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
+            if applied.report.as_ref().is_some_and(|report| report.addresses.len() == REPORT_ENTRIES_MAX) {
+                found.problems.push(format!(
+                    "guests of other hosts are kept only from the first {REPORT_ENTRIES_MAX} addresses of this host: \
+                     protect the others with its firewall"
                 ));
             }
-            problems
-        })
-    }
-
-    fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
-        Box::pin(async { self.applied.lock().await.report.clone() })
-    }
-
-    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals> {
-        Box::pin(async {
-            let range = self.applied.lock().await.map.as_ref().and_then(|map| map.range);
-            self.refusals.of(instances, range).await
-        })
-    }
-
-    fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection> {
-        Box::pin(async move {
-            let routes = inspect::routes("all").await.unwrap_or_default();
-            let mut found = Inspection {
-                routes: routes.iter().map(ToString::to_string).collect(),
-                ..Inspection::default()
-            };
-            if probe && map.active_range().is_some() {
-                let peers = inspect::peers(map, self.settings.node);
-                found.peers = tokio::join!(peers, self.await_firewall_test()).0;
-                let applied = self.applied.lock().await;
-                found.problems = applied.problems();
-                let failure = applied.traffic_probe.failure();
-                found.problems.extend(failure.map(|error| format!("cannot test the firewall: {error}")));
-                let fix = "stop the program, or publish another port";
-                found.problems.extend(applied.conflicts.iter().map(|conflict| format!("{conflict}: {fix}")));
-                if applied.report.as_ref().is_some_and(|report| report.addresses.len() == REPORT_ENTRIES_MAX)
-                {
-                    found.problems.push(format!(
-                        "guests of other hosts are kept only from the first {REPORT_ENTRIES_MAX} addresses of this host: \
-                         protect the others with its firewall"
-                    ));
-                }
-                drop(applied);
-                let overlap = map.range.and_then(|range| inspect::check_overlap(range, &routes).err());
-                if let Some(HostNetworkError(overlap)) = overlap
-                    && !found.problems.contains(&overlap)
-                {
-                    found.problems.push(overlap);
-                }
-            } else if probe {
-                self.await_firewall_test().await;
-                found.problems = self.applied.lock().await.problems();
+            drop(applied);
+            let overlap = map.range.and_then(|range| inspect::check_overlap(range, &routes).err());
+            if let Some(HostNetworkError(overlap)) = overlap
+                && !found.problems.contains(&overlap)
+            {
+                found.problems.push(overlap);
             }
-            found
-        })
+        } else if probe {
+            self.await_firewall_test().await;
+            found.problems = self.applied.lock().await.problems();
+        }
+        found
     }
 }
 

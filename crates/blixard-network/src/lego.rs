@@ -6,8 +6,8 @@ mod text;
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::ingress::state::{CHAIN_MAX_BYTES, OrderFailure};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::ingress::{AcmeClient, AcmeClientMissing, CertificateOrder};
 use blixard_core::ports::sandbox::{Access, Limits, Network, ProgramEnd, SandboxedProgram};
 use blixard_core::time::UnixMillis;
@@ -106,12 +106,13 @@ fn arguments(CertificateOrder { name, acme, dns, .. }: &CertificateOrder) -> Vec
     all
 }
 
+#[async_trait]
 impl AcmeClient for Lego {
     fn check(&self) -> Result<(), AcmeClientMissing> {
         self.0.find("lego").map(drop).ok_or(AcmeClientMissing)
     }
 
-    fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>> {
-        Box::pin(self.run(order))
+    async fn order(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
+        self.run(order).await
     }
 }

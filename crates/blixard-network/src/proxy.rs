@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::model::{PROXY_PORTS, ProxyReport, cut_reason};
 use blixard_core::network::haproxy::{
     CONFIG_FILE, FILES_DIR, ProxyConfig, ProxyHost, ProxySettings, SOCKET_DIR, UNIT, certificate_file,
 };
 use blixard_core::network::map::NetworkMap;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
 use blixard_core::ports::ingress::{AccessLog, Bundle, Proxy, Responses};
 use blixard_launcher::find;
@@ -221,30 +221,23 @@ impl Applied {
     }
 }
 
+#[async_trait]
 impl Proxy for HaProxy {
-    fn lacks<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Vec<Domain>> {
-        Box::pin(async {
-            let mut applied = self.applied.lock().await;
-            let mut wanted = map.certificates();
-            wanted.retain(|name, id| applied.held().get(name) != Some(id));
-            wanted.retain(|name, id| applied.refused.get(name).is_none_or(|(refused, _)| refused != id));
-            wanted
-                .into_keys()
-                .filter(|_| self.settings.behind_proxy.is_none() && find(self.path, "haproxy").is_some())
-                .collect()
-        })
+    async fn lacks(&self, map: &NetworkMap) -> Vec<Domain> {
+        let mut applied = self.applied.lock().await;
+        let mut wanted = map.certificates();
+        wanted.retain(|name, id| applied.held().get(name) != Some(id));
+        wanted.retain(|name, id| applied.refused.get(name).is_none_or(|(refused, _)| refused != id));
+        wanted
+            .into_keys()
+            .filter(|_| self.settings.behind_proxy.is_none() && find(self.path, "haproxy").is_some())
+            .collect()
     }
 
-    fn apply<'a>(
-        &'a self,
-        map: &'a NetworkMap,
-        received: BTreeMap<Domain, Bundle>,
-    ) -> BoxFuture<'a, ProxyReport> {
-        Box::pin(async {
-            self.apply_all(map, received).await.unwrap_or_else(|problem| ProxyReport {
-                problem: Some(cut_reason(&problem).to_owned()),
-                ..ProxyReport::default()
-            })
+    async fn apply(&self, map: &NetworkMap, received: BTreeMap<Domain, Bundle>) -> ProxyReport {
+        self.apply_all(map, received).await.unwrap_or_else(|problem| ProxyReport {
+            problem: Some(cut_reason(&problem).to_owned()),
+            ..ProxyReport::default()
         })
     }
 
@@ -252,7 +245,7 @@ impl Proxy for HaProxy {
         self.settings.access_log.then_some(self.log.as_ref())
     }
 
-    fn responses(&self) -> BoxFuture<'_, Option<Vec<Responses>>> {
-        Box::pin(socket::responses())
+    async fn responses(&self) -> Option<Vec<Responses>> {
+        socket::responses().await
     }
 }

@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::notify::message::Message;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sandbox::{Access, Input, Limits, Network, ProgramEnd, SandboxedProgram};
 use blixard_core::ports::webhook::{Webhook, WebhookError};
 use blixard_core::secret::formats;
@@ -91,13 +91,10 @@ impl Curl {
     }
 }
 
+#[async_trait]
 impl Webhook for Curl {
-    fn send<'a>(
-        &'a self,
-        url: &'a str,
-        message: Option<&'a Message>,
-    ) -> BoxFuture<'a, Result<(), WebhookError>> {
-        Box::pin(self.request(url, message))
+    async fn send(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError> {
+        self.request(url, message).await
     }
 }
 

@@ -4,8 +4,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use async_trait::async_trait;
 use blixard_core::model::FAILED_BUILDS_KEPT;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::build_logs::BuildLogs;
 use blixard_model::DeploymentId;
 
@@ -28,17 +28,16 @@ fn write(dir: &Path, id: DeploymentId, text: &str) -> io::Result<()> {
     fs::write(dir.join(format!("{id}.log")), text)
 }
 
+#[async_trait]
 impl BuildLogs for LogFiles {
-    fn write(&self, id: DeploymentId, text: String) -> BoxFuture<'_, io::Result<()>> {
+    async fn write(&self, id: DeploymentId, text: String) -> io::Result<()> {
         let dir = self.0.clone();
-        Box::pin(async move { tokio::task::spawn_blocking(move || write(&dir, id, &text)).await? })
+        tokio::task::spawn_blocking(move || write(&dir, id, &text)).await?
     }
 
-    fn read(&self, id: DeploymentId) -> BoxFuture<'_, io::Result<String>> {
-        Box::pin(async move {
-            // A full disk may have cut the file within a character.
-            Ok(String::from_utf8_lossy_owned(tokio::fs::read(self.0.join(format!("{id}.log"))).await?))
-        })
+    async fn read(&self, id: DeploymentId) -> io::Result<String> {
+        // A full disk may have cut the file within a character.
+        Ok(String::from_utf8_lossy_owned(tokio::fs::read(self.0.join(format!("{id}.log"))).await?))
     }
 }
 

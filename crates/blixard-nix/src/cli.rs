@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::deploy::batches::{BatchHistory, BatchSizer};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, EvaluationOptions, FlakeEvaluator, Garbage,
     GarbageCollector, GuestContents, LockedSource, NixCommandError, NixStore, PartialSink, ProgramError,
@@ -265,214 +265,196 @@ impl NixCli {
     }
 }
 
+#[async_trait]
 impl FlakeEvaluator for NixCli {
-    fn evaluate(
+    async fn evaluate(
         &self,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
-    ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
+    ) -> Result<Evaluated, EvaluateError> {
         let options =
             EvaluationOptions { flake_id: source.path.to_string(), uses_cache: false, is_preview: true };
-        self.evaluate_in_batches(options, source, selection, progress, &drop)
+        self.evaluate_in_batches(options, source, selection, progress, &drop).await
     }
 
-    fn evaluate_in_batches<'a>(
-        &'a self,
+    async fn evaluate_in_batches(
+        &self,
         EvaluationOptions { flake_id, uses_cache, is_preview }: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
-        partial: PartialSink<'a>,
-    ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
-        Box::pin(async move {
-            let history = || self.batch_history.lock();
-            let fresh =
-                BatchSizer::new(evaluate::jobs(&self.evaluation_limits), self.evaluation.limits.time_ms);
-            let sizer = history().recall(&flake_id, fresh);
-            let _pause = self.cache.as_ref().map(|cache| cache.queue.pause());
-            let cache =
-                self.cache.as_ref().filter(|_| uses_cache).map(|cache| cache.of_source(&flake_id, &source));
-            let verdicts = Verdicts::default();
-            let call = self.flake_call(source).await?;
-            let progress = evaluate::filtered(progress, call.caches.clone());
-            let mut fetcher = Fetcher::new(&self.nix, &self.fetching, self.queries());
-            // Each flake input is fetched at most once, so the loop ends.
-            let mut unfetched = call.inputs.clone();
-            loop {
-                let evaluation = Evaluation {
-                    process: Process { nix: &self.nix, profile: &self.evaluation, call: &call },
-                    queries: self.queries(),
-                    cache: cache.as_ref(),
-                    verdicts: &verdicts,
-                    sizer: sizer.clone().into(),
-                    partial,
-                    result_bytes: 0.into(),
-                };
-                let result = evaluation.run(selection.clone(), &progress).await;
-                if result.is_ok() {
-                    history().remember(flake_id.clone(), evaluation.sizer().clone());
-                    progress(verdicts.summary());
-                }
-                // The VMs that were evaluated before a failure are worth reusing too.
-                if let Some(cache) = &cache {
-                    cache.finish(verdicts.wanted(), is_preview || result.is_err()).await;
-                }
-                let Err(EvaluateError::MissingInput { path, .. }) = &result else { return result };
-                let Some(at) = unfetched.iter().position(|input| input.path == *path) else { return result };
-                fetcher.fetch(&unfetched.swap_remove(at), &progress).await?;
+        partial: PartialSink<'_>,
+    ) -> Result<Evaluated, EvaluateError> {
+        let history = || self.batch_history.lock();
+        let fresh = BatchSizer::new(evaluate::jobs(&self.evaluation_limits), self.evaluation.limits.time_ms);
+        let sizer = history().recall(&flake_id, fresh);
+        let _pause = self.cache.as_ref().map(|cache| cache.queue.pause());
+        let cache =
+            self.cache.as_ref().filter(|_| uses_cache).map(|cache| cache.of_source(&flake_id, &source));
+        let verdicts = Verdicts::default();
+        let call = self.flake_call(source).await?;
+        let progress = evaluate::filtered(progress, call.caches.clone());
+        let mut fetcher = Fetcher::new(&self.nix, &self.fetching, self.queries());
+        // Each flake input is fetched at most once, so the loop ends.
+        let mut unfetched = call.inputs.clone();
+        loop {
+            let evaluation = Evaluation {
+                process: Process { nix: &self.nix, profile: &self.evaluation, call: &call },
+                queries: self.queries(),
+                cache: cache.as_ref(),
+                verdicts: &verdicts,
+                sizer: sizer.clone().into(),
+                partial,
+                result_bytes: 0.into(),
+            };
+            let result = evaluation.run(selection.clone(), &progress).await;
+            if result.is_ok() {
+                history().remember(flake_id.clone(), evaluation.sizer().clone());
+                progress(verdicts.summary());
             }
-        })
+            // The VMs that were evaluated before a failure are worth reusing too.
+            if let Some(cache) = &cache {
+                cache.finish(verdicts.wanted(), is_preview || result.is_err()).await;
+            }
+            let Err(EvaluateError::MissingInput { path, .. }) = &result else { return result };
+            let Some(at) = unfetched.iter().position(|input| input.path == *path) else { return result };
+            fetcher.fetch(&unfetched.swap_remove(at), &progress).await?;
+        }
     }
 
-    fn check_cache(&self) -> BoxFuture<'_, Option<StaleResult>> {
-        let Some(cache) = &self.cache else { return Box::pin(std::future::pending()) };
+    async fn check_cache(&self) -> Option<StaleResult> {
+        let Some(cache) = &self.cache else { return std::future::pending().await };
         let access = Access { is_background: true, ..Access::default() };
         let profile = SandboxProfile { purpose: "check", access, ..self.evaluation.clone() };
-        Box::pin(async move { Checker { cli: self, nix: &self.nix, profile, cache }.next().await })
+        Checker { cli: self, nix: &self.nix, profile, cache }.next().await
     }
 
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
         inputs::of(source).into_iter().map(|input| input.path).collect()
     }
 
-    fn recall(
+    async fn recall(
         &self,
         EvaluationOptions { flake_id, uses_cache, is_preview }: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
-    ) -> BoxFuture<'_, Option<Recalled>> {
-        Box::pin(async move {
-            if !uses_cache {
-                return None;
-            }
-            let cache = self.cache.as_ref()?.of_source(&flake_id, &source);
-            cache.blocking(move |cache| evaluate::recall(cache, selection, is_preview)).await?
-        })
+    ) -> Option<Recalled> {
+        if !uses_cache {
+            return None;
+        }
+        let cache = self.cache.as_ref()?.of_source(&flake_id, &source);
+        cache.blocking(move |cache| evaluate::recall(cache, selection, is_preview)).await?
     }
 }
 
+#[async_trait]
 impl UploadSpool for NixCli {
-    fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>> {
-        Box::pin(self.spool.take(source))
+    async fn take(&self, source: ContentSource) -> Result<Box<dyn IncomingSource>, TakeError> {
+        self.spool.take(source).await
     }
 }
 
+#[async_trait]
 impl NixStore for NixCli {
-    fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>> {
-        Box::pin(async move {
-            let caches = &Caches::of_machine(&self.nix).await;
-            let client =
-                Client { nix: &self.nix, profile: &self.client, limits: &self.builds, caches, space };
-            build::build(client, self.queries(), drvs, &progress).await
-        })
+    async fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> Result<(), BuildError> {
+        let caches = &Caches::of_machine(&self.nix).await;
+        let client = Client { nix: &self.nix, profile: &self.client, limits: &self.builds, caches, space };
+        build::build(client, self.queries(), drvs, &progress).await
     }
 
-    fn missing(&self, paths: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<StorePath>, NixCommandError>> {
-        Box::pin(self.queries().missing(paths))
+    async fn missing(&self, paths: Vec<StorePath>) -> Result<Vec<StorePath>, NixCommandError> {
+        self.queries().missing(paths).await
     }
 
-    fn nar_hash(&self, path: StorePath) -> BoxFuture<'_, Result<Option<Sha256Hash>, NixCommandError>> {
-        Box::pin(async move {
-            match self.queries().nar_hash(&path).await {
-                Ok(hash) => Ok(Some(hash)),
-                Err(error) => match self.queries().has(&path).await {
-                    Ok(false) => Ok(None),
-                    Ok(true) | Err(_) => Err(error),
-                },
-            }
-        })
+    async fn nar_hash(&self, path: StorePath) -> Result<Option<Sha256Hash>, NixCommandError> {
+        match self.queries().nar_hash(&path).await {
+            Ok(hash) => Ok(Some(hash)),
+            Err(error) => match self.queries().has(&path).await {
+                Ok(false) => Ok(None),
+                Ok(true) | Err(_) => Err(error),
+            },
+        }
     }
 
-    fn closures(&self, roots: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<Manifest>, ClosureError>> {
-        Box::pin(closure::closures(self.queries(), roots))
+    async fn closures(&self, roots: Vec<StorePath>) -> Result<Vec<Manifest>, ClosureError> {
+        closure::closures(self.queries(), roots).await
     }
 
-    fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>> {
-        Box::pin(async move { outputs::check_program(&path, below).await })
+    async fn check_program(&self, path: StorePath, below: &'static str) -> Result<(), ProgramError> {
+        outputs::check_program(&path, below).await
     }
 
-    fn guest_contents(
-        &self,
-        runner: StorePath,
-        closure: Vec<StorePath>,
-    ) -> BoxFuture<'_, Option<GuestContents>> {
-        Box::pin(crate::guest_contents::read(runner, closure))
+    async fn guest_contents(&self, runner: StorePath, closure: Vec<StorePath>) -> Option<GuestContents> {
+        crate::guest_contents::read(runner, closure).await
     }
 
-    fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {
-        Box::pin(async move {
-            let paths: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
-            // An error that affects all GC roots is reported under the name of the first one.
-            let first = roots.first().map_or_default(|(name, _)| name.0.clone());
-            let refused = |cause| self.roots.error("add", &first, cause);
-            let missing =
-                self.queries().missing(paths.clone()).await.map_err(io::Error::other).map_err(refused)?;
-            if let Some((name, path)) = roots.iter().find(|(_, path)| missing.first() == Some(path)) {
-                return Err(self.roots.error("add", &name.0, hold::gone(path)));
-            }
-            self.roots.add(roots).await?;
-            hold::hold(&self.nix, &paths).await.map_err(refused)
-        })
+    async fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
+        let paths: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
+        // An error that affects all GC roots is reported under the name of the first one.
+        let first = roots.first().map_or_default(|(name, _)| name.0.clone());
+        let refused = |cause| self.roots.error("add", &first, cause);
+        let missing =
+            self.queries().missing(paths.clone()).await.map_err(io::Error::other).map_err(refused)?;
+        if let Some((name, path)) = roots.iter().find(|(_, path)| missing.first() == Some(path)) {
+            return Err(self.roots.error("add", &name.0, hold::gone(path)));
+        }
+        self.roots.add(roots).await?;
+        hold::hold(&self.nix, &paths).await.map_err(refused)
     }
 
-    fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {
-        Box::pin(self.roots.add(roots))
+    async fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
+        self.roots.add(roots).await
     }
 
-    fn share_root(
+    async fn share_root(
         &self,
         name: RootName,
         path: StorePath,
         holder: RootName,
-    ) -> BoxFuture<'_, Result<Sharing, RootError>> {
-        Box::pin(self.roots.share(name, path, holder))
+    ) -> Result<Sharing, RootError> {
+        self.roots.share(name, path, holder).await
     }
 
-    fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>> {
-        Box::pin(self.roots.release(name, self.released.clone()))
+    async fn remove_root(&self, name: RootName) -> Result<(), RootError> {
+        self.roots.release(name, self.released.clone()).await
     }
 
-    fn roots(&self) -> BoxFuture<'_, Result<Vec<(RootName, StorePath)>, RootError>> {
-        Box::pin(self.roots.list())
+    async fn roots(&self) -> Result<Vec<(RootName, StorePath)>, RootError> {
+        self.roots.list().await
     }
 }
 
+#[async_trait]
 impl GarbageCollector for NixCli {
-    fn dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        Box::pin(async move { garbage::dead(self.queries(), self.roots.path(), &without).await })
+    async fn dead(&self, without: Vec<RootName>) -> Result<Garbage, NixCommandError> {
+        garbage::dead(self.queries(), self.roots.path(), &without).await
     }
 
-    fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
-        Box::pin(async move {
-            self.queries().collect().await?;
-            self.released.prune();
-            Ok(())
-        })
+    async fn collect(&self) -> Result<(), NixCommandError> {
+        self.queries().collect().await?;
+        self.released.prune();
+        Ok(())
     }
 
-    fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        Box::pin(async move {
-            let (_, garbage) =
-                garbage::own_dead(self.queries(), self.roots.path(), &without, self.released.list()).await?;
-            Ok(garbage)
-        })
+    async fn own_dead(&self, without: Vec<RootName>) -> Result<Garbage, NixCommandError> {
+        let (_, garbage) =
+            garbage::own_dead(self.queries(), self.roots.path(), &without, self.released.list()).await?;
+        Ok(garbage)
     }
 
-    fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        Box::pin(self.delete_closures(self.released.list()))
+    async fn collect_own(&self) -> Result<Garbage, NixCommandError> {
+        self.delete_closures(self.released.list()).await
     }
 
-    fn collect_stale(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        Box::pin(self.delete_closures(self.released.stale()))
+    async fn collect_stale(&self) -> Result<Garbage, NixCommandError> {
+        self.delete_closures(self.released.stale()).await
     }
 
-    fn kept_bytes(&self, without: Vec<RootName>) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async move {
-            let roots = self.roots.list().await.ok()?.into_iter().filter(|(name, _)| !without.contains(name));
-            let kept = garbage::kept_bytes(self.queries(), roots.map(|(_, path)| path).collect());
-            kept.await.inspect_err(|error| tracing::warn!(%error, "cannot measure the kept closures")).ok()
-        })
+    async fn kept_bytes(&self, without: Vec<RootName>) -> Option<u64> {
+        let roots = self.roots.list().await.ok()?.into_iter().filter(|(name, _)| !without.contains(name));
+        let kept = garbage::kept_bytes(self.queries(), roots.map(|(_, path)| path).collect());
+        kept.await.inspect_err(|error| tracing::warn!(%error, "cannot measure the kept closures")).ok()
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -7,8 +7,8 @@ mod failure;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
 use blixard_core::gitops::state::{CommitId, Obstacle, Remote, public_key};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sandbox::{Limits, ProgramEnd, SandboxError};
@@ -40,13 +40,14 @@ impl Git {
     }
 }
 
+#[async_trait]
 impl GitFetcher for Git {
-    fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>> {
-        Box::pin(async move { fetch(&self.nix, &self.fetching, &order).await })
+    async fn fetch(&self, order: FetchOrder) -> Result<Fetched, Obstacle> {
+        fetch(&self.nix, &self.fetching, &order).await
     }
 
-    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>> {
-        Box::pin(check_lock(&self.nix, &self.evaluation, source))
+    async fn check_lock(&self, source: &LockedSource) -> Result<(), LockError> {
+        check_lock(&self.nix, &self.evaluation, source).await
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
+use async_trait::async_trait;
 use blixard_core::hash::Hasher;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixCommandError;
@@ -180,9 +181,10 @@ impl Incoming {
     }
 }
 
+#[async_trait]
 impl IncomingSource for Incoming {
-    fn piece<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TakeError>> {
-        Box::pin(self.add(bytes))
+    async fn piece(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
+        self.add(bytes).await
     }
 
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>> {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{
     Member, MemberProgress, MemberRole, Membership, MembershipError, StorageUse,
@@ -32,46 +32,42 @@ const SETTLE_TIMEOUTS: u32 = 5;
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
+#[async_trait]
 impl Membership for RaftNode {
-    fn form(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(self.form_alone())
+    async fn form(&self) -> Result<(), MembershipError> {
+        self.form_alone().await
     }
 
-    fn add_learner(
-        &self,
-        node: NodeId,
-        name: String,
-        address: String,
-    ) -> BoxFuture<'_, Result<(), MembershipError>> {
+    async fn add_learner(&self, node: NodeId, name: String, address: String) -> Result<(), MembershipError> {
         let set = ChangeMembers::SetNodes(BTreeMap::from([(node.0, Peer { name, address })]));
-        Box::pin(self.change(set, Retain::Yes))
+        self.change(set, Retain::Yes).await
     }
 
-    fn caught_up(&self, node: NodeId, lag: u64) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(self.wait_for(node, lag))
+    async fn caught_up(&self, node: NodeId, lag: u64) -> Result<(), MembershipError> {
+        self.wait_for(node, lag).await
     }
 
-    fn set_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>> {
+    async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipError> {
         let voters = voters.into_iter().map(|node| node.0).collect();
-        Box::pin(self.change(ChangeMembers::ReplaceAllVoters(voters), Retain::Yes))
+        self.change(ChangeMembers::ReplaceAllVoters(voters), Retain::Yes).await
     }
 
-    fn remove(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(self.remove_member(node))
+    async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
+        self.remove_member(node).await
     }
 
-    fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(self.hand_over(to))
+    async fn transfer_leadership(&self, to: NodeId) -> Result<(), MembershipError> {
+        self.hand_over(to).await
     }
 
     fn progress(&self) -> Option<Vec<MemberProgress>> {
         self.leader_progress()
     }
 
-    fn storage(&self) -> BoxFuture<'_, Result<StorageUse, io::Error>> {
+    async fn storage(&self) -> Result<StorageUse, io::Error> {
         let node = self.clone();
         let offload = self.offload().clone();
-        Box::pin(async move { offload.run(move || node.files()).await.map_err(io::Error::other)? })
+        offload.run(move || node.files()).await.map_err(io::Error::other)?
     }
 }
 

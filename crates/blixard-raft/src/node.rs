@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{
     Applied, Consensus, LinearizeError, ProposeError, RaftStatus, ReplicatedMachine,
 };
 use blixard_core::ports::members::{Membership as _, MembershipError, StorageUse};
-use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_model::LogPosition;
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
@@ -286,20 +287,19 @@ impl RaftNode {
     }
 }
 
+#[async_trait]
 impl Consensus for RaftNode {
-    fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        Box::pin(self.write(command))
+    async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        self.write(command).await
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        Box::pin(
-            self.read_point(LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(QUORUM_TIMEOUT)),
-        )
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
+        self.read_point(LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(QUORUM_TIMEOUT)).await
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
         // Skip the confirmation by a majority of the servers while openraft's leader lease is valid.
-        Box::pin(self.read_point(LinearizerOption::new(None, true).with_wait_timeout(QUORUM_TIMEOUT)))
+        self.read_point(LinearizerOption::new(None, true).with_wait_timeout(QUORUM_TIMEOUT)).await
     }
 
     fn raft_status(&self) -> RaftStatus {

@@ -32,6 +32,7 @@ mod trace;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::access::state::Grants;
 use blixard_core::deploy::generated_secrets::NewSecrets;
 use blixard_core::deploy::validate::ValidatedVm;
@@ -39,7 +40,6 @@ use blixard_core::model::command::{
     AutomationCommand, Command, DeployRollout, DeployedVm, GitopsReport, GitopsRound, Note, TakeOver,
 };
 use blixard_core::model::{FlakeIdentity, NamedFlake, Principal, SourceId};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
 use blixard_core::store::gc_roots::upload_root;
 use blixard_model::{DeploymentId, RequestId, UploadId, VmId};
@@ -102,9 +102,10 @@ pub(crate) enum DeployProgress {
 }
 
 /// The client of a deployment.
+#[async_trait]
 pub(crate) trait Observer: Send + Sync + 'static {
     /// The deployment waits for this.
-    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()>;
+    async fn progress(&self, progress: DeployProgress);
 
     /// Must not block, and may drop the message.
     fn nix_progress(&self, progress: NixProgress);

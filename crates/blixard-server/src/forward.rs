@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_api::v1::{ProposeRequest, ReadIndexRequest, propose_response, read_index_response};
 use blixard_core::ports::BoxStream;
@@ -14,26 +15,26 @@ use blixard_core::ports::consensus::{
 };
 use blixard_model::{LogPosition, NodeId};
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::election::leader_other_than;
 
 /// Connects to any node of the cluster.
+#[async_trait]
 pub trait PeerChannels: Send + Sync + 'static {
     /// Returns an authenticated channel to `node`.
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>>;
+    async fn channel(&self, node: NodeId) -> Result<Channel, Status>;
 
     /// Returns a separate channel to `node` for streams that are forwarded for clients, so that a slow client does not
     /// block other traffic.
-    fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        self.channel(node)
+    async fn bulk_channel(&self, node: NodeId) -> Result<Channel, Status> {
+        self.channel(node).await
     }
 
     /// Returns a channel to the address of `node` on which neither side is authenticated.
-    fn unverified_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        self.channel(node)
+    async fn unverified_channel(&self, node: NodeId) -> Result<Channel, Status> {
+        self.channel(node).await
     }
 
     /// Adapts a timeout that suits nodes in one data centre to the configured profile.
@@ -217,17 +218,18 @@ enum Lease {
     IfHeld,
 }
 
+#[async_trait]
 impl Consensus for Forwarding {
-    fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        Box::pin(self.write(command))
+    async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        self.write(command).await
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        Box::pin(self.read(Lease::Never))
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
+        self.read(Lease::Never).await
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        Box::pin(self.read(Lease::IfHeld))
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.read(Lease::IfHeld).await
     }
 
     fn raft_status(&self) -> RaftStatus {

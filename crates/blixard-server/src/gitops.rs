@@ -8,13 +8,13 @@ pub(crate) mod status;
 
 use std::sync::{Arc, OnceLock};
 
+use async_trait::async_trait;
 use blixard_api::hint::hint_of;
 use blixard_core::gitops::state::{AttemptFailure, AttemptStage, Obstacle, TRIES_MAX, Tracker};
 use blixard_core::model::command::{
     AutomationCommand, Command, GitopsReport, GitopsRound, Outcome, TakeOver,
 };
 use blixard_core::model::rejection::Rejection;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::git::{FetchOrder, Fetched};
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixProgress, Selection};
 use blixard_core::store::gc_roots::upload_root;
@@ -35,8 +35,9 @@ use crate::{Builder, Server};
 #[derive(Default)]
 struct Unattended(OnceLock<u64>);
 
+#[async_trait]
 impl Observer for Unattended {
-    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
+    async fn progress(&self, progress: DeployProgress) {
         match progress {
             DeployProgress::Failed { build, .. } => drop(self.0.set(build)),
             DeployProgress::Committed(committed) => {
@@ -48,7 +49,6 @@ impl Observer for Unattended {
             }
             _ => {}
         }
-        Box::pin(async {})
     }
 
     fn nix_progress(&self, _: NixProgress) {}

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::rbd::{Rbd, RbdOrder};
 use blixard_core::ports::sandbox::{Access, Network, SandboxedProgram, Services};
@@ -65,16 +65,15 @@ fn unusable(image: &str, reason: impl Into<String>) -> CopyError {
     CopyError::Ceph { image: image.to_owned(), reason: reason.into() }
 }
 
+#[async_trait]
 impl Rbd for Ceph {
-    fn attach(&self, order: RbdOrder) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async move { self.attach_all(&order).await })
+    async fn attach(&self, order: RbdOrder) -> Result<(), CopyError> {
+        self.attach_all(&order).await
     }
 
-    fn delete(&self, image: String) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async move {
-            self.remove(&image).await?;
-            self.forget_clients(&image).await
-        })
+    async fn delete(&self, image: String) -> Result<(), CopyError> {
+        self.remove(&image).await?;
+        self.forget_clients(&image).await
     }
 }
 

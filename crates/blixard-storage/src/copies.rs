@@ -31,11 +31,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::data::backups::ListedBackup;
 use blixard_core::data::state::{FoundVolume, Images, SnapshotKey};
 use blixard_core::fencing::assignment::data::{Export, Step, WorkKey};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{
     BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,
 };
@@ -334,103 +334,82 @@ fn vms_in(root: &Path) -> impl Iterator<Item = (VmId, PathBuf)> {
     })
 }
 
+#[async_trait]
 impl Copies for DiskCopies {
-    fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
-        Box::pin(async {
-            let (vm, identities) = (job.vm.clone(), job.order.identities.clone());
-            let result = self.run_step(job).await.map_err(|error| match error {
-                CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk {
-                    cause, path, ..
-                }) if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                    file::no_space(&if Path::new(&path).starts_with(self.root()) {
-                        self.root()
-                    } else {
-                        path.into()
-                    })
-                }
-                other => other,
-            })?;
-            self.volumes.record_identities(&vm, identities).await?;
-            Ok(result)
-        })
+    async fn run(&self, job: Job) -> Result<PhaseResult, CopyError> {
+        let (vm, identities) = (job.vm.clone(), job.order.identities.clone());
+        let result = self.run_step(job).await.map_err(|error| match error {
+            CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk { cause, path, .. })
+                if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
+                file::no_space(&if Path::new(&path).starts_with(self.root()) {
+                    self.root()
+                } else {
+                    path.into()
+                })
+            }
+            other => other,
+        })?;
+        self.volumes.record_identities(&vm, identities).await?;
+        Ok(result)
     }
 
-    fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
-        Box::pin(async move {
-            let dir = self.exported_dir(&job).await?;
-            let volume = job.order.volumes.into_keys().next();
-            let volume = volume.ok_or_else(|| failed("read", &dir)(ErrorKind::NotFound.into()))?;
-            let reader =
-                blocking(move || file::Reader::new(file::open(&dir, &volume)?, image_in(&dir, &volume)));
-            Ok(Box::new(reader.await?) as Box<dyn ImageReader>)
-        })
+    async fn open(&self, job: Job) -> Result<Box<dyn ImageReader>, CopyError> {
+        let dir = self.exported_dir(&job).await?;
+        let volume = job.order.volumes.into_keys().next();
+        let volume = volume.ok_or_else(|| failed("read", &dir)(ErrorKind::NotFound.into()))?;
+        let reader = blocking(move || file::Reader::new(file::open(&dir, &volume)?, image_in(&dir, &volume)));
+        Ok(Box::new(reader.await?) as Box<dyn ImageReader>)
     }
 
-    fn tidy(
-        &self,
-        vm: VmId,
-        kept: Option<WorkKey>,
-        keeps_backup: bool,
-    ) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async move { self.remove_unused(&vm, kept, keeps_backup).await })
+    async fn tidy(&self, vm: VmId, kept: Option<WorkKey>, keeps_backup: bool) -> Result<(), CopyError> {
+        self.remove_unused(&vm, kept, keeps_backup).await
     }
 
-    fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
+    async fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> Result<(), CopyError> {
         let dir = self.snapshot_dir(&vm, &snapshot);
         // Nothing else tidies the directory of a VM's former name.
         let former = snapshot.origin.filter(|origin| *origin != vm).map(|origin| self.dir_of(&origin));
-        Box::pin(async move {
-            self.release(&dir).await?;
-            blocking(move || {
-                remove(&dir)?;
-                if let Some(former) = former {
-                    remove_if_empty(&former);
-                }
-                Ok(())
-            })
-            .await?;
-            self.settle_after_update(&vm).await
+        self.release(&dir).await?;
+        blocking(move || {
+            remove(&dir)?;
+            if let Some(former) = former {
+                remove_if_empty(&former);
+            }
+            Ok(())
         })
+        .await?;
+        self.settle_after_update(&vm).await
     }
 
-    fn grow(&self, volume: VolumeId, image: String, size_mib: u64) -> BoxFuture<'_, Result<(), CopyError>> {
+    async fn grow(&self, volume: VolumeId, image: String, size_mib: u64) -> Result<(), CopyError> {
         let disk = DiskFiles { image, overlay: crate::overlay::name_of(&volume.name) };
-        Box::pin(async move { Ok(self.mirrors.grow(self.guest(&volume.vm), disk, size_mib << 20).await?) })
+        Ok(self.mirrors.grow(self.guest(&volume.vm), disk, size_mib << 20).await?)
     }
 
-    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {
+    async fn vms(&self) -> BTreeSet<VmId> {
         let root = self.root();
-        Box::pin(async {
-            blocking(move || Ok(vms_in(&root).map(|(vm, _)| vm).collect())).await.unwrap_or_default()
-        })
+        blocking(move || Ok(vms_in(&root).map(|(vm, _)| vm).collect())).await.unwrap_or_default()
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>> {
+    async fn inventory(&self) -> Vec<FoundVolume> {
         let volumes = self.volumes.clone();
-        Box::pin(async { blocking(move || Ok(volumes.inventory())).await.unwrap_or_default() })
+        blocking(move || Ok(volumes.inventory())).await.unwrap_or_default()
     }
 
-    fn query_backups(
+    async fn query_backups(
         &self,
         repository: RepositoryAccess,
         query: BackupQuery,
-    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
-        Box::pin(async move { self.restic.query(&repository, &query).await })
+    ) -> Result<Vec<ListedBackup>, CopyError> {
+        self.restic.query(&repository, &query).await
     }
 
-    fn read_secrets(
-        &self,
-        repository: RepositoryAccess,
-        id: String,
-    ) -> BoxFuture<'_, Result<Vec<u8>, CopyError>> {
-        Box::pin(async move { self.restic.read(&repository, &id, crate::restic::SECRETS).await })
+    async fn read_secrets(&self, repository: RepositoryAccess, id: String) -> Result<Vec<u8>, CopyError> {
+        self.restic.read(&repository, &id, crate::restic::SECRETS).await
     }
 
-    fn read_backup(
-        &self,
-        repository: RepositoryAccess,
-        id: String,
-    ) -> BoxFuture<'_, Result<Images, CopyError>> {
-        Box::pin(async move { Ok(self.manifest_of(&repository, &id).await?.images()) })
+    async fn read_backup(&self, repository: RepositoryAccess, id: String) -> Result<Images, CopyError> {
+        Ok(self.manifest_of(&repository, &id).await?.images())
     }
 }

@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
@@ -107,15 +108,17 @@ impl Writer {
     }
 }
 
+#[async_trait]
 impl ImportWriter for Writer {
-    fn write(&mut self, offset: u64, data: Vec<u8>) -> BoxFuture<'_, Result<(), VolumeError>> {
-        Box::pin(self.with_file(move |file| {
+    async fn write(&mut self, offset: u64, data: Vec<u8>) -> Result<(), VolumeError> {
+        self.with_file(move |file| {
             let space = rustix::fs::fstatvfs(file)?;
             if space.f_bavail.saturating_mul(space.f_frsize) < (RESERVE_MIB << 20) + data.len() as u64 {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.write_all_at(&data, offset)
-        }))
+        })
+        .await
     }
 
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<String, VolumeError>> {

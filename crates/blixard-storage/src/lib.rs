@@ -35,6 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::data::state::{FoundVolume, Identities, Image};
 use blixard_core::host::shares::share_name;
 use blixard_core::model::Creation;
@@ -193,74 +194,73 @@ impl DiskVolumes {
     }
 }
 
+#[async_trait]
 impl Volumes for DiskVolumes {
-    fn prepare(
+    async fn prepare(
         &self,
         vm: VmId,
         account: Option<Account>,
         images: Vec<VolumeImage>,
-    ) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>> {
+    ) -> Result<Vec<VolumeName>, VolumeError> {
         if images.is_empty() {
-            return Box::pin(async move { self.end(vm).await.map(|()| Vec::new()) });
+            return self.end(vm).await.map(|()| Vec::new());
         }
         let formatter = self.formatter.clone();
-        Box::pin(async move {
-            let owner = account.map(|account| ids(&account)).transpose()?;
-            self.started().insert(vm.clone());
-            self.settle_for_start(&vm, &images).await?;
-            let _alone = if images.iter().any(|volume| volume.backing().is_in_place()) {
-                Some(self.claiming.lock().await)
-            } else {
-                None
+        let owner = account.map(|account| ids(&account)).transpose()?;
+        self.started().insert(vm.clone());
+        self.settle_for_start(&vm, &images).await?;
+        let _alone = if images.iter().any(|volume| volume.backing().is_in_place()) {
+            Some(self.claiming.lock().await)
+        } else {
+            None
+        };
+        for wanted in images.iter().filter(|volume| !volume.backing().is_managed_image()) {
+            self.stage(&vm, owner, wanted).await?;
+        }
+        let placed: Vec<VolumeName> = images
+            .iter()
+            .filter(|volume| volume.backing().is_in_place())
+            .map(|volume| volume.name.clone())
+            .collect();
+        let id = vm.clone();
+        let prepared = self.with_vm_lock(&id, move |state_dir| {
+            let vm_dir = VmDir::make(state_dir, &vm)?;
+            let mut work = Work {
+                vm_dir,
+                register: Register::read(state_dir, &vm)?,
+                owner,
+                formatter,
+                shares: places::vm_shares_dir(state_dir, &vm),
+                vm,
             };
-            for wanted in images.iter().filter(|volume| !volume.backing().is_managed_image()) {
-                self.stage(&vm, owner, wanted).await?;
+            work.clear_conflicts(&images)?;
+            let (imported, others) = work.split_imported(images)?;
+            for volume in others.iter().filter(|volume| volume.has_data()) {
+                let volume = VolumeId { vm: work.vm.clone(), name: volume.name.clone() };
+                places::check_origin(state_dir, &work.register, volume)?;
             }
-            let placed: Vec<VolumeName> = images
-                .iter()
-                .filter(|volume| volume.backing().is_in_place())
-                .map(|volume| volume.name.clone())
-                .collect();
-            let id = vm.clone();
-            let prepared = self.with_vm_lock(&id, move |state_dir| {
-                let vm_dir = VmDir::make(state_dir, &vm)?;
-                let mut work = Work {
-                    vm_dir,
-                    register: Register::read(state_dir, &vm)?,
-                    owner,
-                    formatter,
-                    shares: places::vm_shares_dir(state_dir, &vm),
-                    vm,
-                };
-                work.clear_conflicts(&images)?;
-                let (imported, others) = work.split_imported(images)?;
-                for volume in others.iter().filter(|volume| volume.has_data()) {
-                    let volume = VolumeId { vm: work.vm.clone(), name: volume.name.clone() };
-                    places::check_origin(state_dir, &work.register, volume)?;
-                }
-                let made = work.prepare(&others)?;
-                work.prepare_overlays(state_dir, &others).inspect_err(|_| work.roll_back(&made))?;
-                // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
-                // placement of the VM that the cluster then discards.
-                work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
-                work.record_origins(state_dir, imported.iter().chain(&others));
-                Ok(made)
-            });
-            let made = prepared.await?;
-            for name in made.iter().filter(|name| placed.contains(name)) {
-                if let Err(error) = self.record_origin(&id, name).await {
-                    tracing::warn!(vm = %id, volume = %name, error = chain(&error), "cannot record where a volume's data is");
-                }
-            }
+            let made = work.prepare(&others)?;
+            work.prepare_overlays(state_dir, &others).inspect_err(|_| work.roll_back(&made))?;
+            // Turn imported disks into volumes last. If a later step failed, the disk would be registered for a
+            // placement of the VM that the cluster then discards.
+            work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
+            work.record_origins(state_dir, imported.iter().chain(&others));
             Ok(made)
-        })
+        });
+        let made = prepared.await?;
+        for name in made.iter().filter(|name| placed.contains(name)) {
+            if let Err(error) = self.record_origin(&id, name).await {
+                tracing::warn!(vm = %id, volume = %name, error = chain(&error), "cannot record where a volume's data is");
+            }
+        }
+        Ok(made)
     }
 
-    fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>> {
-        Box::pin(import::begin(self.clone(), import))
+    async fn import(&self, import: Import) -> Result<Box<dyn ImportWriter>, VolumeError> {
+        import::begin(self.clone(), import).await
     }
 
-    fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
+    async fn end(&self, vm: VmId) -> Result<(), VolumeError> {
         self.started().remove(&vm);
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
@@ -282,47 +282,38 @@ impl Volumes for DiskVolumes {
             }
             Ok(())
         })
+        .await
     }
 
-    fn delete(
-        &self,
-        vm: VmId,
-        volume: VolumeName,
-        instance: Epoch,
-    ) -> BoxFuture<'_, Result<(), VolumeError>> {
-        Box::pin(async move {
-            self.settle_stopped(&vm, |name, entry| Ok((name, entry.instance) == (&volume, instance))).await?;
-            self.script
-                .remove(&places::vm_shares_dir(&self.state_dir, &vm).join(share_name(&volume, instance)))
-                .await?;
-            self.with_vm_lock(&vm.clone(), move |state_dir| {
-                let mut register = Register::read(state_dir, &vm)?;
-                let entry = register
-                    .get(&volume)
-                    .filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
-                let known = entry.is_some();
-                let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
-                // Do not delete the file if it is another volume's image, which may happen to have the name used for a
-                // set-aside image.
-                if !known && register.entries().any(|(_, other)| other.image == image) {
-                    return Ok(());
-                }
-                VmDir::make(state_dir, &vm)?.discard(&image)?;
-                if known {
-                    register.drop_entry(&volume)?;
-                }
-                tracing::info!(%vm, %volume, image, "deleted volume");
-                Ok(())
-            })
-            .await
+    async fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch) -> Result<(), VolumeError> {
+        self.settle_stopped(&vm, |name, entry| Ok((name, entry.instance) == (&volume, instance))).await?;
+        self.script
+            .remove(&places::vm_shares_dir(&self.state_dir, &vm).join(share_name(&volume, instance)))
+            .await?;
+        self.with_vm_lock(&vm.clone(), move |state_dir| {
+            let mut register = Register::read(state_dir, &vm)?;
+            let entry =
+                register.get(&volume).filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
+            let known = entry.is_some();
+            let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
+            // Do not delete the file if it is another volume's image, which may happen to have the name used for a
+            // set-aside image.
+            if !known && register.entries().any(|(_, other)| other.image == image) {
+                return Ok(());
+            }
+            VmDir::make(state_dir, &vm)?.discard(&image)?;
+            if known {
+                register.drop_entry(&volume)?;
+            }
+            tracing::info!(%vm, %volume, image, "deleted volume");
+            Ok(())
         })
+        .await
     }
 
-    fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
-        Box::pin(async move {
-            self.script.remove(&places::vm_shares_dir(&self.state_dir, &vm)).await?;
-            self.with_vm_lock(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove()).await
-        })
+    async fn forget(&self, vm: VmId) -> Result<(), VolumeError> {
+        self.script.remove(&places::vm_shares_dir(&self.state_dir, &vm)).await?;
+        self.with_vm_lock(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove()).await
     }
 }
 

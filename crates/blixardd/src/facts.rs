@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::deploy::validate::is_supported;
 use blixard_core::model::{HostPolicy, NodeFacts, Sharing};
-use blixard_core::ports::BoxFuture;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_model::definition::Hypervisor;
@@ -131,10 +131,11 @@ pub(crate) fn gauge(config: &Config) -> Option<Arc<dyn DiskGauge>> {
 /// Measures the capacity for volumes on the file system that holds this directory.
 struct FileSystem(PathBuf);
 
+#[async_trait]
 impl DiskGauge for FileSystem {
-    fn disk_mib(&self) -> BoxFuture<'_, Option<u64>> {
+    async fn disk_mib(&self) -> Option<u64> {
         let dir = self.0.clone();
-        Box::pin(async move { tokio::task::spawn_blocking(move || disk_mib(&dir)).await.ok().flatten() })
+        tokio::task::spawn_blocking(move || disk_mib(&dir)).await.ok().flatten()
     }
 }
 

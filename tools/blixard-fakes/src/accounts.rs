@@ -5,7 +5,7 @@ pub mod contract;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::accounts::{AccountError, Accounts};
 use blixard_model::VmId;
 use blixard_model::definition::{Account, OwnNumber};
@@ -15,16 +15,17 @@ use parking_lot::Mutex;
 #[derive(Debug, Clone, Default)]
 pub struct FakeAccounts(Arc<Mutex<BTreeMap<VmId, OwnNumber>>>);
 
+#[async_trait]
 impl Accounts for FakeAccounts {
-    fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>> {
+    async fn open(&self, vm: VmId) -> Result<Account, AccountError> {
         let mut known = self.0.lock();
         let next = known.values().max().map_or(OwnNumber::after(0), |last| last.next());
         let account = known.entry(vm).or_insert(next).account();
-        Box::pin(std::future::ready(Ok(account)))
+        Ok(account)
     }
 
-    fn close(&self, _vm: VmId) -> BoxFuture<'_, Result<(), AccountError>> {
-        Box::pin(std::future::ready(Ok(())))
+    async fn close(&self, _vm: VmId) -> Result<(), AccountError> {
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ pub mod contract;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_model::VmId;
 use blixard_model::definition::Account;
@@ -67,13 +67,14 @@ impl State {
     }
 }
 
+#[async_trait]
 impl Devices for FakeDevices {
-    fn prepare(
+    async fn prepare(
         &self,
         vm: VmId,
         _: Option<Account>,
         devices: Vec<String>,
-    ) -> BoxFuture<'_, Result<Vec<String>, DeviceError>> {
+    ) -> Result<Vec<String>, DeviceError> {
         let nodes: Result<Vec<String>, DeviceError> = self.with(|state| {
             let groups = devices.iter().map(|device| state.group_of(&vm, device, &devices));
             let groups = groups.collect::<Result<BTreeSet<u32>, _>>()?;
@@ -84,12 +85,12 @@ impl Devices for FakeDevices {
             let opened = std::iter::once("vfio".to_owned()).filter(|_| !groups.is_empty()).chain(opened);
             Ok(opened.map(|name| format!("/dev/vfio/{name}")).collect())
         });
-        Box::pin(std::future::ready(nodes))
+        nodes
     }
 
-    fn release(&self, vm: VmId) -> BoxFuture<'_, Result<(), DeviceError>> {
+    async fn release(&self, vm: VmId) -> Result<(), DeviceError> {
         self.with(|state| state.given.retain(|_, owner| *owner != vm));
-        Box::pin(std::future::ready(Ok(())))
+        Ok(())
     }
 }
 

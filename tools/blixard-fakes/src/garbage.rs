@@ -1,5 +1,6 @@
 //! A garbage collector that records its collections, and cannot measure garbage.
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{Garbage, GarbageCollector, NixCommandError};
 use blixard_core::store::gc_roots::RootName;
@@ -27,30 +28,31 @@ impl FakeCollector {
     }
 }
 
+#[async_trait]
 impl GarbageCollector for FakeCollector {
-    fn dead(&self, _: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+    async fn dead(&self, _: Vec<RootName>) -> Result<Garbage, NixCommandError> {
         let (command, reason) = ("nix-store --gc".to_owned(), "more than 3 bytes".to_owned());
-        Box::pin(async { Err(NixCommandError::Unexpected { command, reason }) })
+        Err(NixCommandError::Unexpected { command, reason })
     }
 
-    fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
-        self.record("whole")
+    async fn collect(&self) -> Result<(), NixCommandError> {
+        self.record("whole").await
     }
 
-    fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        self.dead(without)
+    async fn own_dead(&self, without: Vec<RootName>) -> Result<Garbage, NixCommandError> {
+        self.dead(without).await
     }
 
-    fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        self.record("own")
+    async fn collect_own(&self) -> Result<Garbage, NixCommandError> {
+        self.record("own").await
     }
 
-    fn collect_stale(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
-        self.record("stale")
+    async fn collect_stale(&self) -> Result<Garbage, NixCommandError> {
+        self.record("stale").await
     }
 
-    fn kept_bytes(&self, _: Vec<RootName>) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async { None })
+    async fn kept_bytes(&self, _: Vec<RootName>) -> Option<u64> {
+        None
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -1,11 +1,10 @@
 //! A fake Git branch, and build logs in memory.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::io;
 
+use async_trait::async_trait;
 use blixard_core::gitops::state::{CommitId, Obstacle};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::build_logs::BuildLogs;
 use blixard_core::ports::git::{FetchOrder, Fetched, GitFetcher, LockError};
 use blixard_core::ports::nix::LockedSource;
@@ -51,13 +50,14 @@ impl FakeGit {
     }
 }
 
+#[async_trait]
 impl GitFetcher for FakeGit {
-    fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>> {
-        Box::pin(ready(self.newest(&order)))
+    async fn fetch(&self, order: FetchOrder) -> Result<Fetched, Obstacle> {
+        self.newest(&order)
     }
 
-    fn check_lock<'a>(&'a self, _: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>> {
-        Box::pin(ready(Ok(())))
+    async fn check_lock(&self, _: &LockedSource) -> Result<(), LockError> {
+        Ok(())
     }
 }
 
@@ -65,14 +65,15 @@ impl GitFetcher for FakeGit {
 #[derive(Debug, Default)]
 pub struct FakeLogs(Mutex<BTreeMap<DeploymentId, String>>);
 
+#[async_trait]
 impl BuildLogs for FakeLogs {
-    fn write(&self, id: DeploymentId, text: String) -> BoxFuture<'_, io::Result<()>> {
+    async fn write(&self, id: DeploymentId, text: String) -> io::Result<()> {
         self.0.lock().insert(id, text);
-        Box::pin(ready(Ok(())))
+        Ok(())
     }
 
-    fn read(&self, id: DeploymentId) -> BoxFuture<'_, io::Result<String>> {
-        Box::pin(ready(self.0.lock().get(&id).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())))
+    async fn read(&self, id: DeploymentId) -> io::Result<String> {
+        self.0.lock().get(&id).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 

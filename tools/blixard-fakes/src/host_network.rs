@@ -1,11 +1,10 @@
 //! A host's part of the cluster network, and its network services, in memory.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 
+use async_trait::async_trait;
 use blixard_core::model::NodeReport;
 use blixard_core::network::map::NetworkMap;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{
     HostNetwork, HostNetworkError, Inspection, NetworkService, NetworkServices, ServiceKind,
 };
@@ -61,47 +60,46 @@ impl FakeHostNetwork {
     }
 }
 
+#[async_trait]
 impl HostNetwork for FakeHostNetwork {
-    fn stored_map(&self) -> BoxFuture<'_, Option<NetworkMap>> {
-        Box::pin(ready(self.state().map))
+    async fn stored_map(&self) -> Option<NetworkMap> {
+        self.state().map
     }
 
-    fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>> {
-        Box::pin(ready(Ok((TUNNEL_KEY.to_owned(), TUNNEL_PORT))))
+    async fn tunnel_identity(&self) -> Result<(String, u16), HostNetworkError> {
+        Ok((TUNNEL_KEY.to_owned(), TUNNEL_PORT))
     }
 
-    fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>> {
-        Box::pin(async move {
-            self.wait_for(|state| !state.is_busy).await;
-            let failure = self.state().failure;
-            self.state.send_modify(|state| {
-                state.attempts += 1;
-                if failure.is_none() {
-                    state.map = map.active_range().map(|_| map.clone());
-                }
-            });
-            failure.map_or(Ok(()), Err)
-        })
+    async fn apply(&self, map: &NetworkMap) -> Result<(), HostNetworkError> {
+        self.wait_for(|state| !state.is_busy).await;
+        let failure = self.state().failure;
+        self.state.send_modify(|state| {
+            state.attempts += 1;
+            if failure.is_none() {
+                state.map = map.active_range().map(|_| map.clone());
+            }
+        });
+        failure.map_or(Ok(()), Err)
     }
 
-    fn problems(&self) -> BoxFuture<'_, Vec<String>> {
-        Box::pin(ready(Vec::new()))
+    async fn problems(&self) -> Vec<String> {
+        Vec::new()
     }
 
-    fn report(&self) -> BoxFuture<'_, Option<NodeReport>> {
+    async fn report(&self) -> Option<NodeReport> {
         let state = self.state();
-        Box::pin(ready(state.map.and(state.report)))
+        state.map.and(state.report)
     }
 
-    fn refusals(
+    async fn refusals(
         &self,
         _: std::collections::BTreeSet<blixard_model::VmId>,
-    ) -> BoxFuture<'_, blixard_core::ports::host_network::Refusals> {
-        Box::pin(ready([].into()))
+    ) -> blixard_core::ports::host_network::Refusals {
+        [].into()
     }
 
-    fn inspect<'a>(&'a self, _: &'a NetworkMap, _: bool) -> BoxFuture<'a, Inspection> {
-        Box::pin(ready(Inspection::default()))
+    async fn inspect(&self, _: &NetworkMap, _: bool) -> Inspection {
+        Inspection::default()
     }
 }
 
@@ -126,27 +124,24 @@ impl FakeNetworkServices {
     }
 }
 
+#[async_trait]
 impl NetworkServices for FakeNetworkServices {
-    fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move {
-            self.state.send_modify(|state| {
-                if state.running.get(service.name).is_some_and(|old| old.description == service.description) {
-                    return;
-                }
-                state.started.push(service.name);
-                if service.kind != ServiceKind::Settings {
-                    state.running.insert(service.name, service);
-                }
-            });
-            Ok(())
-        })
+    async fn ensure(&self, service: NetworkService) -> Result<(), UnitError> {
+        self.state.send_modify(|state| {
+            if state.running.get(service.name).is_some_and(|old| old.description == service.description) {
+                return;
+            }
+            state.started.push(service.name);
+            if service.kind != ServiceKind::Settings {
+                state.running.insert(service.name, service);
+            }
+        });
+        Ok(())
     }
 
-    fn remove(&self, name: &'static str) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move {
-            self.state.send_modify(|state| drop(state.running.remove(name)));
-            Ok(())
-        })
+    async fn remove(&self, name: &'static str) -> Result<(), UnitError> {
+        self.state.send_modify(|state| drop(state.running.remove(name)));
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ pub mod contract;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{Hypervisor, HypervisorError, Pause, RunningGuest};
 use blixard_model::VmId;
 use parking_lot::Mutex;
@@ -44,17 +44,18 @@ impl FakeHypervisor {
     }
 }
 
+#[async_trait]
 impl Hypervisor for FakeHypervisor {
-    fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
-        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.pause)))
+    async fn pause_of(&self, guest: RunningGuest) -> Result<Option<Pause>, HypervisorError> {
+        self.with(&guest.vm, |guest| guest.pause)
     }
 
-    fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.pause = guest.fault)))
+    async fn resume(&self, guest: RunningGuest) -> Result<(), HypervisorError> {
+        self.with(&guest.vm, |guest| guest.pause = guest.fault)
     }
 
-    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
-        Box::pin(std::future::ready(self.with(&guest.vm, |guest| guest.pause.take().is_some())))
+    async fn activate(&self, guest: RunningGuest) -> Result<bool, HypervisorError> {
+        self.with(&guest.vm, |guest| guest.pause.take().is_some())
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use async_trait::async_trait;
 use blixard_core::ingress::state::OrderFailure;
 use blixard_core::model::{PROXY_PORTS, ProxyReport};
 use blixard_core::network::map::NetworkMap;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::ingress::{
     AcmeClient, AcmeClientMissing, Bundle, CertificateOrder, Proxy, Responses,
 };
@@ -16,17 +16,18 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub struct FakeProxy;
 
+#[async_trait]
 impl Proxy for FakeProxy {
-    fn lacks<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Vec<Domain>> {
-        Box::pin(std::future::ready(map.certificates().into_keys().collect()))
+    async fn lacks(&self, map: &NetworkMap) -> Vec<Domain> {
+        map.certificates().into_keys().collect()
     }
 
-    fn apply<'a>(&'a self, _: &'a NetworkMap, _: BTreeMap<Domain, Bundle>) -> BoxFuture<'a, ProxyReport> {
-        Box::pin(std::future::ready(ProxyReport { ports: PROXY_PORTS.into(), problem: None }))
+    async fn apply(&self, _: &NetworkMap, _: BTreeMap<Domain, Bundle>) -> ProxyReport {
+        ProxyReport { ports: PROXY_PORTS.into(), problem: None }
     }
 
-    fn responses(&self) -> BoxFuture<'_, Option<Vec<Responses>>> {
-        Box::pin(std::future::ready(None))
+    async fn responses(&self) -> Option<Vec<Responses>> {
+        None
     }
 }
 
@@ -41,13 +42,14 @@ impl HungAcmeClient {
     }
 }
 
+#[async_trait]
 impl AcmeClient for HungAcmeClient {
     fn check(&self) -> Result<(), AcmeClientMissing> {
         Ok(())
     }
 
-    fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>> {
+    async fn order(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
         self.0.lock().push(order.name);
-        Box::pin(std::future::pending())
+        std::future::pending().await
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogLines, LogQuery};
 use blixard_core::time::UnixMillis;
 use blixard_model::unit::RunUnitName;
@@ -91,9 +91,10 @@ impl FakeJournal {
     }
 }
 
+#[async_trait]
 impl Journal for FakeJournal {
-    fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>> {
-        Box::pin(async move { self.open(unit, query) })
+    async fn lines(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError> {
+        self.open(unit, query)
     }
 }
 

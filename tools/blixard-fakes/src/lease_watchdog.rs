@@ -6,8 +6,9 @@ pub mod contract;
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use blixard_core::ports::Clock;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
-use blixard_core::ports::{BoxFuture, Clock};
 use blixard_model::lease_watchdog::{LeaseName, Until};
 use blixard_model::unit::LEASE_UNIT;
 use parking_lot::{Mutex, MutexGuard};
@@ -88,9 +89,10 @@ impl FakeWatchdog {
     }
 }
 
+#[async_trait]
 impl LeaseWatchdog for FakeWatchdog {
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
-        Box::pin(async move { self.take(until) })
+    async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError> {
+        self.take(until)
     }
 }
 
@@ -143,15 +145,14 @@ mod tests {
         until: Mutex<Option<Until>>,
     }
 
+    #[async_trait]
     impl LeaseWatchdog for Forgetful {
-        fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
-            Box::pin(async move {
-                if !until.holds_at(self.clock.boot().0) {
-                    return Err(WatchdogError::Unheard { until });
-                }
-                *self.until.lock() = Some(until);
-                Ok(LeaseName("always".to_owned()))
-            })
+        async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError> {
+            if !until.holds_at(self.clock.boot().0) {
+                return Err(WatchdogError::Unheard { until });
+            }
+            *self.until.lock() = Some(until);
+            Ok(LeaseName("always".to_owned()))
         }
     }
 

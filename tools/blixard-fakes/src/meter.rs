@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::meter::{Meter, Readings, Space};
 use blixard_model::VmId;
 use parking_lot::Mutex;
@@ -19,16 +19,17 @@ impl FakeMeter {
     }
 }
 
+#[async_trait]
 impl Meter for FakeMeter {
-    fn read(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Readings> {
+    async fn read(&self, vms: BTreeSet<VmId>) -> Readings {
         let mut readings = self.0.lock().clone();
         readings.vms.retain(|vm, _| vms.contains(vm));
-        Box::pin(std::future::ready(readings))
+        readings
     }
 
-    fn space(&self, directory: String) -> BoxFuture<'_, Option<Space>> {
+    async fn space(&self, directory: String) -> Option<Space> {
         let space = Space { available_bytes: 1000, size_bytes: 4000, inodes: None };
-        Box::pin(std::future::ready((directory == "/").then_some(space)))
+        (directory == "/").then_some(space)
     }
 }
 

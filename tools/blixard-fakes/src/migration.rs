@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::{GuestState, MigrationProgress, Migrations};
@@ -21,45 +22,42 @@ fn no_socket<T: Send + 'static>() -> Pending<'static, T> {
     Box::pin(ready(Err(HypervisorError::NoSocket)))
 }
 
+#[async_trait]
 impl Migrations for FakeMigrations {
-    fn state(&self, _: RunningGuest) -> Pending<'_, GuestState> {
-        Box::pin(ready(Ok(if self.is_halted.load(Ordering::SeqCst) {
-            GuestState::Halted
-        } else {
-            GuestState::Active
-        })))
+    async fn state(&self, _: RunningGuest) -> Result<GuestState, HypervisorError> {
+        Ok(if self.is_halted.load(Ordering::SeqCst) { GuestState::Halted } else { GuestState::Active })
     }
 
-    fn halt(&self, _: RunningGuest, is_immediate: bool) -> Pending<'_, ()> {
+    async fn halt(&self, _: RunningGuest, is_immediate: bool) -> Result<(), HypervisorError> {
         self.is_halted.store(is_immediate, Ordering::SeqCst);
-        Box::pin(ready(Ok(())))
+        Ok(())
     }
 
-    fn release(&self, guest: RunningGuest) -> Pending<'_, ()> {
-        self.halt(guest, false)
+    async fn release(&self, guest: RunningGuest) -> Result<(), HypervisorError> {
+        self.halt(guest, false).await
     }
 
-    fn send(&self, _: RunningGuest, _: OwnedFd) -> Pending<'_, ()> {
-        no_socket()
+    async fn send(&self, _: RunningGuest, _: OwnedFd) -> Result<(), HypervisorError> {
+        no_socket().await
     }
 
-    fn progress(&self, _: RunningGuest) -> Pending<'_, MigrationProgress> {
-        no_socket()
+    async fn progress(&self, _: RunningGuest) -> Result<MigrationProgress, HypervisorError> {
+        no_socket().await
     }
 
-    fn allow_pause(&self, _: RunningGuest, _: u64) -> Pending<'_, ()> {
-        no_socket()
+    async fn allow_pause(&self, _: RunningGuest, _: u64) -> Result<(), HypervisorError> {
+        no_socket().await
     }
 
-    fn cpu_limits(&self, _: RunningGuest) -> Pending<'_, Vec<String>> {
-        no_socket()
+    async fn cpu_limits(&self, _: RunningGuest) -> Result<Vec<String>, HypervisorError> {
+        no_socket().await
     }
 
-    fn complete(&self, _: RunningGuest) -> Pending<'_, u64> {
-        no_socket()
+    async fn complete(&self, _: RunningGuest) -> Result<u64, HypervisorError> {
+        no_socket().await
     }
 
-    fn receive(&self, _: RunningGuest, _: OwnedFd) -> Pending<'_, ()> {
-        no_socket()
+    async fn receive(&self, _: RunningGuest, _: OwnedFd) -> Result<(), HypervisorError> {
+        no_socket().await
     }
 }

@@ -5,7 +5,7 @@ pub mod contract;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_model::VmId;
 use parking_lot::{Mutex, MutexGuard};
@@ -61,37 +61,32 @@ impl State {
     }
 }
 
+#[async_trait]
 impl Networks for FakeNetworks {
-    fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> BoxFuture<'_, Result<(), NetworkError>> {
-        Box::pin(async move {
-            let mut state = self.state();
-            taps.iter().try_for_each(|tap| state.check(&vm, tap))?;
-            state.taps.retain(|_, (owner, _)| *owner != vm);
-            state.taps.extend(taps.into_iter().map(|tap| (tap.id.clone(), (vm.clone(), tap))));
-            Ok(())
-        })
+    async fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> Result<(), NetworkError> {
+        let mut state = self.state();
+        taps.iter().try_for_each(|tap| state.check(&vm, tap))?;
+        state.taps.retain(|_, (owner, _)| *owner != vm);
+        state.taps.extend(taps.into_iter().map(|tap| (tap.id.clone(), (vm.clone(), tap))));
+        Ok(())
     }
 
-    fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>> {
-        Box::pin(async move {
-            self.state().taps.retain(|_, (owner, _)| *owner != vm);
-            Ok(())
-        })
+    async fn remove(&self, vm: VmId) -> Result<(), NetworkError> {
+        self.state().taps.retain(|_, (owner, _)| *owner != vm);
+        Ok(())
     }
 
     fn removal(&self, tap: &Tap) -> Vec<String> {
         vec!["remove".to_owned(), tap.id.clone()]
     }
 
-    fn has_link(&self, name: String) -> BoxFuture<'_, Result<bool, NetworkError>> {
-        Box::pin(async move {
-            let state = self.state();
-            Ok(state.foreign.contains(&name) || state.bridges.contains(&name))
-        })
+    async fn has_link(&self, name: String) -> Result<bool, NetworkError> {
+        let state = self.state();
+        Ok(state.foreign.contains(&name) || state.bridges.contains(&name))
     }
 
-    fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
-        Box::pin(async move { Ok(self.state().taps.values().map(|(owner, _)| owner.clone()).collect()) })
+    async fn vms(&self) -> Result<BTreeSet<VmId>, NetworkError> {
+        Ok(self.state().taps.values().map(|(owner, _)| owner.clone()).collect())
     }
 }
 

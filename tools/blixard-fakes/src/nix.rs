@@ -8,6 +8,7 @@ pub mod upload_spool_contract;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, EvaluatedVm, EvaluationOptions, FlakeEvaluator,
@@ -249,24 +250,25 @@ fn ready<'a, T: Send + 'a>(value: T) -> BoxFuture<'a, T> {
     Box::pin(std::future::ready(value))
 }
 
+#[async_trait]
 impl FlakeEvaluator for FakeNix {
-    fn evaluate(
+    async fn evaluate(
         &self,
         source: LockedSource,
         selection: Selection,
         _progress: ProgressSink,
-    ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
-        ready(self.state().evaluate(&source.path, selection))
+    ) -> Result<Evaluated, EvaluateError> {
+        self.state().evaluate(&source.path, selection)
     }
 
-    fn evaluate_in_batches<'a>(
-        &'a self,
+    async fn evaluate_in_batches(
+        &self,
         options: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
         _progress: ProgressSink,
-        _partial: PartialSink<'a>,
-    ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
+        _partial: PartialSink<'_>,
+    ) -> Result<Evaluated, EvaluateError> {
         let mut state = self.state();
         let result = state.evaluate(&source.path, selection.clone());
         if let Ok(evaluated) = &result
@@ -274,84 +276,85 @@ impl FlakeEvaluator for FakeNix {
         {
             state.results.push((source.path, selection, evaluated.clone()));
         }
-        ready(result)
+        result
     }
 
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
         self.state().inputs.get(&source.path).cloned().unwrap_or_default()
     }
 
-    fn recall(
+    async fn recall(
         &self,
         options: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
-    ) -> BoxFuture<'_, Option<Recalled>> {
+    ) -> Option<Recalled> {
         if !options.uses_cache {
-            return ready(None);
+            return None;
         }
         let state = self.state();
         let known =
             state.results.iter().find(|(path, selected, _)| *path == source.path && *selected == selection);
-        ready(known.map(|(.., evaluated)| Recalled { evaluated: evaluated.clone(), messages: Vec::new() }))
+        known.map(|(.., evaluated)| Recalled { evaluated: evaluated.clone(), messages: Vec::new() })
     }
 }
 
+#[async_trait]
 impl NixStore for FakeNix {
-    fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>> {
-        ready(self.state().build(&drvs, &progress))
+    async fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> Result<(), BuildError> {
+        self.state().build(&drvs, &progress)
     }
 
-    fn missing(&self, paths: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<StorePath>, NixCommandError>> {
+    async fn missing(&self, paths: Vec<StorePath>) -> Result<Vec<StorePath>, NixCommandError> {
         let state = self.state();
         let missing = paths.into_iter().filter(|path| !state.store.has(path)).collect();
-        ready(Ok(missing))
+        Ok(missing)
     }
 
-    fn nar_hash(&self, path: StorePath) -> BoxFuture<'_, Result<Option<Sha256Hash>, NixCommandError>> {
-        ready(Ok(self.state().store.nar_hash(&path)))
+    async fn nar_hash(&self, path: StorePath) -> Result<Option<Sha256Hash>, NixCommandError> {
+        Ok(self.state().store.nar_hash(&path))
     }
 
-    fn closures(&self, roots: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<Manifest>, ClosureError>> {
+    async fn closures(&self, roots: Vec<StorePath>) -> Result<Vec<Manifest>, ClosureError> {
         let state = self.state();
-        ready(roots.into_iter().map(|root| state.store.closure(root)).collect())
+        roots.into_iter().map(|root| state.store.closure(root)).collect()
     }
 
-    fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>> {
+    async fn check_program(&self, path: StorePath, below: &'static str) -> Result<(), ProgramError> {
         let is_there = self.state().store.has_file(&path, below);
-        ready(if is_there { Ok(()) } else { Err(ProgramError::Missing) })
+        if is_there { Ok(()) } else { Err(ProgramError::Missing) }
     }
 
-    fn guest_contents(&self, _: StorePath, _: Vec<StorePath>) -> BoxFuture<'_, Option<GuestContents>> {
-        ready(None)
+    async fn guest_contents(&self, _: StorePath, _: Vec<StorePath>) -> Option<GuestContents> {
+        None
     }
 
-    fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {
+    async fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
         let store = &mut self.state().store;
-        ready(roots.into_iter().try_for_each(|(name, path)| store.add_root(name, path)))
+        roots.into_iter().try_for_each(|(name, path)| store.add_root(name, path))
     }
 
-    fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {
+    async fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
         let store = &mut self.state().store;
-        ready(roots.into_iter().try_for_each(|(name, path)| store.reserve_root(name, path)))
+        roots.into_iter().try_for_each(|(name, path)| store.reserve_root(name, path))
     }
 
-    fn share_root(
+    async fn share_root(
         &self,
         name: RootName,
         path: StorePath,
         holder: RootName,
-    ) -> BoxFuture<'_, Result<Sharing, RootError>> {
-        ready(self.state().store.share_root(name, path, &holder))
+    ) -> Result<Sharing, RootError> {
+        self.state().store.share_root(name, path, &holder)
     }
 
-    fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>> {
-        ready(self.state().store.remove_root(&name))
+    async fn remove_root(&self, name: RootName) -> Result<(), RootError> {
+        self.state().store.remove_root(&name)
     }
 
-    fn roots(&self) -> BoxFuture<'_, Result<Vec<(RootName, StorePath)>, RootError>> {
+    async fn roots(&self) -> Result<Vec<(RootName, StorePath)>, RootError> {
         let roots = self.state().store.roots.clone();
-        ready(Ok(roots.into_iter().collect()))
+        Ok(roots.into_iter().collect())
     }
 }
 

@@ -10,7 +10,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::sandbox::{
     LimitReached, Limits, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink,
 };
@@ -27,19 +27,18 @@ const WITH_LIMIT: &str = r#"ulimit -d "$1"; shift; exec "$@""#;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ChildProcesses;
 
+#[async_trait]
 impl Sandbox for ChildProcesses {
-    fn run<'a>(
-        &'a self,
+    async fn run(
+        &self,
         program: SandboxedProgram,
-        stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
-        Box::pin(async move {
-            let limit = program.limits.time_ms;
-            let running = run(&program, stderr);
-            tokio::time::timeout(Duration::from_millis(limit), running)
-                .await
-                .unwrap_or(Err(SandboxError::Limit(LimitReached::Time(limit))))
-        })
+        stderr: StderrSink<'_>,
+    ) -> Result<SandboxOutput, SandboxError> {
+        let limit = program.limits.time_ms;
+        let running = run(&program, stderr);
+        tokio::time::timeout(Duration::from_millis(limit), running)
+            .await
+            .unwrap_or(Err(SandboxError::Limit(LimitReached::Time(limit))))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard, SleepInhibitor};
 
 /// Clones share the same count.
@@ -17,10 +17,11 @@ impl FakeSleepInhibitor {
     }
 }
 
+#[async_trait]
 impl SleepInhibitor for FakeSleepInhibitor {
-    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>> {
+    async fn keep(&self) -> Result<InhibitGuard, InhibitError> {
         let lock = Arc::downgrade(&self.0);
-        Box::pin(std::future::ready(Ok(InhibitGuard::holding(lock))))
+        Ok(InhibitGuard::holding(lock))
     }
 }
 

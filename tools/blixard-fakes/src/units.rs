@@ -15,12 +15,13 @@ pub mod contract;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
+use blixard_core::ports::BoxStream;
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, RestartPolicy, ShutdownOutcome, TransientUnit, UnitChange, UnitError,
     UnitManager, UnitState,
 };
-use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_model::unit::RunUnitName;
 use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::stream;
@@ -271,38 +272,35 @@ impl State {
     }
 }
 
+#[async_trait]
 impl UnitManager for FakeUnits {
-    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move {
-            let mut changes = self.changes.subscribe();
-            self.start_unit(&unit)?;
-            let vm = vm_of(&unit.name, "start")?;
-            let mut boots = false;
-            while self.unit(&vm).is_some_and(|unit| unit.state == UnitState::Activating) {
-                boots = true;
-                let _ = changes.recv().await;
-            }
-            if boots && self.unit(&vm).is_none() { Err(job_failed(&unit, "canceled")) } else { Ok(()) }
-        })
+    async fn start(&self, unit: TransientUnit) -> Result<(), UnitError> {
+        let mut changes = self.changes.subscribe();
+        self.start_unit(&unit)?;
+        let vm = vm_of(&unit.name, "start")?;
+        let mut boots = false;
+        while self.unit(&vm).is_some_and(|unit| unit.state == UnitState::Activating) {
+            boots = true;
+            let _ = changes.recv().await;
+        }
+        if boots && self.unit(&vm).is_none() { Err(job_failed(&unit, "canceled")) } else { Ok(()) }
     }
 
-    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move { self.stop_unit(unit) })
+    async fn stop(&self, unit: RunUnitName) -> Result<(), UnitError> {
+        self.stop_unit(unit)
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
-        Box::pin(async move { self.ask(order) })
+    async fn shutdown(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
+        self.ask(order)
     }
 
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(async move { self.observe_units() })
+    async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.observe_units()
     }
 
-    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(async move {
-            let units = self.observe_units()?;
-            Ok(units.into_iter().filter(|unit| vms.contains(&unit.vm)).collect())
-        })
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
+        let units = self.observe_units()?;
+        Ok(units.into_iter().filter(|unit| vms.contains(&unit.vm)).collect())
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

@@ -8,8 +8,8 @@ mod import;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::model::Creation;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_model::definition::Account;
 use blixard_model::{Epoch, VmId, VolumeId, VolumeName};
@@ -123,62 +123,49 @@ impl State {
     }
 }
 
+#[async_trait]
 impl Volumes for FakeVolumes {
-    fn prepare(
+    async fn prepare(
         &self,
         vm: VmId,
         _: Option<Account>,
         images: Vec<VolumeImage>,
-    ) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>> {
-        Box::pin(async move {
-            let mut state = self.state();
-            state.retire_stale_images(&vm, &images);
-            let (imported, others) = state.split_imported(&vm, images)?;
-            let made = state.prepare(&vm, &others)?;
-            for image in &imported {
-                state.adopt_import(&vm, image);
-            }
-            Ok(made)
-        })
+    ) -> Result<Vec<VolumeName>, VolumeError> {
+        let mut state = self.state();
+        state.retire_stale_images(&vm, &images);
+        let (imported, others) = state.split_imported(&vm, images)?;
+        let made = state.prepare(&vm, &others)?;
+        for image in &imported {
+            state.adopt_import(&vm, image);
+        }
+        Ok(made)
     }
 
-    fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>> {
-        Box::pin(async move { import::begin(self.clone(), import) })
+    async fn import(&self, import: Import) -> Result<Box<dyn ImportWriter>, VolumeError> {
+        import::begin(self.clone(), import)
     }
 
-    fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
-        Box::pin(async move {
-            self.state().retire_stale_images(&vm, &[]);
-            Ok(())
-        })
+    async fn end(&self, vm: VmId) -> Result<(), VolumeError> {
+        self.state().retire_stale_images(&vm, &[]);
+        Ok(())
     }
 
-    fn delete(
-        &self,
-        vm: VmId,
-        volume: VolumeName,
-        instance: Epoch,
-    ) -> BoxFuture<'_, Result<(), VolumeError>> {
-        Box::pin(async move {
-            let mut state = self.state();
-            let aside = format!("{volume}.life-{instance}");
-            let key = (vm.clone(), volume);
-            let known =
-                state.known.get(&key).filter(|(_, ephemeral, at)| !ephemeral && *at == instance).cloned();
-            let path = known.map_or(aside, |(path, ..)| {
-                state.known.remove(&key);
-                path
-            });
-            state.files.remove(&(vm, path));
-            Ok(())
-        })
+    async fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch) -> Result<(), VolumeError> {
+        let mut state = self.state();
+        let aside = format!("{volume}.life-{instance}");
+        let key = (vm.clone(), volume);
+        let known = state.known.get(&key).filter(|(_, ephemeral, at)| !ephemeral && *at == instance).cloned();
+        let path = known.map_or(aside, |(path, ..)| {
+            state.known.remove(&key);
+            path
+        });
+        state.files.remove(&(vm, path));
+        Ok(())
     }
 
-    fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
-        Box::pin(async move {
-            self.state().known.retain(|(of, _), _| *of != vm);
-            Ok(())
-        })
+    async fn forget(&self, vm: VmId) -> Result<(), VolumeError> {
+        self.state().known.retain(|(of, _), _| *of != vm);
+        Ok(())
     }
 }
 

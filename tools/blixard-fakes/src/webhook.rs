@@ -1,7 +1,7 @@
 //! A fake receiver of notifications.
 
+use async_trait::async_trait;
 use blixard_core::notify::message::Message;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::webhook::{Webhook, WebhookError};
 use parking_lot::Mutex;
 
@@ -16,18 +16,13 @@ impl FakeWebhook {
     }
 }
 
+#[async_trait]
 impl Webhook for FakeWebhook {
-    fn send<'a>(
-        &'a self,
-        url: &'a str,
-        message: Option<&'a Message>,
-    ) -> BoxFuture<'a, Result<(), WebhookError>> {
-        Box::pin(async move {
-            if url.ends_with("/down") {
-                return Err(WebhookError::Unreachable);
-            }
-            self.0.lock().extend(message.map(|one| one.body.clone()));
-            Ok(())
-        })
+    async fn send(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError> {
+        if url.ends_with("/down") {
+            return Err(WebhookError::Unreachable);
+        }
+        self.0.lock().extend(message.map(|one| one.body.clone()));
+        Ok(())
     }
 }

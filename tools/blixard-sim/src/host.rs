@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_convert::Hello;
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::{HostPolicy, NodeFacts};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
 use blixard_fakes::devices::FakeDevices;
@@ -103,26 +103,27 @@ struct Leader {
     channels: Channels,
 }
 
+#[async_trait]
 impl ServerAccess for Leader {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
         let leader = self.log.raft_status().leader;
         let channel = leader.map(|leader| HostServiceClient::new(self.channels.to(leader)));
         let unknown = || AccessError { reason: "no leader is known".to_owned() };
-        Box::pin(std::future::ready(channel.ok_or_else(unknown)))
+        channel.ok_or_else(unknown)
     }
 
-    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
+    async fn secrets(&self) -> Result<SecretPeerServiceClient<Channel>, AccessError> {
         let channel = self.channels.to(self.log.raft_status().node);
-        Box::pin(std::future::ready(Ok(SecretPeerServiceClient::new(channel))))
+        Ok(SecretPeerServiceClient::new(channel))
     }
 
-    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, tonic::Status>> {
+    async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, tonic::Status> {
         let channel = self.channels.to(self.log.raft_status().node);
-        Box::pin(std::future::ready(Ok(OperationPeerServiceClient::new(channel))))
+        Ok(OperationPeerServiceClient::new(channel))
     }
 
-    fn moved(&self) -> BoxFuture<'_, ()> {
-        Box::pin(succession(&*self.log))
+    async fn moved(&self) {
+        succession(&*self.log).await;
     }
 }
 
@@ -132,20 +133,19 @@ struct Probe {
     rng: SeededRng,
 }
 
+#[async_trait]
 impl HealthProbe for Probe {
-    fn check(&self, check: definition::Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
-        Box::pin(async move {
-            tokio::time::sleep(self.rng.millis(1, 200)).await;
-            let (CheckTarget::Tcp { address } | CheckTarget::Http { address, .. }) = &check.target else {
-                return Err(CheckFailure { check: "command".to_owned(), reason: "no agent".to_owned() });
-            };
-            let runs = self.machine.running().iter().any(|run| address_of(&run.vm) == *address);
-            let reason = if runs && !self.rng.chance(100) {
-                return Ok(CheckPass::Answered);
-            } else {
-                "no answer".to_owned()
-            };
-            Err(CheckFailure { check: format!("tcp {address}"), reason })
-        })
+    async fn check(&self, check: definition::Check) -> Result<CheckPass, CheckFailure> {
+        tokio::time::sleep(self.rng.millis(1, 200)).await;
+        let (CheckTarget::Tcp { address } | CheckTarget::Http { address, .. }) = &check.target else {
+            return Err(CheckFailure { check: "command".to_owned(), reason: "no agent".to_owned() });
+        };
+        let runs = self.machine.running().iter().any(|run| address_of(&run.vm) == *address);
+        let reason = if runs && !self.rng.chance(100) {
+            return Ok(CheckPass::Answered);
+        } else {
+            "no answer".to_owned()
+        };
+        Err(CheckFailure { check: format!("tcp {address}"), reason })
     }
 }

@@ -1,9 +1,8 @@
 //! Dedicated user accounts for the VMs on a host.
 
+use async_trait::async_trait;
 use blixard_model::VmId;
 use blixard_model::definition::Account;
-
-use super::BoxFuture;
 
 /// Why a VM could not get a dedicated Unix account.
 #[derive(Debug, thiserror::Error)]
@@ -29,11 +28,12 @@ pub enum AccountError {
 ///
 /// Ownership of the VM's directory is the record of the allocation. The account stays the same while the directory
 /// exists, and is free once it is gone.
+#[async_trait]
 pub trait Accounts: Send + Sync + 'static {
     /// Returns a VM's Unix account and registers it with the host's user database. Afterwards the VM's directory
     /// exists, and the account owns it recursively. The VM must not be running.
-    fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>>;
+    async fn open(&self, vm: VmId) -> Result<Account, AccountError>;
 
     /// Unregisters the account of a VM that is not running. Succeeds if there is none.
-    fn close(&self, vm: VmId) -> BoxFuture<'_, Result<(), AccountError>>;
+    async fn close(&self, vm: VmId) -> Result<(), AccountError>;
 }

@@ -2,14 +2,14 @@
 
 use std::io;
 
+use async_trait::async_trait;
 use blixard_model::DeploymentId;
 
-use super::BoxFuture;
-
 /// Keeps the newest [`crate::model::FAILED_BUILDS_KEPT`] logs.
+#[async_trait]
 pub trait BuildLogs: Send + Sync + 'static {
-    fn write(&self, id: DeploymentId, text: String) -> BoxFuture<'_, io::Result<()>>;
+    async fn write(&self, id: DeploymentId, text: String) -> io::Result<()>;
 
     /// Fails with [`io::ErrorKind::NotFound`] if there is no such log.
-    fn read(&self, id: DeploymentId) -> BoxFuture<'_, io::Result<String>>;
+    async fn read(&self, id: DeploymentId) -> io::Result<String>;
 }

@@ -3,9 +3,9 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_model::{ClosureRef, NodeId, VmId};
 
-use super::BoxFuture;
 use crate::store::transfer::{InsufficientCapacity, PeerFault, TransferProgress};
 
 /// Receives the progress of a closure fetch. It is called often and must not block.
@@ -40,14 +40,15 @@ fn list(faults: &[(NodeId, PeerFault)]) -> String {
 }
 
 /// Fetches closures into the local store.
+#[async_trait]
 pub trait ClosureFetcher: Send + Sync + 'static {
     /// Fetches the missing paths of a closure from `peers`, which are in order of preference. Large files reuse
     /// the blocks of an earlier generation of `vm`.
-    fn fetch(
+    async fn fetch(
         &self,
         vm: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         progress: FetchProgress,
-    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>>;
+    ) -> Result<HeldClosure, FetchError>;
 }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_model::{LogPosition, NodeId};
 
+use super::BoxStream;
 use super::members::{Change, Member};
-use super::{BoxFuture, BoxStream};
 
 /// A function that encodes a cheaply captured copy of the replicated state. It runs outside the apply path.
 pub type Checkpoint = Box<dyn FnOnce() -> Vec<u8> + Send>;
@@ -59,18 +60,19 @@ pub struct Applied {
 }
 
 /// The interface through which the rest of Blixard proposes commands to the Raft log and reads its status.
+#[async_trait]
 pub trait Consensus: Send + Sync + 'static {
     /// Appends a command to the Raft log, and waits until it is on the disks of a quorum and applied on this node.
-    fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>>;
+    async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError>;
 
     /// Confirms the leadership with a majority of the servers, in a round that starts after this call, and waits until
     /// this node has applied everything committed by then. A subsequent read of the local state is linearizable.
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError>;
 
     /// A cheaper way to prepare a linearizable read, which assumes similar clock rates on all nodes. A leader that a
     /// quorum acknowledged within its leader lease skips the round. Otherwise it behaves like
     /// [`linearize`](Self::linearize).
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError>;
 
     fn raft_status(&self) -> RaftStatus;
 

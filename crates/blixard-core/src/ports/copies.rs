@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_model::{VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::BoxFuture;
 use super::hypervisor::HypervisorError;
 use super::volumes::VolumeError;
 use crate::data::backups::ListedBackup;
@@ -90,6 +90,7 @@ pub struct Extent {
 }
 
 /// Reads an image from start to end.
+#[async_trait]
 pub trait ImageReader: Send {
     /// The size in bytes, holes included.
     fn size(&self) -> u64;
@@ -98,7 +99,7 @@ pub trait ImageReader: Send {
     fn seek(&mut self, offset: u64);
 
     /// `None` at the end.
-    fn next(&mut self) -> BoxFuture<'_, Result<Option<Extent>, CopyError>>;
+    async fn next(&mut self) -> Result<Option<Extent>, CopyError>;
 }
 
 /// Why a copy, a backup or a restore has failed. Each message ends with its remedy, because it is shown as a reason.
@@ -191,53 +192,41 @@ impl From<HypervisorError> for CopyError {
 }
 
 /// Makes and removes the copies of this host's volumes. The calls for one VM's work directory must not overlap.
+#[async_trait]
 pub trait Copies: Send + Sync + 'static {
     /// Executes any step that involves no client and no other host. Dropping the future cancels it, and it can be repeated after any interruption.
-    fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>>;
+    async fn run(&self, job: Job) -> Result<PhaseResult, CopyError>;
 
     /// Opens the image of the step `Send`.
-    fn open(&self, job: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>>;
+    async fn open(&self, job: Job) -> Result<Box<dyn ImageReader>, CopyError>;
 
     /// Removes a VM's work directories except `kept`, with their mirrors, and resumes a guest that
     /// another move than `kept` has paused. Also removes the hashes of its last backup,
     /// unless `keeps_backup`.
-    fn tidy(
-        &self,
-        vm: VmId,
-        kept: Option<WorkKey>,
-        keeps_backup: bool,
-    ) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn tidy(&self, vm: VmId, kept: Option<WorkKey>, keeps_backup: bool) -> Result<(), CopyError>;
 
     /// Succeeds if the snapshot does not exist.
-    fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn delete_snapshot(&self, vm: VmId, snapshot: SnapshotKey) -> Result<(), CopyError>;
 
     /// Enlarges the disk of a running guest, unless it has this size already.
-    fn grow(&self, volume: VolumeId, image: String, size_mib: u64) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn grow(&self, volume: VolumeId, image: String, size_mib: u64) -> Result<(), CopyError>;
 
     /// The VMs that have any files here.
-    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>>;
+    async fn vms(&self) -> BTreeSet<VmId>;
 
     /// The local volumes on this host.
-    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>>;
+    async fn inventory(&self) -> Vec<FoundVolume>;
 
     /// Only a list has a result.
-    fn query_backups(
+    async fn query_backups(
         &self,
         repository: RepositoryAccess,
         query: BackupQuery,
-    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>>;
+    ) -> Result<Vec<ListedBackup>, CopyError>;
 
     /// What a backup has stored of [`RepositoryAccess::vm_secrets`].
-    fn read_secrets(
-        &self,
-        repository: RepositoryAccess,
-        id: String,
-    ) -> BoxFuture<'_, Result<Vec<u8>, CopyError>>;
+    async fn read_secrets(&self, repository: RepositoryAccess, id: String) -> Result<Vec<u8>, CopyError>;
 
     /// The volumes in a backup.
-    fn read_backup(
-        &self,
-        repository: RepositoryAccess,
-        id: String,
-    ) -> BoxFuture<'_, Result<Images, CopyError>>;
+    async fn read_backup(&self, repository: RepositoryAccess, id: String) -> Result<Images, CopyError>;
 }

@@ -1,9 +1,8 @@
 //! PCI passthrough of host devices to VMs.
 
+use async_trait::async_trait;
 use blixard_model::VmId;
 use blixard_model::definition::{Account, NoAccount};
-
-use super::BoxFuture;
 
 /// Why a device cannot be passed to a VM.
 #[derive(Debug, thiserror::Error)]
@@ -39,17 +38,18 @@ pub enum DeviceError {
 
 /// Assigns devices to VMs by whole IOMMU groups, because devices in one group can access each other. Assignments
 /// survive a daemon restart.
+#[async_trait]
 pub trait Devices: Send + Sync + 'static {
     /// Assigns exactly these devices, by address, to a VM that is not running. Returns the device files that its
     /// hypervisor must open, which then belong to `account`, or to root.
-    fn prepare(
+    async fn prepare(
         &self,
         vm: VmId,
         account: Option<Account>,
         devices: Vec<String>,
-    ) -> BoxFuture<'_, Result<Vec<String>, DeviceError>>;
+    ) -> Result<Vec<String>, DeviceError>;
 
     /// Releases all devices of a VM. Succeeds if it has none. They stay reserved for VMs and are not returned to the
     /// host's drivers.
-    fn release(&self, vm: VmId) -> BoxFuture<'_, Result<(), DeviceError>>;
+    async fn release(&self, vm: VmId) -> Result<(), DeviceError>;
 }

@@ -1,9 +1,9 @@
 //! Reads single files from the volumes in a snapshot or a backup.
 
+use async_trait::async_trait;
 use blixard_model::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::BoxFuture;
 use super::copies::{CopyError, RepositoryAccess};
 use crate::data::state::SnapshotKey;
 
@@ -45,12 +45,13 @@ pub enum FilesPart {
 /// It is called on a thread that may block, and returns whether more is wanted.
 pub type FilesSink = Box<dyn FnMut(FilesPart) -> bool + Send>;
 
+#[async_trait]
 pub trait VolumeFiles: Send + Sync + 'static {
     /// Dropping the future ends the programs that it has started.
-    fn read_files(
+    async fn read_files(
         &self,
         query: FilesQuery,
         repository: Option<RepositoryAccess>,
         sink: FilesSink,
-    ) -> BoxFuture<'_, Result<(), CopyError>>;
+    ) -> Result<(), CopyError>;
 }

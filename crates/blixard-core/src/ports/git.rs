@@ -1,8 +1,8 @@
 //! Fetches and verifies the newest commit of a branch.
 
+use async_trait::async_trait;
 use blixard_model::GitopsName;
 
-use super::BoxFuture;
 use super::nix::{LockedSource, NixCommandError};
 use crate::gitops::state::{CommitId, GitopsPolicy, Obstacle};
 
@@ -43,10 +43,11 @@ pub enum LockError {
     Command(#[from] NixCommandError),
 }
 
+#[async_trait]
 pub trait GitFetcher: Send + Sync + 'static {
     /// The obstacle's texts contain no credential. Dropping the future ends the fetch.
-    fn fetch(&self, order: FetchOrder) -> BoxFuture<'_, Result<Fetched, Obstacle>>;
+    async fn fetch(&self, order: FetchOrder) -> Result<Fetched, Obstacle>;
 
     /// Fails unless the flake is valid and its lock file has each of its inputs.
-    fn check_lock<'a>(&'a self, source: &'a LockedSource) -> BoxFuture<'a, Result<(), LockError>>;
+    async fn check_lock(&self, source: &LockedSource) -> Result<(), LockError>;
 }

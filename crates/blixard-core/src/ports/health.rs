@@ -1,8 +1,7 @@
 //! Health checks of services in a guest.
 
+use async_trait::async_trait;
 use blixard_model::definition::Check;
-
-use super::BoxFuture;
 
 /// A failed health check.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +21,8 @@ pub enum CheckPass {
 }
 
 /// Runs health checks.
+#[async_trait]
 pub trait HealthProbe: Send + Sync + 'static {
     /// Runs one health check once, with a timeout of a few seconds.
-    fn check(&self, check: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>>;
+    async fn check(&self, check: Check) -> Result<CheckPass, CheckFailure>;
 }

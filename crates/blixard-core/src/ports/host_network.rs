@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use async_trait::async_trait;
 use blixard_model::{NodeName, VmId};
 
-use super::BoxFuture;
 use super::units::UnitError;
 use crate::model::NodeReport;
 use crate::network::kept_table::KeptTable;
@@ -37,37 +37,39 @@ pub struct Inspection {
 pub type Refusals = BTreeMap<VmId, BTreeSet<Ipv4Addr>>;
 
 /// Configures the firewall, the tunnel and DNS of a host.
+#[async_trait]
 pub trait HostNetwork: Send + Sync + 'static {
     /// The map that an earlier daemon applied since the host booted.
-    fn stored_map(&self) -> BoxFuture<'_, Option<NetworkMap>>;
+    async fn stored_map(&self) -> Option<NetworkMap>;
 
     /// The host's public WireGuard key and its port. Creates the key if there is none.
-    fn tunnel_identity(&self) -> BoxFuture<'_, Result<(String, u16), HostNetworkError>>;
+    async fn tunnel_identity(&self) -> Result<(String, u16), HostNetworkError>;
 
     /// Makes the host match `map`, and repairs what was changed since the last call. Fails if local VMs would not be
     /// isolated. Other problems are retried by the next call, and reported by [`Self::problems`].
-    fn apply<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Result<(), HostNetworkError>>;
+    async fn apply(&self, map: &NetworkMap) -> Result<(), HostNetworkError>;
 
     /// The problems that the last successful call of [`Self::apply`] has left.
-    fn problems(&self) -> BoxFuture<'_, Vec<String>>;
+    async fn problems(&self) -> Vec<String>;
 
     /// The host's addresses and port conflicts at the last call of [`Self::apply`]. `None` while no VM has an address.
-    fn report(&self) -> BoxFuture<'_, Option<NodeReport>>;
+    async fn report(&self) -> Option<NodeReport>;
 
     /// The refusals of these running instances.
-    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals>;
+    async fn refusals(&self, instances: BTreeSet<VmId>) -> Refusals;
 
     /// Looks for problems. With `probe`, also tests the tunnel to every other host.
-    fn inspect<'a>(&'a self, map: &'a NetworkMap, probe: bool) -> BoxFuture<'a, Inspection>;
+    async fn inspect(&self, map: &NetworkMap, probe: bool) -> Inspection;
 }
 
 /// Tells the monitoring what is wrong with a host's network, without examining the host again.
+#[async_trait]
 pub trait NetworkHealth: Send + Sync + 'static {
     /// The problems that several attempts have not repaired, each with its fix if one is known.
     fn lasting_problems(&self) -> Vec<String>;
 
     /// See [`HostNetwork::refusals`].
-    fn refusals(&self, instances: BTreeSet<VmId>) -> BoxFuture<'_, Refusals>;
+    async fn refusals(&self, instances: BTreeSet<VmId>) -> Refusals;
 }
 
 /// What a network service may do.
@@ -111,10 +113,11 @@ impl NetworkService {
 }
 
 /// Starts and stops network services.
+#[async_trait]
 pub trait NetworkServices: Send + Sync + 'static {
     /// Starts the service unless it runs already.
-    fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>>;
+    async fn ensure(&self, service: NetworkService) -> Result<(), UnitError>;
 
     /// Stops the service. Succeeds if it does not run.
-    fn remove(&self, name: &'static str) -> BoxFuture<'_, Result<(), UnitError>>;
+    async fn remove(&self, name: &'static str) -> Result<(), UnitError>;
 }

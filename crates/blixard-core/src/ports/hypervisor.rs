@@ -4,9 +4,8 @@
 
 use std::fmt;
 
+use async_trait::async_trait;
 use blixard_model::VmId;
-
-use super::BoxFuture;
 
 /// A VM that runs on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,14 +62,15 @@ pub enum HypervisorError {
 }
 
 /// Queries and controls the hypervisors of this host's VMs. Every call returns within a few seconds.
+#[async_trait]
 pub trait Hypervisor: Send + Sync + 'static {
     /// Why the guest is paused, or `None` if it runs.
-    fn pause_of(&self, guest: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>>;
+    async fn pause_of(&self, guest: RunningGuest) -> Result<Option<Pause>, HypervisorError>;
 
     /// Resumes a paused guest. Does nothing if it runs.
-    fn resume(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    async fn resume(&self, guest: RunningGuest) -> Result<(), HypervisorError>;
 
     /// Resumes a guest that has arrived from another host, and returns whether it did. A hypervisor that still waits for
     /// its guest has restarted since the transfer. It exits, so that the guest boots.
-    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>>;
+    async fn activate(&self, guest: RunningGuest) -> Result<bool, HypervisorError>;
 }

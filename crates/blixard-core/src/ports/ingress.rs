@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use async_trait::async_trait;
 use blixard_model::{Domain, Sha256Hash, VmId};
 
-use super::BoxFuture;
 use super::journal::{JournalError, LogLines};
 use crate::ingress::state::{Acme, CertificatePolicy, OrderFailure};
 use crate::model::ProxyReport;
@@ -24,19 +24,16 @@ pub struct Responses {
 }
 
 /// A proxy that keeps serving while the daemon is down.
+#[async_trait]
 pub trait Proxy: Send + Sync + 'static {
     /// The names of the map's certificates that the host has not received yet.
-    fn lacks<'a>(&'a self, map: &'a NetworkMap) -> BoxFuture<'a, Vec<Domain>>;
+    async fn lacks(&self, map: &NetworkMap) -> Vec<Domain>;
 
     /// Stores `received`, and makes the proxy match `map`. It runs only while some VM has an address.
-    fn apply<'a>(
-        &'a self,
-        map: &'a NetworkMap,
-        received: BTreeMap<Domain, Bundle>,
-    ) -> BoxFuture<'a, ProxyReport>;
+    async fn apply(&self, map: &NetworkMap, received: BTreeMap<Domain, Bundle>) -> ProxyReport;
 
     /// `None` if the proxy does not respond.
-    fn responses(&self) -> BoxFuture<'_, Option<Vec<Responses>>>;
+    async fn responses(&self) -> Option<Vec<Responses>>;
 
     /// `None` if the host keeps none.
     fn access_log(&self) -> Option<&dyn AccessLog> {
@@ -45,13 +42,10 @@ pub trait Proxy: Send + Sync + 'static {
 }
 
 /// The lines that the proxy has logged.
+#[async_trait]
 pub trait AccessLog: Send + Sync + 'static {
     /// The lines from `since` until now whose first word is `owner`, newest first, and the time at which they end.
-    fn read<'a>(
-        &'a self,
-        owner: &'a str,
-        since: UnixMillis,
-    ) -> BoxFuture<'a, Result<(LogLines, UnixMillis), JournalError>>;
+    async fn read(&self, owner: &str, since: UnixMillis) -> Result<(LogLines, UnixMillis), JournalError>;
 }
 
 /// An order for one certificate.
@@ -70,12 +64,13 @@ pub struct CertificateOrder {
 }
 
 /// Obtains certificates from an authority.
+#[async_trait]
 pub trait AcmeClient: Send + Sync + 'static {
     /// Fails, with the fix, if the client is not installed.
     fn check(&self) -> Result<(), AcmeClientMissing>;
 
     /// Returns the chain in PEM. Dropping the future ends the order.
-    fn order(&self, order: CertificateOrder) -> BoxFuture<'_, Result<String, OrderFailure>>;
+    async fn order(&self, order: CertificateOrder) -> Result<String, OrderFailure>;
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -1,8 +1,9 @@
 //! The console output of VMs, from the journal.
 
+use async_trait::async_trait;
 use blixard_model::unit::RunUnitName;
 
-use super::{BoxFuture, BoxStream};
+use super::BoxStream;
 use crate::time::UnixMillis;
 
 /// One line of a guest's console.
@@ -38,7 +39,8 @@ pub struct JournalError {
 pub type LogLines = BoxStream<'static, Result<LogLine, JournalError>>;
 
 /// Reads the console output of guests from the systemd journal.
+#[async_trait]
 pub trait Journal: Send + Sync + 'static {
     /// Streams the console lines of a VM's systemd unit across all its starts. Dropping the stream stops the reader.
-    fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>>;
+    async fn lines(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError>;
 }

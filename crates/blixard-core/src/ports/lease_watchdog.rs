@@ -1,8 +1,7 @@
 //! The lease watchdog: a separate process that enforces the host's lease deadline even if the daemon hangs or dies.
 
+use async_trait::async_trait;
 use blixard_model::lease_watchdog::{LeaseName, Until};
-
-use super::BoxFuture;
 
 /// Why the lease watchdog has not confirmed a deadline.
 #[derive(Debug, thiserror::Error)]
@@ -22,10 +21,11 @@ pub enum WatchdogError {
 
 /// The interface through which a host's daemon sends deadlines to the lease watchdog, the process that kills VMs when
 /// the lease expires.
+#[async_trait]
 pub trait LeaseWatchdog: Send + Sync + 'static {
     /// Sends the watchdog the deadline at which it must kill all lease-bound VMs, and starts the watchdog if necessary.
     /// Returns the name of the current lease, which changes if the previous one has expired.
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>>;
+    async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError>;
 
     /// Whether the watchdog has confirmed that no deadline of an earlier daemon counts any more. The watchdogs of older
     /// releases never do.

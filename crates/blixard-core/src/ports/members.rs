@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use async_trait::async_trait;
 use blixard_model::NodeId;
-
-use super::BoxFuture;
 
 /// A member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,38 +66,34 @@ pub struct StorageUse {
 }
 
 /// Changes the membership of the Raft group. Only the leader can do this, one change at a time.
+#[async_trait]
 pub trait Membership: Send + Sync + 'static {
     /// Bootstraps a single-node cluster. Does nothing if the node is already in a cluster.
-    fn form(&self) -> BoxFuture<'_, Result<(), MembershipError>>;
+    async fn form(&self) -> Result<(), MembershipError>;
 
     /// Adds a learner to the Raft group and waits until the change is committed. An existing member keeps its role, and
     /// gets this name and address.
-    fn add_learner(
-        &self,
-        node: NodeId,
-        name: String,
-        address: String,
-    ) -> BoxFuture<'_, Result<(), MembershipError>>;
+    async fn add_learner(&self, node: NodeId, name: String, address: String) -> Result<(), MembershipError>;
 
     /// Waits until a member is at most `lag` entries behind the leader's Raft log. There is no timeout.
-    fn caught_up(&self, node: NodeId, lag: u64) -> BoxFuture<'_, Result<(), MembershipError>>;
+    async fn caught_up(&self, node: NodeId, lag: u64) -> Result<(), MembershipError>;
 
     /// Makes exactly these members the voters, promoting and demoting as needed. Returns when only the new set applies.
     /// Also finishes a change that another leader started.
-    fn set_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>>;
+    async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipError>;
 
     /// Removes a voter or learner from the Raft group. Succeeds if the node is not a member.
-    fn remove(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
+    async fn remove(&self, node: NodeId) -> Result<(), MembershipError>;
 
     /// Transfers leadership to an up-to-date voter, and waits until it leads. If it does not take over in time, this
     /// node continues to lead or starts an election.
-    fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
+    async fn transfer_leadership(&self, to: NodeId) -> Result<(), MembershipError>;
 
     /// The replication progress of each Raft member, or `None` unless this node leads.
     fn progress(&self) -> Option<Vec<MemberProgress>>;
 
     /// The disk usage of this node's Raft storage.
-    fn storage(&self) -> BoxFuture<'_, Result<StorageUse, std::io::Error>>;
+    async fn storage(&self) -> Result<StorageUse, std::io::Error>;
 }
 
 /// Why a change of the Raft membership failed, or has an unknown outcome.

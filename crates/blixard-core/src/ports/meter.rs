@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use async_trait::async_trait;
 use blixard_model::{VmId, VolumeName};
-
-use super::BoxFuture;
 
 /// The resource use of one VM. A value is `None` if it cannot be measured. Counters may start again at 0 when the VM
 /// restarts.
@@ -60,12 +59,13 @@ impl Inodes {
 }
 
 /// Measures resource use without blocking the caller's thread.
+#[async_trait]
 pub trait Meter: Send + Sync + 'static {
     /// Measures the machine and these VMs. VMs that do not run are omitted.
-    fn read(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Readings>;
+    async fn read(&self, vms: BTreeSet<VmId>) -> Readings;
 
     /// Measures the file system that holds `directory`. `None` if the directory does not exist.
-    fn space(&self, directory: String) -> BoxFuture<'_, Option<Space>>;
+    async fn space(&self, directory: String) -> Option<Space>;
 }
 
 /// The resource use that a guest reports about itself. The guest controls the numbers.

@@ -4,7 +4,8 @@
 
 use std::os::fd::OwnedFd;
 
-use super::BoxFuture;
+use async_trait::async_trait;
+
 use super::hypervisor::{HypervisorError, RunningGuest};
 
 /// What a hypervisor does with its guest.
@@ -30,33 +31,32 @@ pub struct MigrationProgress {
     pub is_paused: bool,
 }
 
-type Pending<'a, T> = BoxFuture<'a, Result<T, HypervisorError>>;
-
 /// Every call returns within a bounded time.
+#[async_trait]
 pub trait Migrations: Send + Sync + 'static {
-    fn state(&self, guest: RunningGuest) -> Pending<'_, GuestState>;
+    async fn state(&self, guest: RunningGuest) -> Result<GuestState, HypervisorError>;
 
     /// Halts the guest now, or else keeps its hypervisor from exiting when it shuts down.
-    fn halt(&self, guest: RunningGuest, is_immediate: bool) -> Pending<'_, ()>;
+    async fn halt(&self, guest: RunningGuest, is_immediate: bool) -> Result<(), HypervisorError>;
 
     /// Begins to send the guest's memory.
-    fn send(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()>;
+    async fn send(&self, guest: RunningGuest, socket: OwnedFd) -> Result<(), HypervisorError>;
 
     /// Returns as soon as the guest is paused, and otherwise after a moment. Fails if the migration has.
-    fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress>;
+    async fn progress(&self, guest: RunningGuest) -> Result<MigrationProgress, HypervisorError>;
 
     /// Lets the hypervisor pause the guest once it can send the rest in this time.
-    fn allow_pause(&self, guest: RunningGuest, pause_ms: u64) -> Pending<'_, ()>;
+    async fn allow_pause(&self, guest: RunningGuest, pause_ms: u64) -> Result<(), HypervisorError>;
 
     /// What the host imposes on the guest's CPU: its vendor, and each feature of the model that is missing.
-    fn cpu_limits(&self, guest: RunningGuest) -> Pending<'_, Vec<String>>;
+    async fn cpu_limits(&self, guest: RunningGuest) -> Result<Vec<String>, HypervisorError>;
 
     /// Sends the rest. Returns the downtime in milliseconds, as the hypervisor counts it.
-    fn complete(&self, guest: RunningGuest) -> Pending<'_, u64>;
+    async fn complete(&self, guest: RunningGuest) -> Result<u64, HypervisorError>;
 
     /// Makes a hypervisor that waits for its guest read the memory from this socket.
-    fn receive(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()>;
+    async fn receive(&self, guest: RunningGuest, socket: OwnedFd) -> Result<(), HypervisorError>;
 
     /// Undoes `halt` and `send`: the guest resumes, or its hypervisor exits if it has shut down.
-    fn release(&self, guest: RunningGuest) -> Pending<'_, ()>;
+    async fn release(&self, guest: RunningGuest) -> Result<(), HypervisorError>;
 }

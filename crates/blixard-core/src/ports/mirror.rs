@@ -5,6 +5,8 @@
 
 use std::os::fd::OwnedFd;
 
+use async_trait::async_trait;
+
 use super::BoxFuture;
 use super::hypervisor::{HypervisorError, RunningGuest};
 
@@ -52,39 +54,40 @@ pub struct ChangeTarget {
 }
 
 /// Records which blocks of a running guest's disks change after a named instant, its mark. Marks end with the hypervisor.
+#[async_trait]
 pub trait ChangedBlocks: Send + Sync + 'static {
     /// Sets the mark `name` on these images. Removes their other marks except `kept`, and the guest's mirrors.
-    fn mark(
+    async fn mark(
         &self,
         guest: RunningGuest,
         images: Vec<String>,
         name: String,
         kept: Option<String>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    ) -> Result<(), HypervisorError>;
 
     /// `None` if the image lacks the mark.
-    fn changed_bytes(
+    async fn changed_bytes(
         &self,
         guest: RunningGuest,
         image: String,
         since: String,
-    ) -> BoxFuture<'_, Result<Option<u64>, HypervisorError>>;
+    ) -> Result<Option<u64>, HypervisorError>;
 
     /// Begins to copy the changed blocks as they are now, and sets `mark` at the same instant. [`Mirrors::remove`] closes
     /// the files.
-    fn copy_changes(
+    async fn copy_changes(
         &self,
         guest: RunningGuest,
         targets: Vec<ChangeTarget>,
         mark: String,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    ) -> Result<(), HypervisorError>;
 
     /// It is ready once `count` copies have ended without an error.
-    fn changes_progress(
+    async fn changes_progress(
         &self,
         guest: RunningGuest,
         count: usize,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
+    ) -> Result<MirrorProgress, HypervisorError>;
 }
 
 /// Work that must happen at the instant of a seal, while the guest is paused.
@@ -99,59 +102,53 @@ pub struct DiskFiles {
 }
 
 /// Changes the disks of a running guest. Each call can be repeated.
+#[async_trait]
 pub trait LiveDisks: Send + Sync + 'static {
     /// Never shrinks the disk.
-    fn grow(
+    async fn grow(
         &self,
         guest: RunningGuest,
         disk: DiskFiles,
         size_bytes: u64,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    ) -> Result<(), HypervisorError>;
 
     /// Begins or continues to write the overlay's contents to its image.
-    fn merge(
-        &self,
-        guest: RunningGuest,
-        disk: DiskFiles,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
+    async fn merge(&self, guest: RunningGuest, disk: DiskFiles) -> Result<MirrorProgress, HypervisorError>;
 
     /// Ends a merge that is ready: pauses the guest, moves it to the image, runs `remove_overlay`, and resumes it. The guest
     /// must not write to the image while the overlay exists, so it may stay paused after a failure.
-    fn end_merge(
+    async fn end_merge(
         &self,
         guest: RunningGuest,
         disk: DiskFiles,
         remove_overlay: InPause,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    ) -> Result<(), HypervisorError>;
 }
 
 /// A guest has at most one set of mirrors. Every call returns within a few seconds.
+#[async_trait]
 pub trait Mirrors: ChangedBlocks + LiveDisks {
     /// Starts one mirror for each target, after removing those of an earlier attempt.
-    fn start(
-        &self,
-        guest: RunningGuest,
-        targets: Vec<MirrorTarget>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    async fn start(&self, guest: RunningGuest, targets: Vec<MirrorTarget>) -> Result<(), HypervisorError>;
 
     /// Fails unless `count` mirrors are running. Regular calls keep them at `speed`.
-    fn progress(
+    async fn progress(
         &self,
         guest: RunningGuest,
         count: usize,
         speed: MirrorSpeed,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>>;
+    ) -> Result<MirrorProgress, HypervisorError>;
 
     /// Ends `count` mirrors at one instant. The guest may be paused for that, and is resumed even if the daemon dies.
-    fn seal(
+    async fn seal(
         &self,
         guest: RunningGuest,
         count: usize,
         meanwhile: Option<InPause>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    ) -> Result<(), HypervisorError>;
 
     /// Removes the guest's mirrors, if it has any.
-    fn remove(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>>;
+    async fn remove(&self, guest: RunningGuest) -> Result<(), HypervisorError>;
 }
 
 /// Begins the reason why a mirror cannot start, if the hypervisor has not opened its image.

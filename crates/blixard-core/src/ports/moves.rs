@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_model::{Sha256Hash, VolumeName};
 use serde::{Deserialize, Serialize};
 
@@ -43,27 +44,26 @@ pub enum MoveStream {
 }
 
 /// The target of one move. Dropping it closes its connections.
+#[async_trait]
 pub trait MoveTarget: Send + Sync + 'static {
-    fn call(&self, call: MoveCall, data: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>>;
+    async fn call(&self, call: MoveCall, data: Vec<u8>) -> Result<Vec<Sha256Hash>, CopyError>;
 
     /// Returns a Unix socket.
-    fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>>;
+    async fn connect(&self, stream: MoveStream) -> Result<OwnedFd, CopyError>;
 }
 
 /// The source's side of one move.
+#[async_trait]
 pub trait Transfer: Send {
     /// Executes the next phase. After the last one, the target has everything, and the guest stays paused.
-    fn run(
-        &mut self,
-        phase: OperationPhase,
-        progress: ProgressSink,
-    ) -> BoxFuture<'_, Result<PhaseResult, CopyError>>;
+    async fn run(&mut self, phase: OperationPhase, progress: ProgressSink) -> Result<PhaseResult, CopyError>;
 
     /// Fails if the guest has resumed or restarted since the last phase.
-    fn check_sealed(&mut self) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn check_sealed(&mut self) -> Result<(), CopyError>;
 }
 
 /// A host's part in moves. [`super::copies::Copies::tidy`] resumes the guest of a transfer that has been dropped.
+#[async_trait]
 pub trait Moves: Send + Sync + 'static {
     /// Begins the step `Transfer`.
     fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer>;
@@ -75,11 +75,12 @@ pub trait Moves: Send + Sync + 'static {
     fn offer(&self, job: Job) -> Arc<dyn MoveTarget>;
 
     /// Executes the step `Fetch`.
-    fn fetch(&self, job: Job, source: Arc<dyn MoveTarget>) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn fetch(&self, job: Job, source: Arc<dyn MoveTarget>) -> Result<(), CopyError>;
 }
 
 /// A limit for the rate of transfers, which several of them share.
+#[async_trait]
 pub trait Pace: Send + Sync + 'static {
     /// Waits until this many more bytes are allowed.
-    fn pace(&self, bytes: usize) -> BoxFuture<'_, ()>;
+    async fn pace(&self, bytes: usize);
 }

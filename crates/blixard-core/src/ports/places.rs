@@ -1,8 +1,8 @@
 //! The directories and files that hold a host's volumes.
 
+use async_trait::async_trait;
 use blixard_model::{VmId, VolumeId, VolumeName};
 
-use super::BoxFuture;
 use super::copies::CopyError;
 use super::meter::Space;
 use super::volumes::VolumeError;
@@ -19,27 +19,28 @@ pub struct PlaceUsage {
     pub overlaps: Option<String>,
 }
 
+#[async_trait]
 pub trait Places: Send + Sync + 'static {
     /// Records which files are the data of the volumes from earlier releases. It skips those that are not mounted.
-    fn adopt(&self) -> BoxFuture<'_, ()>;
+    async fn adopt(&self);
 
     /// Takes whatever has replaced the data of these volumes as that data, unless it is empty. Returns the volumes that had
     /// been replaced.
-    fn accept(&self, vm: VmId, volumes: Images) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>>;
+    async fn accept(&self, vm: VmId, volumes: Images) -> Result<Vec<VolumeName>, VolumeError>;
 
     /// It does not return while a file server hangs.
-    fn usage(&self) -> BoxFuture<'_, Vec<PlaceUsage>>;
+    async fn usage(&self) -> Vec<PlaceUsage>;
 
     /// The space that the files of a share take, in MiB. It visits each file.
-    fn measure(&self, volume: VolumeId, share: Image) -> BoxFuture<'_, Result<u64, VolumeError>>;
+    async fn measure(&self, volume: VolumeId, share: Image) -> Result<u64, VolumeError>;
 
     /// Why a volume with this `image`, which need not exist, could not be copied without the mirrors of QEMU while its guest
     /// runs.
-    fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>>;
+    async fn live_copy_obstacle(&self, image: String) -> Option<CopyError>;
 
     /// Whether a volume that the cluster does not know yet would start with data: files in place, or an import.
-    fn is_occupied(&self, volume: VolumeId, image: String) -> BoxFuture<'_, bool>;
+    async fn is_occupied(&self, volume: VolumeId, image: String) -> bool;
 
     /// Why no VM could start with the share or the image at this absolute path.
-    fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>>;
+    async fn start_obstacle(&self, image: String) -> Option<String>;
 }

@@ -1,8 +1,8 @@
 //! Volumes in a Ceph cluster. A storage daemon on the VM's host has the key, and serves them to the hypervisor over NBD.
 
+use async_trait::async_trait;
 use blixard_model::{Epoch, VmId};
 
-use super::BoxFuture;
 use super::copies::CopyError;
 use super::volumes::VolumeImage;
 
@@ -19,11 +19,12 @@ pub struct RbdOrder {
     pub volumes: Vec<(String, VolumeImage)>,
 }
 
+#[async_trait]
 pub trait Rbd: Send + Sync + 'static {
     /// Blocklists every earlier client of the images, creates or grows them, and starts a new storage daemon. Fails if a
     /// later epoch has used one of them. Stopping the VM's unit stops the daemon.
-    fn attach(&self, order: RbdOrder) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn attach(&self, order: RbdOrder) -> Result<(), CopyError>;
 
     /// Succeeds if the image does not exist.
-    fn delete(&self, image: String) -> BoxFuture<'_, Result<(), CopyError>>;
+    async fn delete(&self, image: String) -> Result<(), CopyError>;
 }

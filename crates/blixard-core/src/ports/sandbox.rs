@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::BoxFuture;
+use async_trait::async_trait;
 
 /// The network access of a sandboxed program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,13 +169,14 @@ pub enum SandboxError {
 pub type StderrSink<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 
 /// Runs programs in a sandbox.
+#[async_trait]
 pub trait Sandbox: fmt::Debug + Send + Sync + 'static {
     /// Runs a program to completion. Dropping the future kills the program.
-    fn run<'a>(
-        &'a self,
+    async fn run(
+        &self,
         program: SandboxedProgram,
-        stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>>;
+        stderr: StderrSink<'_>,
+    ) -> Result<SandboxOutput, SandboxError>;
 }
 
 /// A sandboxed program that outlives the daemon, and logs to the journal.
@@ -190,7 +191,8 @@ pub struct Service {
     pub program: SandboxedProgram,
 }
 
+#[async_trait]
 pub trait Services: fmt::Debug + Send + Sync + 'static {
     /// Stops a unit of the same name, and returns once the program is executed. It is not restarted.
-    fn replace(&self, service: Service) -> BoxFuture<'_, Result<(), SandboxError>>;
+    async fn replace(&self, service: Service) -> Result<(), SandboxError>;
 }

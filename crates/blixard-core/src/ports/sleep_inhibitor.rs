@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::fmt;
 
-use super::BoxFuture;
+use async_trait::async_trait;
 
 /// Blocks all suspend requests until it is dropped.
 pub struct InhibitGuard {
@@ -32,7 +32,8 @@ pub struct InhibitError {
 }
 
 /// The service that can prevent this host from suspending.
+#[async_trait]
 pub trait SleepInhibitor: Send + Sync + 'static {
     /// Takes an inhibitor lock, which prevents the host from suspending.
-    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>>;
+    async fn keep(&self) -> Result<InhibitGuard, InhibitError>;
 }

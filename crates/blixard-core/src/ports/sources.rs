@@ -7,6 +7,7 @@
 //!   └── dropped: nothing remains, and nothing was registered
 //! ```
 
+use async_trait::async_trait;
 use blixard_model::{Sha256Hash, StorePath};
 
 use super::BoxFuture;
@@ -76,18 +77,20 @@ pub enum TakeError {
 }
 
 /// The upload of a flake source, in progress. Dropping it discards everything.
+#[async_trait]
 pub trait IncomingSource: Send {
     /// Appends the next bytes of the uploaded source's NAR.
-    fn piece<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TakeError>>;
+    async fn piece(&mut self, bytes: &[u8]) -> Result<(), TakeError>;
 
     /// Completes the upload. On success, the source is in the store and its hash is verified.
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>>;
 }
 
 /// Receives the flake source trees that clients upload.
+#[async_trait]
 pub trait UploadSpool: Send + Sync + 'static {
     /// Starts receiving one uploaded source tree.
-    fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>>;
+    async fn take(&self, source: ContentSource) -> Result<Box<dyn IncomingSource>, TakeError>;
 }
 
 #[cfg(test)]

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use async_trait::async_trait;
 use blixard_model::VmId;
 use blixard_model::definition::{Account, Macvtap, OwnNumber};
-
-use super::BoxFuture;
 
 /// The configuration of one tap interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,20 +69,21 @@ pub enum NetworkError {
 
 /// Creates and removes the interfaces of VMs. Each interface carries a marker, so that a restarted daemon recognises
 /// those of its predecessor.
+#[async_trait]
 pub trait Networks: Send + Sync + 'static {
     /// Recreates exactly these tap interfaces for a VM that is not running. After a failure, some of them may exist.
-    fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> BoxFuture<'_, Result<(), NetworkError>>;
+    async fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> Result<(), NetworkError>;
 
     /// Removes all interfaces of a VM. Succeeds if there are none.
-    fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>>;
+    async fn remove(&self, vm: VmId) -> Result<(), NetworkError>;
 
     /// A command line that removes this tap interface without the daemon's help. The command leaves alone an interface
     /// with the same name that Blixard did not create.
     fn removal(&self, tap: &Tap) -> Vec<String>;
 
     /// Whether the host has an interface of this name that belongs to no VM.
-    fn has_link(&self, name: String) -> BoxFuture<'_, Result<bool, NetworkError>>;
+    async fn has_link(&self, name: String) -> Result<bool, NetworkError>;
 
     /// The VMs that have network interfaces on this host.
-    fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>>;
+    async fn vms(&self) -> Result<BTreeSet<VmId>, NetworkError>;
 }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use async_trait::async_trait;
 use blixard_model::definition::{Account, NoAccount};
 use blixard_model::unit::{FilesUnitName, RunUnitName, StopUnitName};
 use blixard_model::{Epoch, GenerationNumber, VmId};
 
-use super::{BoxFuture, BoxStream};
+use super::BoxStream;
 use crate::network::kept_table::KeptTable;
 use crate::vm::state::exit::ProcessExit;
 
@@ -251,29 +252,30 @@ pub enum UnitError {
 }
 
 /// Starts, stops and inspects the systemd units that run VMs.
+#[async_trait]
 pub trait UnitManager: Send + Sync + 'static {
     /// Waits for the mounts of these paths, and for the host's own units that precede the VM. By default there are none.
-    fn start_host_units(&self, _vm: VmId, _paths: Vec<String>) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async { Ok(()) })
+    async fn start_host_units(&self, _vm: VmId, _paths: Vec<String>) -> Result<(), UnitError> {
+        Ok(())
     }
 
     /// Starts a transient unit and waits for its job. No unit with that name may be loaded.
-    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>>;
+    async fn start(&self, unit: TransientUnit) -> Result<(), UnitError>;
 
     /// Stops a unit and waits for its job. Succeeds if the unit is not loaded. Returns only when the unit's cgroup is
     /// unpopulated, so that no process is left.
-    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>>;
+    async fn stop(&self, unit: RunUnitName) -> Result<(), UnitError>;
 
     /// Asks the guest to shut down, and waits until its main process exits, the shutdown program fails, or the timeout
     /// expires. If a previous daemon has already started a shutdown, that one applies. Afterwards the shutdown unit is
     /// gone. The run unit remains and may be about to restart, so the caller must stop it.
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>>;
+    async fn shutdown(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError>;
 
     /// Lists all loaded systemd units that run a VM's hypervisor.
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
+    async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError>;
 
     /// Like [`Self::observe`], but only for these VMs. VMs without a loaded unit are omitted.
-    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError>;
 
     /// A stream of changes to the systemd units of VMs, from now on. A slow reader gets [`UnitChange::Any`] in place of
     /// the changes that it missed.

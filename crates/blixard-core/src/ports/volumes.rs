@@ -1,5 +1,6 @@
 //! Volume images on a host's disk.
 
+use async_trait::async_trait;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Account, FileSystem, NoAccount};
 use blixard_model::{Backing, Epoch, VmId, VolumeId, VolumeName};
@@ -22,9 +23,10 @@ pub struct Import {
 }
 
 /// A disk import in progress. If it is dropped before the commit, nothing of it remains.
+#[async_trait]
 pub trait ImportWriter: Send {
     /// Writes a range of the disk that is being imported. Ranges that are never written stay sparse.
-    fn write(&mut self, offset: u64, data: Vec<u8>) -> BoxFuture<'_, Result<(), VolumeError>>;
+    async fn write(&mut self, offset: u64, data: Vec<u8>) -> Result<(), VolumeError>;
 
     /// Completes the import: makes the disk image durable and visible in one step, and returns its absolute path.
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<String, VolumeError>>;
@@ -189,29 +191,29 @@ pub enum VolumeError {
 
 /// Creates and deletes the disk images of volumes. The images are recorded in a register that VMs cannot reach, so that
 /// a foreign file, or an earlier volume with the same name, is never mistaken for a volume.
+#[async_trait]
 pub trait Volumes: Send + Sync + 'static {
     /// Ensures that every image exists durably and belongs to the VM's account, or to root without one. The VM must not
     /// be running. Returns the volumes whose images it created. If it fails, it has created none.
-    fn prepare(
+    async fn prepare(
         &self,
         vm: VmId,
         account: Option<Account>,
         images: Vec<VolumeImage>,
-    ) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>>;
+    ) -> Result<Vec<VolumeName>, VolumeError>;
 
     /// Begins importing a disk as a local volume. The next [`Self::prepare`] with that local volume makes the committed
     /// disk its image, and renames a file in its place to `<volume>.replaced-<n>`. An imported image is not returned as
     /// created, because the caller deletes created images when the start fails.
-    fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>>;
+    async fn import(&self, import: Import) -> Result<Box<dyn ImportWriter>, VolumeError>;
 
     /// Deletes the disk images of a VM's ephemeral volumes when its placement on this host ends.
-    fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
+    async fn end(&self, vm: VmId) -> Result<(), VolumeError>;
 
     /// Deletes the disk image that was created for a local volume in the given epoch, even if it was moved aside.
     /// Succeeds if that image does not exist.
-    fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch)
-    -> BoxFuture<'_, Result<(), VolumeError>>;
+    async fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch) -> Result<(), VolumeError>;
 
     /// Deletes the records of all disk images of a VM whose directory is gone.
-    fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
+    async fn forget(&self, vm: VmId) -> Result<(), VolumeError>;
 }

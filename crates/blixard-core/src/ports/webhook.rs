@@ -1,6 +1,7 @@
 //! Requests to the receivers of notifications and heartbeats.
 
-use super::BoxFuture;
+use async_trait::async_trait;
+
 use crate::notify::message::Message;
 
 /// Each text has the cause and a fix, and no part of the URL.
@@ -34,11 +35,8 @@ pub enum WebhookError {
     Program { reason: String },
 }
 
+#[async_trait]
 pub trait Webhook: Send + Sync + 'static {
     /// Posts the message, or gets the URL if there is none. It succeeds on a status of 2xx, and ends within 15 s.
-    fn send<'a>(
-        &'a self,
-        url: &'a str,
-        message: Option<&'a Message>,
-    ) -> BoxFuture<'a, Result<(), WebhookError>>;
+    async fn send(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError>;
 }

@@ -140,7 +140,6 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use blixard_core::ports::BoxFuture;
     use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
     use blixard_model::definition::{Check, CheckTarget, Health};
     use tokio::time::{Instant, timeout};
@@ -153,14 +152,11 @@ mod tests {
         down: AtomicBool,
     }
 
+    #[async_trait::async_trait]
     impl HealthProbe for Service {
-        fn check(&self, _: Check) -> BoxFuture<'_, Result<CheckPass, CheckFailure>> {
+        async fn check(&self, _: Check) -> Result<CheckPass, CheckFailure> {
             let failure = CheckFailure { check: "tcp".to_owned(), reason: "refused".to_owned() };
-            Box::pin(std::future::ready(if self.down.load(Ordering::Relaxed) {
-                Err(failure)
-            } else {
-                Ok(CheckPass::Answered)
-            }))
+            if self.down.load(Ordering::Relaxed) { Err(failure) } else { Ok(CheckPass::Answered) }
         }
     }
 

@@ -163,7 +163,6 @@ async fn resume_if_possible(
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::ports::BoxFuture;
     use blixard_core::ports::copies::CopyError;
     use blixard_core::ports::rbd::{Rbd, RbdOrder};
     use blixard_fakes::hypervisor::FakeHypervisor;
@@ -173,13 +172,14 @@ mod tests {
     /// An attachment repairs the disk.
     struct Ceph(FakeHypervisor);
 
+    #[async_trait::async_trait]
     impl Rbd for Ceph {
-        fn attach(&self, order: RbdOrder) -> BoxFuture<'_, Result<(), CopyError>> {
+        async fn attach(&self, order: RbdOrder) -> Result<(), CopyError> {
             self.0.set_disk_broken(&order.vm, false);
-            Box::pin(async { Ok(()) })
+            Ok(())
         }
 
-        fn delete(&self, _: String) -> BoxFuture<'_, Result<(), CopyError>> {
+        async fn delete(&self, _: String) -> Result<(), CopyError> {
             unreachable!()
         }
     }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use async_trait::async_trait;
 use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent};
 use blixard_core::fencing::grant::{Grant, GrantContent, HostTimings};
 use blixard_core::host::reconcile::{Action, Ended, Exit, StopCause, VmFiles};
+use blixard_core::ports::BoxStream;
 use blixard_core::ports::units::{
     GracefulStop, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
-use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::{FakeUnits, Operation};
 use blixard_model::unit::{RunUnitName, StopUnitName};
 use blixard_model::{GenerationNumber, Incarnation, Revision};
@@ -25,32 +26,31 @@ struct HungGuest {
     stopped: Notify,
 }
 
+#[async_trait]
 impl UnitManager for HungGuest {
-    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
-        self.units.start(unit)
+    async fn start(&self, unit: TransientUnit) -> Result<(), UnitError> {
+        self.units.start(unit).await
     }
 
-    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move { self.units.stop(unit).await.map(|()| self.stopped.notify_one()) })
+    async fn stop(&self, unit: RunUnitName) -> Result<(), UnitError> {
+        self.units.stop(unit).await.map(|()| self.stopped.notify_one())
     }
 
-    fn shutdown(&self, _: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
-        Box::pin(async move {
-            let stopped = tokio::time::timeout(STOP_TIMEOUT, self.stopped.notified()).await;
-            Ok(if stopped.is_ok() {
-                ShutdownOutcome::Ended
-            } else {
-                ShutdownOutcome::Runs { reason: "timeout".to_owned() }
-            })
+    async fn shutdown(&self, _: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
+        let stopped = tokio::time::timeout(STOP_TIMEOUT, self.stopped.notified()).await;
+        Ok(if stopped.is_ok() {
+            ShutdownOutcome::Ended
+        } else {
+            ShutdownOutcome::Runs { reason: "timeout".to_owned() }
         })
     }
 
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        self.units.observe()
+    async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.units.observe().await
     }
 
-    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        self.units.observe_vms(vms)
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.units.observe_vms(vms).await
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

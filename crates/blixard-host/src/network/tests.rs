@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::host_service_server::{HostService, HostServiceServer};
 use blixard_api::v1::{AnnounceTunnelResponse, HostMessage, NetworkMapChange, ServerMessage};
 use blixard_convert::encode_map_change;
 use blixard_core::model::{NodeReport, Tunnel};
 use blixard_core::network::map::{MapChange, MapNode, MapVm, Published};
-use blixard_core::ports::BoxFuture;
 use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
 use blixard_model::definition::Protocol;
 use blixard_model::network::{AddressRange, TUNNEL_PORT};
@@ -77,14 +77,15 @@ struct Servers {
     moved: Notify,
 }
 
+#[async_trait]
 impl ServerAccess for Servers {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
         let client = self.channel.clone().map(HostServiceClient::new);
-        Box::pin(std::future::ready(client.ok_or_else(|| AccessError { reason: "no leader".to_owned() })))
+        client.ok_or_else(|| AccessError { reason: "no leader".to_owned() })
     }
 
-    fn moved(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.moved.notified())
+    async fn moved(&self) {
+        self.moved.notified().await;
     }
 }
 
@@ -365,10 +366,11 @@ async fn tunnel_is_announced_until_map_has_its_key_and_port() {
 #[derive(Default)]
 struct Counting(watch::Sender<usize>);
 
+#[async_trait]
 impl ServerAccess for Counting {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
         self.0.send_modify(|attempts| *attempts += 1);
-        Box::pin(std::future::pending())
+        std::future::pending().await
     }
 }
 

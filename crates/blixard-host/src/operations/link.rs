@@ -7,11 +7,11 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::move_target_service_client::MoveTargetServiceClient;
 use blixard_api::v1::move_target_service_server::{MoveTargetService, MoveTargetServiceServer};
 use blixard_api::v1::{self, MoveCallResponse, MoveFrame};
 use blixard_convert::{decode_json, encode_json};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Pace};
 use blixard_model::{NodeId, OperationId, Sha256Hash, chain};
@@ -173,28 +173,24 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
     })
 }
 
+#[async_trait]
 impl MoveTarget for TargetLink {
-    fn call(&self, call: MoveCall, data: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>> {
-        Box::pin(async move {
-            self.pace.pace(data.len()).await;
-            in_time(async {
-                let request = v1::MoveCall {
-                    operation: self.operation,
-                    call: encode_json("call", &call)?,
-                    data: data.into(),
-                };
-                let digests = self.client.clone().call(request).await?.into_inner().digests;
-                Ok(digests
-                    .iter()
-                    .filter_map(|digest| digest.as_ref().try_into().ok().map(Sha256Hash))
-                    .collect())
-            })
-            .await
+    async fn call(&self, call: MoveCall, data: Vec<u8>) -> Result<Vec<Sha256Hash>, CopyError> {
+        self.pace.pace(data.len()).await;
+        in_time(async {
+            let request = v1::MoveCall {
+                operation: self.operation,
+                call: encode_json("call", &call)?,
+                data: data.into(),
+            };
+            let digests = self.client.clone().call(request).await?.into_inner().digests;
+            Ok(digests.iter().filter_map(|digest| digest.as_ref().try_into().ok().map(Sha256Hash)).collect())
         })
+        .await
     }
 
-    fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>> {
-        Box::pin(in_time(async move {
+    async fn connect(&self, stream: MoveStream) -> Result<OwnedFd, CopyError> {
+        in_time(async move {
             let (outgoing, frames) = mpsc::channel(FRAMES_QUEUED);
             let first = MoveFrame {
                 operation: self.operation,
@@ -215,7 +211,8 @@ impl MoveTarget for TargetLink {
                 ),
             );
             Ok(hypervisor.into())
-        }))
+        })
+        .await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_api::v1::operation_peer_service_server::{OperationPeerService, OperationPeerServiceServer};
@@ -10,7 +11,6 @@ use blixard_core::data::backups::ListedBackup;
 use blixard_core::data::state::{FoundVolume, Images};
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::command::{PhaseResult, PhaseStatus};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{BackupQuery, CopyError, ImageReader, Job, RepositoryAccess};
 use blixard_core::time::UnixMillis;
 use blixard_model::OperationId;
@@ -35,52 +35,53 @@ enum Seen {
 #[derive(Clone)]
 struct Recorder(UnboundedSender<Seen>);
 
+#[async_trait]
 impl Copies for Recorder {
-    fn run(&self, _: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
+    async fn run(&self, _: Job) -> Result<PhaseResult, CopyError> {
         let (sender, result) = oneshot::channel();
         self.0.send(Seen::Run(sender)).unwrap();
-        Box::pin(async { result.await.unwrap() })
+        result.await.unwrap()
     }
 
-    fn open(&self, _: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
+    async fn open(&self, _: Job) -> Result<Box<dyn ImageReader>, CopyError> {
         unreachable!()
     }
 
-    fn tidy(&self, _: VmId, kept: Option<WorkKey>, _: bool) -> BoxFuture<'_, Result<(), CopyError>> {
+    async fn tidy(&self, _: VmId, kept: Option<WorkKey>, _: bool) -> Result<(), CopyError> {
         self.0.send(Seen::Tidy(kept)).unwrap();
-        Box::pin(async { Ok(()) })
+        Ok(())
     }
 
-    fn delete_snapshot(&self, _: VmId, _: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
+    async fn delete_snapshot(&self, _: VmId, _: SnapshotKey) -> Result<(), CopyError> {
         self.0.send(Seen::Delete).unwrap();
-        Box::pin(async { Ok(()) })
+        Ok(())
     }
 
-    fn grow(&self, _: blixard_model::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async { Err(CopyError::NoSocket) })
+    async fn grow(&self, _: blixard_model::VolumeId, _: String, _: u64) -> Result<(), CopyError> {
+        Err(CopyError::NoSocket)
     }
 
-    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {
-        Box::pin(async { [vm()].into() })
+    async fn vms(&self) -> BTreeSet<VmId> {
+        [vm()].into()
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>> {
-        Box::pin(async { Vec::new() })
+    async fn inventory(&self) -> Vec<FoundVolume> {
+        Vec::new()
     }
 
-    fn query_backups(
+    async fn query_backups(
         &self,
         _: RepositoryAccess,
         _: BackupQuery,
-    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
+    ) -> Result<Vec<ListedBackup>, CopyError> {
         unreachable!()
     }
 
-    fn read_secrets(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Vec<u8>, CopyError>> {
-        Box::pin(std::future::pending())
+    async fn read_secrets(&self, _: RepositoryAccess, _: String) -> Result<Vec<u8>, CopyError> {
+        std::future::pending().await
     }
 
-    fn read_backup(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Images, CopyError>> {
+    async fn read_backup(&self, _: RepositoryAccess, _: String) -> Result<Images, CopyError> {
         unreachable!()
     }
 }
@@ -107,13 +108,14 @@ impl OperationPeerService for Recorder {
 
 struct Servers(Channel);
 
+#[async_trait]
 impl ServerAccess for Servers {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
         unreachable!()
     }
 
-    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
-        Box::pin(async { Ok(OperationPeerServiceClient::new(self.0.clone())) })
+    async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, Status> {
+        Ok(OperationPeerServiceClient::new(self.0.clone()))
     }
 }
 

@@ -4,8 +4,8 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::host::convergence::FIRST_PAUSE_MS;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::{GuestState, MigrationProgress, Migrations};
 use serde::Deserialize;
@@ -23,8 +23,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// How often one call asks whether the guest is paused.
 const POLLS: u32 = 40;
-
-type Pending<'a, T> = BoxFuture<'a, Result<T, HypervisorError>>;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -54,29 +52,32 @@ fn broken() -> io::Error {
     io::Error::other("the migration has failed, or the VM has restarted")
 }
 
+#[async_trait]
 impl Migrations for Qmp {
-    fn state(&self, guest: RunningGuest) -> Pending<'_, GuestState> {
-        Box::pin(self.call(guest, super::TIMEOUT, async |session| {
+    async fn state(&self, guest: RunningGuest) -> Result<GuestState, HypervisorError> {
+        self.call(guest, super::TIMEOUT, async |session| {
             Ok(match session.status().await?.as_str() {
                 "inmigrate" => GuestState::Incoming,
                 "paused" | "shutdown" | "postmigrate" => GuestState::Halted,
                 _ => GuestState::Active,
             })
-        }))
+        })
+        .await
     }
 
-    fn halt(&self, guest: RunningGuest, is_immediate: bool) -> Pending<'_, ()> {
-        Box::pin(self.call(guest, TIMEOUT, async move |session| {
+    async fn halt(&self, guest: RunningGuest, is_immediate: bool) -> Result<(), HypervisorError> {
+        self.call(guest, TIMEOUT, async move |session| {
             if is_immediate {
                 session.order("stop", json!({})).await
             } else {
                 session.order("set-action", json!({ "shutdown": "pause" })).await
             }
-        }))
+        })
+        .await
     }
 
-    fn send(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()> {
-        Box::pin(self.call(guest, TIMEOUT, async move |session| {
+    async fn send(&self, guest: RunningGuest, socket: OwnedFd) -> Result<(), HypervisorError> {
+        self.call(guest, TIMEOUT, async move |session| {
             // `auto-converge` slows a guest down that changes its memory faster than it is sent.
             let enabled = ["pause-before-switchover", "auto-converge"]
                 .map(|name| json!({ "capability": name, "state": true }));
@@ -84,41 +85,41 @@ impl Migrations for Qmp {
             let limits = json!({ "max-bandwidth": BYTES_PER_S, "downtime-limit": FIRST_PAUSE_MS });
             session.order("migrate-set-parameters", limits).await?;
             session.migrate("migrate", &socket).await
-        }))
+        })
+        .await
     }
 
-    fn progress(&self, guest: RunningGuest) -> Pending<'_, MigrationProgress> {
-        Box::pin(self.call(guest, TIMEOUT, QmpSession::migration_progress))
+    async fn progress(&self, guest: RunningGuest) -> Result<MigrationProgress, HypervisorError> {
+        self.call(guest, TIMEOUT, QmpSession::migration_progress).await
     }
 
-    fn allow_pause(&self, guest: RunningGuest, pause_ms: u64) -> Pending<'_, ()> {
-        Box::pin(self.call(guest, TIMEOUT, async move |session| {
+    async fn allow_pause(&self, guest: RunningGuest, pause_ms: u64) -> Result<(), HypervisorError> {
+        self.call(guest, TIMEOUT, async move |session| {
             session.order("migrate-set-parameters", json!({ "downtime-limit": pause_ms })).await
-        }))
+        })
+        .await
     }
 
-    fn cpu_limits(&self, guest: RunningGuest) -> Pending<'_, Vec<String>> {
-        Box::pin(self.call(guest, TIMEOUT, QmpSession::cpu_limits))
+    async fn cpu_limits(&self, guest: RunningGuest) -> Result<Vec<String>, HypervisorError> {
+        self.call(guest, TIMEOUT, QmpSession::cpu_limits).await
     }
 
-    fn complete(&self, guest: RunningGuest) -> Pending<'_, u64> {
-        Box::pin(self.call(guest, TIMEOUT, async |session| {
+    async fn complete(&self, guest: RunningGuest) -> Result<u64, HypervisorError> {
+        self.call(guest, TIMEOUT, async |session| {
             session.order("migrate-continue", json!({ "state": "pre-switchover" })).await?;
             let ended = session.ended_migration().await?;
             if ended.status == "completed" { Ok(ended.downtime) } else { Err(broken()) }
-        }))
+        })
+        .await
     }
 
-    fn receive(&self, guest: RunningGuest, socket: OwnedFd) -> Pending<'_, ()> {
-        Box::pin(
-            self.call(guest, TIMEOUT, async move |session| {
-                session.migrate("migrate-incoming", &socket).await
-            }),
-        )
+    async fn receive(&self, guest: RunningGuest, socket: OwnedFd) -> Result<(), HypervisorError> {
+        self.call(guest, TIMEOUT, async move |session| session.migrate("migrate-incoming", &socket).await)
+            .await
     }
 
-    fn release(&self, guest: RunningGuest) -> Pending<'_, ()> {
-        Box::pin(self.call(guest, TIMEOUT, async |session| {
+    async fn release(&self, guest: RunningGuest) -> Result<(), HypervisorError> {
+        self.call(guest, TIMEOUT, async |session| {
             session.order("migrate_cancel", json!({})).await?;
             session.ended_migration().await?;
             session.order("set-action", json!({ "shutdown": "poweroff" })).await?;
@@ -127,7 +128,8 @@ impl Migrations for Qmp {
                 "paused" | "postmigrate" => session.resume().await,
                 _ => Ok(()),
             }
-        }))
+        })
+        .await
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors, NO_DISK};
@@ -23,7 +23,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
 use super::{Qmp, QmpSession};
-use crate::pause_guard::{PAUSE_MAX, guard, too_long};
+use crate::pause_guard::{PAUSE_MAX, PauseTasks, guard, too_long};
 
 /// The name of a job, its target node and its file descriptor, before the number of the disk.
 const PREFIX: &str = "blixard-copy-";
@@ -49,53 +49,44 @@ printf '\n{"execute":"cont","id":0}\n' >&0; sleep 5"#;
 pub struct QmpMirrors {
     qmp: Qmp,
     sandbox: Arc<dyn Sandbox>,
-    /// A seal continues when its caller is cancelled, because it must resume the guest.
-    seals: Mutex<JoinSet<()>>,
+    pauses: PauseTasks,
 }
 
 impl QmpMirrors {
     /// `sandbox` runs the program that resumes a guest if the daemon dies.
     #[must_use]
     pub fn new(qmp: Qmp, sandbox: Arc<dyn Sandbox>) -> Self {
-        Self { qmp, sandbox, seals: Mutex::default() }
+        Self { qmp, sandbox, pauses: PauseTasks::default() }
     }
 }
 
+#[async_trait]
 impl Mirrors for QmpMirrors {
-    fn start(
-        &self,
-        guest: RunningGuest,
-        targets: Vec<MirrorTarget>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
+    async fn start(&self, guest: RunningGuest, targets: Vec<MirrorTarget>) -> Result<(), HypervisorError> {
         let directory = guest.directory.clone();
-        Box::pin(
-            self.qmp
-                .call(guest, TIMEOUT, async move |session| session.start_mirrors(&directory, targets).await),
-        )
+        self.qmp
+            .call(guest, TIMEOUT, async move |session| session.start_mirrors(&directory, targets).await)
+            .await
     }
 
-    fn progress(
+    async fn progress(
         &self,
         guest: RunningGuest,
         count: usize,
         speed: MirrorSpeed,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        Box::pin(
-            self.qmp.call(guest, TIMEOUT, async move |session| session.mirror_progress(count, speed).await),
-        )
+    ) -> Result<MirrorProgress, HypervisorError> {
+        self.qmp.call(guest, TIMEOUT, async move |session| session.mirror_progress(count, speed).await).await
     }
 
-    fn seal(
+    async fn seal(
         &self,
         guest: RunningGuest,
         count: usize,
         meanwhile: Option<InPause>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        let (qmp, sandbox, (sender, sealed)) =
-            (self.qmp.clone(), Arc::clone(&self.sandbox), oneshot::channel());
-        let mut seals = self.seals.lock();
-        while seals.try_join_next().is_some() {}
-        seals.spawn(async move {
+    ) -> Result<(), HypervisorError> {
+        let qmp = self.qmp.clone();
+        let sandbox = Arc::clone(&self.sandbox);
+        let seal = async move {
             let may_be_paused = Arc::new(AtomicBool::new(false));
             let flag = Arc::clone(&may_be_paused);
             let result = qmp
@@ -108,15 +99,13 @@ impl Mirrors for QmpMirrors {
             if may_be_paused.load(Ordering::Relaxed) {
                 drop(qmp.call(guest, RESUME_TIMEOUT, QmpSession::resume).await);
             }
-            drop(sender.send(result));
-        });
-        Box::pin(async {
-            sealed.await.unwrap_or_else(|lost| Err(HypervisorError::Failed { reason: lost.to_string() }))
-        })
+            result
+        };
+        self.pauses.run(seal).await
     }
 
-    fn remove(&self, guest: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(self.qmp.call(guest, TIMEOUT, QmpSession::remove_mirrors))
+    async fn remove(&self, guest: RunningGuest) -> Result<(), HypervisorError> {
+        self.qmp.call(guest, TIMEOUT, QmpSession::remove_mirrors).await
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use async_trait::async_trait;
 use blixard_core::ports::mirror::Mirrors as _;
 use blixard_core::ports::sandbox::{Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink};
 use blixard_fakes::hypervisor::contract;
@@ -179,17 +180,12 @@ async fn seal_that_fails_still_resumes_the_guest() {
 #[derive(Debug)]
 struct IdleGuard(Arc<tokio::sync::Notify>);
 
+#[async_trait]
 impl Sandbox for IdleGuard {
-    fn run<'a>(
-        &'a self,
-        _: SandboxedProgram,
-        stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
-        Box::pin(async move {
-            stderr(b".");
-            self.0.notified().await;
-            Err(SandboxError::Lost { reason: String::new() })
-        })
+    async fn run(&self, _: SandboxedProgram, stderr: StderrSink<'_>) -> Result<SandboxOutput, SandboxError> {
+        stderr(b".");
+        self.0.notified().await;
+        Err(SandboxError::Lost { reason: String::new() })
     }
 }
 

@@ -16,7 +16,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::accounts::{AccountError, Accounts};
 use blixard_model::definition::{Account, OwnNumber};
 use blixard_model::{Sha256Hash, VmId};
@@ -174,13 +174,14 @@ impl UserRecords {
     }
 }
 
+#[async_trait]
 impl Accounts for UserRecords {
-    fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>> {
-        Box::pin(self.run(move |accounts| accounts.open_now(&vm)))
+    async fn open(&self, vm: VmId) -> Result<Account, AccountError> {
+        self.run(move |accounts| accounts.open_now(&vm)).await
     }
 
-    fn close(&self, vm: VmId) -> BoxFuture<'_, Result<(), AccountError>> {
-        Box::pin(self.run(move |accounts| accounts.close_now(&vm)))
+    async fn close(&self, vm: VmId) -> Result<(), AccountError> {
+        self.run(move |accounts| accounts.close_now(&vm)).await
     }
 }
 

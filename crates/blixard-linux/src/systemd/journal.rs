@@ -6,7 +6,7 @@ mod entry;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogLines, LogQuery};
 use blixard_model::unit::{FilesUnitName, RunUnitName};
 use futures_util::stream;
@@ -36,13 +36,12 @@ impl Journalctl {
     }
 }
 
+#[async_trait]
 impl Journal for Journalctl {
-    fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>> {
-        Box::pin(async move {
-            let reading = Reading::open(&self.program, arguments(&unit, query))?;
-            let lines: LogLines = Box::pin(stream::unfold(Some(reading), Reading::step));
-            Ok(lines)
-        })
+    async fn lines(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError> {
+        let reading = Reading::open(&self.program, arguments(&unit, query))?;
+        let lines: LogLines = Box::pin(stream::unfold(Some(reading), Reading::step));
+        Ok(lines)
     }
 }
 

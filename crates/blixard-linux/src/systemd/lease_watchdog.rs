@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::backoff::Backoff;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_model::lease_watchdog::{
@@ -84,19 +84,18 @@ impl SystemdWatchdog {
     }
 }
 
+#[async_trait]
 impl LeaseWatchdog for SystemdWatchdog {
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
-        Box::pin(async move {
-            let lease = match self.send(until)? {
-                Delivery::Sent => confirmed(Path::new(WATCHDOG_STATUS), until, CONFIRM_TIMEOUT).await?,
-                Delivery::NoListener => self.begin(until).await?,
-            };
-            if !self.voids_earlier() {
-                let number = tokio::fs::read_to_string(WATCHDOG_DAEMON).await.unwrap_or_default();
-                self.voids_earlier.store(number == format!("{}\n", self.daemon), Ordering::Relaxed);
-            }
-            Ok(lease)
-        })
+    async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError> {
+        let lease = match self.send(until)? {
+            Delivery::Sent => confirmed(Path::new(WATCHDOG_STATUS), until, CONFIRM_TIMEOUT).await?,
+            Delivery::NoListener => self.begin(until).await?,
+        };
+        if !self.voids_earlier() {
+            let number = tokio::fs::read_to_string(WATCHDOG_DAEMON).await.unwrap_or_default();
+            self.voids_earlier.store(number == format!("{}\n", self.daemon), Ordering::Relaxed);
+        }
+        Ok(lease)
     }
 
     fn voids_earlier(&self) -> bool {

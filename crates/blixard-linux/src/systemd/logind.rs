@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard, SleepInhibitor};
 
 use super::Systemd;
@@ -26,13 +26,12 @@ impl Logind {
     }
 }
 
+#[async_trait]
 impl SleepInhibitor for Logind {
-    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>> {
-        Box::pin(async move {
-            let refused = |reason: String| InhibitError { reason };
-            let link = self.bus.link().map_err(|error| refused(error.to_string()))?;
-            let lock = link.inhibit_sleep(WHO, WHY).await.map_err(|error| refused(error.words()))?;
-            Ok(InhibitGuard::holding(lock))
-        })
+    async fn keep(&self) -> Result<InhibitGuard, InhibitError> {
+        let refused = |reason: String| InhibitError { reason };
+        let link = self.bus.link().map_err(|error| refused(error.to_string()))?;
+        let lock = link.inhibit_sleep(WHO, WHY).await.map_err(|error| refused(error.words()))?;
+        Ok(InhibitGuard::holding(lock))
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use blixard_core::ports::BoxStream;
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
-use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_model::VmId;
 use blixard_model::unit::RunUnitName;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -90,29 +91,30 @@ async fn read_all(
     loaded.try_collect().await.map_err(|error| error.during(OBSERVE, RUN_UNITS))
 }
 
+#[async_trait]
 impl UnitManager for Systemd {
-    fn start_host_units(&self, vm: VmId, paths: Vec<String>) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move { super::host_units::start(&self.bus.link()?, &vm, paths).await })
+    async fn start_host_units(&self, vm: VmId, paths: Vec<String>) -> Result<(), UnitError> {
+        super::host_units::start(&self.bus.link()?, &vm, paths).await
     }
 
-    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move { start::start(&self.bus, &unit).await })
+    async fn start(&self, unit: TransientUnit) -> Result<(), UnitError> {
+        start::start(&self.bus, &unit).await
     }
 
-    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move { stop::stop_run(&self.bus.link()?, &unit).await })
+    async fn stop(&self, unit: RunUnitName) -> Result<(), UnitError> {
+        stop::stop_run(&self.bus.link()?, &unit).await
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
-        Box::pin(async move { shutdown::shutdown(&self.bus.link()?, &order).await })
+    async fn shutdown(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
+        shutdown::shutdown(&self.bus.link()?, &order).await
     }
 
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(self.observe_units())
+    async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.observe_units().await
     }
 
-    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(self.observe_vms(vms))
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.observe_vms(vms).await
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

@@ -1,7 +1,7 @@
 //! Implements [`NetworkServices`] with transient units.
 
+use async_trait::async_trait;
 use blixard_core::network::haproxy::{FILES_DIR, SOCKET_DIR};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::host_network::{NetworkService, NetworkServices, ServiceKind};
 use blixard_core::ports::units::{UnitError, UnitState};
 
@@ -19,29 +19,28 @@ const NET_BIND_SERVICE: u64 = 1 << 10;
 /// The proxy accepts half as many connections.
 const PROXY_FILES_MAX: u64 = 65_536;
 
+#[async_trait]
 impl NetworkServices for Systemd {
-    fn ensure(&self, service: NetworkService) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move {
-            let (link, name) = (self.bus().link()?, service.name);
-            if let Some(unit) = link.unit(name).await.map_err(|error| error.during(ACTION, name))? {
-                let recorded = link.service_property::<Vec<String>>(name, "Environment").await;
-                let is_current =
-                    recorded.map_err(|error| error.during(ACTION, name))?.contains(&marker(&service));
-                if is_current && !matches!(unit.state(), UnitState::Ended { .. }) {
-                    return Ok(());
-                }
-                stop::stop(&link, name).await?;
+    async fn ensure(&self, service: NetworkService) -> Result<(), UnitError> {
+        let (link, name) = (self.bus().link()?, service.name);
+        if let Some(unit) = link.unit(name).await.map_err(|error| error.during(ACTION, name))? {
+            let recorded = link.service_property::<Vec<String>>(name, "Environment").await;
+            let is_current =
+                recorded.map_err(|error| error.during(ACTION, name))?.contains(&marker(&service));
+            if is_current && !matches!(unit.state(), UnitState::Ended { .. }) {
+                return Ok(());
             }
-            let result = start::run_job(&link, name, &settings(&service), &[]).await;
-            match result.map_err(|error| error.during(ACTION, name))? {
-                result if result == start::DONE => Ok(()),
-                result => Err(UnitError::Job { action: ACTION, unit: name.to_owned(), result }),
-            }
-        })
+            stop::stop(&link, name).await?;
+        }
+        let result = start::run_job(&link, name, &settings(&service), &[]).await;
+        match result.map_err(|error| error.during(ACTION, name))? {
+            result if result == start::DONE => Ok(()),
+            result => Err(UnitError::Job { action: ACTION, unit: name.to_owned(), result }),
+        }
     }
 
-    fn remove(&self, name: &'static str) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move { stop::stop(&self.bus().link()?, name).await })
+    async fn remove(&self, name: &'static str) -> Result<(), UnitError> {
+        stop::stop(&self.bus().link()?, name).await
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::sandbox::{
     LimitReached, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, Service, Services,
     StderrSink,
@@ -162,31 +162,31 @@ impl SystemdSandbox {
     }
 }
 
+#[async_trait]
 impl Sandbox for SystemdSandbox {
-    fn run<'a>(
-        &'a self,
+    async fn run(
+        &self,
         program: SandboxedProgram,
-        stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
-        Box::pin(self.run_with_retries(program, stderr))
+        stderr: StderrSink<'_>,
+    ) -> Result<SandboxOutput, SandboxError> {
+        self.run_with_retries(program, stderr).await
     }
 }
 
+#[async_trait]
 impl Services for SystemdSandbox {
-    fn replace(&self, service: Service) -> BoxFuture<'_, Result<(), SandboxError>> {
+    async fn replace(&self, service: Service) -> Result<(), SandboxError> {
         let failed = |reason: String| SandboxError::Start { reason };
-        Box::pin(async move {
-            let link = self.bus.link_soon().await.map_err(|error| failed(error.to_string()))?;
-            super::stop::stop(&link, &service.unit).await.map_err(|error| failed(error.to_string()))?;
-            let stdin = service.program.access.input.as_ref().map(|input| input.0.try_clone()).transpose();
-            let stdin = stdin.map_err(|error| failed(error.to_string()))?;
-            let settings = properties::service_properties(&service, &self.options, self.memory, stdin);
-            let result = super::start::run_job(&link, &service.unit, &settings, &[]).await;
-            match result.map_err(|error| failed(error.words()))?.as_str() {
-                super::start::DONE => Ok(()),
-                other => Err(failed(format!("the job to start {} ended with `{other}`", service.unit))),
-            }
-        })
+        let link = self.bus.link_soon().await.map_err(|error| failed(error.to_string()))?;
+        super::stop::stop(&link, &service.unit).await.map_err(|error| failed(error.to_string()))?;
+        let stdin = service.program.access.input.as_ref().map(|input| input.0.try_clone()).transpose();
+        let stdin = stdin.map_err(|error| failed(error.to_string()))?;
+        let settings = properties::service_properties(&service, &self.options, self.memory, stdin);
+        let result = super::start::run_job(&link, &service.unit, &settings, &[]).await;
+        match result.map_err(|error| failed(error.words()))?.as_str() {
+            super::start::DONE => Ok(()),
+            other => Err(failed(format!("the job to start {} ended with `{other}`", service.unit))),
+        }
     }
 }
 

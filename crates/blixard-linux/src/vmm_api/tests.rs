@@ -6,7 +6,9 @@ use std::process::Stdio;
 
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_model::unit::RunUnitName;
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
+use tokio::task::JoinSet;
 
 use super::*;
 

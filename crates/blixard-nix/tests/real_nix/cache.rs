@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::nix::{
     EvaluatedVm, EvaluationOptions, FlakeEvaluator as _, GitTree, LockedSource, Miss, NixProgress, Obstacle,
     Selection,
@@ -19,12 +19,13 @@ use super::fixture::{add_to_store, recording_sink, run, silent};
 #[derive(Debug)]
 struct Mounting;
 
+#[async_trait]
 impl Sandbox for Mounting {
-    fn run<'a>(
-        &'a self,
+    async fn run(
+        &self,
         mut program: SandboxedProgram,
-        stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
+        stderr: StderrSink<'_>,
+    ) -> Result<SandboxOutput, SandboxError> {
         if let [mount] = &program.access.mounts[..] {
             let (from, script) =
                 (mount.from.to_str().unwrap(), r#"mount --bind "$0" "$1"; shift; exec "$@""#);
@@ -33,11 +34,9 @@ impl Sandbox for Mounting {
         }
         let cache = tempfile::tempdir().unwrap();
         program.environment.insert("XDG_CACHE_HOME".to_owned(), cache.path().display().to_string());
-        Box::pin(async move {
-            let output = ChildProcesses.run(program, stderr).await;
-            drop(cache);
-            output
-        })
+        let output = ChildProcesses.run(program, stderr).await;
+        drop(cache);
+        output
     }
 }
 

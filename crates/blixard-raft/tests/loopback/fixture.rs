@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTransport};
 use blixard_fakes::peers::contract::Fixture;
 use blixard_model::NodeId;
@@ -46,16 +46,12 @@ impl OnLoopback {
     }
 }
 
+#[async_trait]
 impl Fixture for OnLoopback {
-    fn plug(
-        &self,
-        endpoint: SharedPeerEndpoint,
-    ) -> BoxFuture<'_, Result<(SharedPeerTransport, PeerAddress)>> {
-        Box::pin(async move {
-            let peer = self.serve(endpoint).await?;
-            let peers = GrpcPeers::new(Channels::new(Arc::new(PlainDialer)));
-            Ok((Arc::new(peers) as SharedPeerTransport, peer))
-        })
+    async fn plug(&self, endpoint: SharedPeerEndpoint) -> Result<(SharedPeerTransport, PeerAddress)> {
+        let peer = self.serve(endpoint).await?;
+        let peers = GrpcPeers::new(Channels::new(Arc::new(PlainDialer)));
+        Ok((Arc::new(peers) as SharedPeerTransport, peer))
     }
 
     fn nowhere(&self) -> PeerAddress {

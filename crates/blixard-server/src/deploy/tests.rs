@@ -1,3 +1,4 @@
+use async_trait::async_trait;
 use blixard_core::access::state::TenantRole;
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::deploy::state::signature::NodeKey;
@@ -36,8 +37,9 @@ impl Signer for Key {
 #[derive(Default)]
 struct Steps(Mutex<Vec<&'static str>>);
 
+#[async_trait]
 impl Observer for Steps {
-    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
+    async fn progress(&self, progress: DeployProgress) {
         self.0.lock().push(match progress {
             DeployProgress::Evaluating => "evaluating",
             DeployProgress::Cached => "cached",
@@ -46,7 +48,6 @@ impl Observer for Steps {
             DeployProgress::Committed(_) => "committed",
             DeployProgress::Failed { .. } => "failed",
         });
-        Box::pin(async {})
     }
 
     fn nix_progress(&self, _: NixProgress) {}

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use async_trait::async_trait;
 use blixard_core::ports::members::Change;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -27,23 +28,22 @@ impl Log {
     }
 }
 
+#[async_trait]
 impl Consensus for Log {
-    fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    async fn propose(&self, _: Vec<u8>) -> Result<Applied, ProposeError> {
         let next = self.answers.lock().pop_front();
-        Box::pin(async move {
-            match next {
-                Some(answer) => answer,
-                None => std::future::pending().await,
-            }
-        })
+        match next {
+            Some(answer) => answer,
+            None => std::future::pending().await,
+        }
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        Box::pin(std::future::ready(Err(LinearizeError::NoQuorum)))
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
+        Err(LinearizeError::NoQuorum)
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.linearize()
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.linearize().await
     }
 
     fn raft_status(&self) -> RaftStatus {
@@ -62,18 +62,20 @@ fn raft_status(leader: Option<NodeId>) -> RaftStatus {
 /// Peers whose connections hang.
 struct PoweredOff;
 
+#[async_trait]
 impl PeerChannels for PoweredOff {
-    fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::pending())
+    async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
+        std::future::pending().await
     }
 }
 
 /// Peers whose connections fail immediately.
 struct Unreachable;
 
+#[async_trait]
 impl PeerChannels for Unreachable {
-    fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("unreachable"))))
+    async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
+        Err(Status::unavailable("unreachable"))
     }
 }
 

@@ -5,6 +5,7 @@ mod connection;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
+use async_trait::async_trait;
 use blixard_api::v1::access_service_client::AccessServiceClient;
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
@@ -37,9 +38,10 @@ const POLICY: &str = r#"{
 
 pub(crate) struct NoHosts;
 
+#[async_trait]
 impl ConsoleAccess for NoHosts {
-    fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::pending())
+    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        std::future::pending().await
     }
 }
 

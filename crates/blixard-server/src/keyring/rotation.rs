@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_api::v1::{RotationPhase, RotationRequest, RotationResponse};
 use blixard_core::model::Principal;
 use blixard_core::model::command::{Command, MembershipCommand};
-use blixard_core::ports::BoxFuture;
 use blixard_model::RequestId;
 use blixard_pki::{Authority, FileError, MutualTls, Root, TlsSetupError};
 use tonic::transport::Channel;
@@ -30,9 +30,10 @@ const STEP_DELAY_MAX: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a node reaches the servers during a CA rotation.
+#[async_trait]
 pub trait RotationServers: Sync {
     /// New connections to the other servers. An existing connection may be authenticated with a previous certificate.
-    fn connect(&self) -> BoxFuture<'_, Vec<Channel>>;
+    async fn connect(&self) -> Vec<Channel>;
 
     /// This node, if it is a server.
     fn local(&self) -> Option<&Server> {
@@ -98,15 +99,14 @@ pub(crate) async fn begin_rotation(
     server.ask_for(request, by, Command::Membership(begin)).await.map(drop)
 }
 
+#[async_trait]
 impl RotationServers for Server {
-    fn connect(&self) -> BoxFuture<'_, Vec<Channel>> {
-        Box::pin(async {
-            let mut channels = Vec::new();
-            for server in self.other_servers() {
-                channels.extend(self.peers.bulk_channel(server).await.ok());
-            }
-            channels
-        })
+    async fn connect(&self) -> Vec<Channel> {
+        let mut channels = Vec::new();
+        for server in self.other_servers() {
+            channels.extend(self.peers.bulk_channel(server).await.ok());
+        }
+        channels
     }
 
     fn local(&self) -> Option<&Server> {

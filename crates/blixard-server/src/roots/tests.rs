@@ -1,10 +1,10 @@
 //! Tests which GC roots are removed, and when. Time is paused.
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::store::gc_roots::{build_root, generation_root, upload_root};
 use blixard_model::{GenerationNumber, LogPosition};
-use futures_util::future::BoxFuture;
 use futures_util::stream;
 use tokio::time::Instant;
 
@@ -39,19 +39,20 @@ fn only_unneeded_builder_roots_are_leftovers() {
 /// A log without a quorum until the given instant.
 struct CutOffUntil(Instant);
 
+#[async_trait]
 impl Consensus for CutOffUntil {
-    fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        Box::pin(std::future::ready(Err(ProposeError::NoQuorum)))
+    async fn propose(&self, _: Vec<u8>) -> Result<Applied, ProposeError> {
+        Err(ProposeError::NoQuorum)
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
         let answers = Instant::now() >= self.0;
         let position = LogPosition { term: 2, index: 7 };
-        Box::pin(std::future::ready(if answers { Ok(position) } else { Err(LinearizeError::NoQuorum) }))
+        if answers { Ok(position) } else { Err(LinearizeError::NoQuorum) }
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.linearize()
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.linearize().await
     }
 
     fn raft_status(&self) -> RaftStatus {

@@ -299,7 +299,6 @@ mod tests {
     use blixard_api::v1::console_service_client::ConsoleServiceClient;
     use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
     use blixard_api::v1::{LogLineKind, StateDirRequest, StateDirResponse};
-    use futures_util::future::BoxFuture;
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::transport::{Channel, Endpoint};
 
@@ -309,11 +308,12 @@ mod tests {
     /// Unreachable hosts.
     struct Dead;
 
+    #[async_trait::async_trait]
     impl ConsoleAccess for Dead {
-        fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
+        async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
             // Nothing listens on this port.
             let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-            Box::pin(std::future::ready(Ok(ConsoleServiceClient::new(channel))))
+            Ok(ConsoleServiceClient::new(channel))
         }
     }
 
@@ -384,9 +384,10 @@ mod tests {
     /// A host whose daemon has restarted.
     struct Restarted(Channel);
 
+    #[async_trait::async_trait]
     impl ConsoleAccess for Restarted {
-        fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-            Box::pin(std::future::ready(Ok(ConsoleServiceClient::new(self.0.clone()))))
+        async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+            Ok(ConsoleServiceClient::new(self.0.clone()))
         }
     }
 

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
 
+use async_trait::async_trait;
 use blixard_core::model::Creation;
 use blixard_core::ports::sandbox::{SandboxError, Service};
 use blixard_core::ports::volumes::{ImageOrigin, VolumeImage};
@@ -30,12 +31,13 @@ esac"#;
 #[derive(Debug)]
 struct Daemons(PathBuf);
 
+#[async_trait]
 impl Services for Daemons {
-    fn replace(&self, service: Service) -> BoxFuture<'_, Result<(), SandboxError>> {
+    async fn replace(&self, service: Service) -> Result<(), SandboxError> {
         let listener = UnixListener::from(service.program.access.input.unwrap().0.try_clone().unwrap());
         listener.accept().unwrap().0.write_all(b"NBD").unwrap();
         writeln!(fs::File::options().append(true).open(self.0.join("calls")).unwrap(), "start").unwrap();
-        Box::pin(async { Ok(()) })
+        Ok(())
     }
 }
 

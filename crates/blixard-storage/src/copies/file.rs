@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Extent, ImageReader, ProgressSink};
 use blixard_model::VolumeName;
@@ -303,6 +304,7 @@ impl Reader {
     }
 }
 
+#[async_trait]
 impl ImageReader for Reader {
     fn size(&self) -> u64 {
         self.size
@@ -313,27 +315,24 @@ impl ImageReader for Reader {
         self.pending.clear();
     }
 
-    fn next(&mut self) -> BoxFuture<'_, Result<Option<Extent>, CopyError>> {
-        Box::pin(async {
-            while self.pending.is_empty() && self.offset < self.size {
-                let (file, offset, size, unreadable) =
-                    (Arc::clone(&self.file), self.offset, self.size, failed("read", &self.path));
-                (self.offset, self.pending) = blocking(move || {
-                    let (file, ranges) = &*file;
-                    let Some(range) = ranges.next(file, offset, size, EXTENT_BYTES).map_err(&unreadable)?
-                    else {
-                        return Ok((size, Vec::new()));
-                    };
-                    let bytes = read(file, &range).map_err(&unreadable)?;
-                    let extent = |run: Range<usize>| Extent {
-                        offset: range.start + run.start as u64,
-                        data: bytes.get(run).unwrap_or_default().to_vec(),
-                    };
-                    Ok((range.end, runs(&bytes).into_iter().rev().map(extent).collect()))
-                })
-                .await?;
-            }
-            Ok(self.pending.pop())
-        })
+    async fn next(&mut self) -> Result<Option<Extent>, CopyError> {
+        while self.pending.is_empty() && self.offset < self.size {
+            let (file, offset, size, unreadable) =
+                (Arc::clone(&self.file), self.offset, self.size, failed("read", &self.path));
+            (self.offset, self.pending) = blocking(move || {
+                let (file, ranges) = &*file;
+                let Some(range) = ranges.next(file, offset, size, EXTENT_BYTES).map_err(&unreadable)? else {
+                    return Ok((size, Vec::new()));
+                };
+                let bytes = read(file, &range).map_err(&unreadable)?;
+                let extent = |run: Range<usize>| Extent {
+                    offset: range.start + run.start as u64,
+                    data: bytes.get(run).unwrap_or_default().to_vec(),
+                };
+                Ok((range.end, runs(&bytes).into_iter().rev().map(extent).collect()))
+            })
+            .await?;
+        }
+        Ok(self.pending.pop())
     }
 }

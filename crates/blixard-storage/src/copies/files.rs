@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::copies::{CopyError, RepositoryAccess};
 use blixard_core::ports::files::{FilesQuery, FilesSink, FilesSource, VolumeFiles};
 use blixard_core::ports::sandbox::{Access, Input};
@@ -162,34 +162,32 @@ impl DiskCopies {
     }
 }
 
+#[async_trait]
 impl VolumeFiles for DiskCopies {
-    fn read_files(
+    async fn read_files(
         &self,
         query: FilesQuery,
         repository: Option<RepositoryAccess>,
         sink: FilesSink,
-    ) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async move {
-            if query.is_share {
-                return self.read_share(query, repository, sink).await;
-            }
-            let (server_end, other) = UnixStream::pair().map_err(unreadable(&query))?;
-            // Not an argument, which every user of the host could read.
-            let path = [("BLIXARD_PATH_FILE", query.path.clone().into())];
-            let argv =
-                [self.restic.daemon(), "read-files"].into_iter().chain(query.extracts.then_some("--extract"));
-            let access = Access { input: Some(Input(Arc::new(other.into()))), ..Access::default() };
-            let (command, mut reason) =
-                (self.programs.command("files", argv.map(str::to_owned).collect(), access), String::new());
-            let reader = self.programs.run(READER, command, &path, |line| {
-                line.trim_start_matches("blixardd: error: ").clone_into(&mut reason);
-            });
-            let (served, ended) =
-                tokio::join!(self.serve_image(&query, repository, server_end, sink), reader);
-            match served.and(ended)? {
-                (0, _) => Ok(()),
-                _ => Err(CopyError::Files { volume: query.volume, reason }),
-            }
-        })
+    ) -> Result<(), CopyError> {
+        if query.is_share {
+            return self.read_share(query, repository, sink).await;
+        }
+        let (server_end, other) = UnixStream::pair().map_err(unreadable(&query))?;
+        // Not an argument, which every user of the host could read.
+        let path = [("BLIXARD_PATH_FILE", query.path.clone().into())];
+        let argv =
+            [self.restic.daemon(), "read-files"].into_iter().chain(query.extracts.then_some("--extract"));
+        let access = Access { input: Some(Input(Arc::new(other.into()))), ..Access::default() };
+        let (command, mut reason) =
+            (self.programs.command("files", argv.map(str::to_owned).collect(), access), String::new());
+        let reader = self.programs.run(READER, command, &path, |line| {
+            line.trim_start_matches("blixardd: error: ").clone_into(&mut reason);
+        });
+        let (served, ended) = tokio::join!(self.serve_image(&query, repository, server_end, sink), reader);
+        match served.and(ended)? {
+            (0, _) => Ok(()),
+            _ => Err(CopyError::Files { volume: query.volume, reason }),
+        }
     }
 }

@@ -12,6 +12,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::data::state::MoveMethod;
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
 use blixard_core::model::Creation;
@@ -37,13 +38,14 @@ fn failure(reason: impl Into<String>) -> CopyError {
     CopyError::Move { reason: reason.into() }
 }
 
+#[async_trait]
 impl Moves for DiskCopies {
     fn offer(&self, job: Job) -> Arc<dyn MoveTarget> {
         Arc::new(offer::Offer::new(self, job))
     }
 
-    fn fetch(&self, job: Job, source: Arc<dyn MoveTarget>) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async move { offer::fetch(self, &job, &*source).await })
+    async fn fetch(&self, job: Job, source: Arc<dyn MoveTarget>) -> Result<(), CopyError> {
+        offer::fetch(self, &job, &*source).await
     }
 
     fn transfer(&self, job: Job, target: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {

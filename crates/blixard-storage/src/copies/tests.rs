@@ -5,6 +5,7 @@ mod deferred;
 use std::assert_matches;
 use std::os::unix::fs::FileExt as _;
 
+use async_trait::async_trait;
 use blixard_core::data::state::{Image, OperationPhase};
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
 use blixard_core::model::Creation;
@@ -25,92 +26,81 @@ const VOLUMES: [&str; 2] = ["data", "log"];
 
 pub(super) struct NoHypervisor;
 
+#[async_trait]
 impl ChangedBlocks for NoHypervisor {
-    fn mark(
+    async fn mark(
         &self,
         guest: RunningGuest,
         _: Vec<String>,
         _: String,
         _: Option<String>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        self.remove(guest)
+    ) -> Result<(), HypervisorError> {
+        self.remove(guest).await
     }
 
-    fn changed_bytes(
+    async fn changed_bytes(
         &self,
         _: RunningGuest,
         _: String,
         _: String,
-    ) -> BoxFuture<'_, Result<Option<u64>, HypervisorError>> {
-        Box::pin(async { Err(HypervisorError::NoSocket) })
+    ) -> Result<Option<u64>, HypervisorError> {
+        Err(HypervisorError::NoSocket)
     }
 
-    fn copy_changes(
+    async fn copy_changes(
         &self,
         guest: RunningGuest,
         _: Vec<ChangeTarget>,
         _: String,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        self.remove(guest)
+    ) -> Result<(), HypervisorError> {
+        self.remove(guest).await
     }
 
-    fn changes_progress(
+    async fn changes_progress(
         &self,
         guest: RunningGuest,
         count: usize,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        self.progress(guest, count, MirrorSpeed::Full)
+    ) -> Result<MirrorProgress, HypervisorError> {
+        self.progress(guest, count, MirrorSpeed::Full).await
     }
 }
 
+#[async_trait]
 impl LiveDisks for NoHypervisor {
-    fn grow(&self, guest: RunningGuest, _: DiskFiles, _: u64) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        self.remove(guest)
+    async fn grow(&self, guest: RunningGuest, _: DiskFiles, _: u64) -> Result<(), HypervisorError> {
+        self.remove(guest).await
     }
 
-    fn merge(
-        &self,
-        guest: RunningGuest,
-        _: DiskFiles,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        self.progress(guest, 1, MirrorSpeed::Full)
+    async fn merge(&self, guest: RunningGuest, _: DiskFiles) -> Result<MirrorProgress, HypervisorError> {
+        self.progress(guest, 1, MirrorSpeed::Full).await
     }
 
-    fn end_merge(
-        &self,
-        guest: RunningGuest,
-        _: DiskFiles,
-        _: InPause,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        self.remove(guest)
+    async fn end_merge(&self, guest: RunningGuest, _: DiskFiles, _: InPause) -> Result<(), HypervisorError> {
+        self.remove(guest).await
     }
 }
 
+#[async_trait]
 impl Mirrors for NoHypervisor {
-    fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        self.remove(guest)
+    async fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> Result<(), HypervisorError> {
+        self.remove(guest).await
     }
 
-    fn progress(
+    async fn progress(
         &self,
         _: RunningGuest,
         _: usize,
         _: MirrorSpeed,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        Box::pin(async { Err(HypervisorError::NoSocket) })
+    ) -> Result<MirrorProgress, HypervisorError> {
+        Err(HypervisorError::NoSocket)
     }
 
-    fn seal(
-        &self,
-        guest: RunningGuest,
-        _: usize,
-        _: Option<InPause>,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        self.remove(guest)
+    async fn seal(&self, guest: RunningGuest, _: usize, _: Option<InPause>) -> Result<(), HypervisorError> {
+        self.remove(guest).await
     }
 
-    fn remove(&self, _: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(async { Err(HypervisorError::NoSocket) })
+    async fn remove(&self, _: RunningGuest) -> Result<(), HypervisorError> {
+        Err(HypervisorError::NoSocket)
     }
 }
 

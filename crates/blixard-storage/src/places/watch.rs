@@ -4,8 +4,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::data::state::{Image, Images};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::meter::{Inodes, Space};
 use blixard_core::ports::places::{PlaceUsage, Places};
@@ -149,105 +149,90 @@ impl DiskVolumes {
     }
 }
 
+#[async_trait]
 impl Places for DiskVolumes {
-    fn adopt(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            let volumes = self.clone();
-            for (volume, image) in
-                tokio::task::spawn_blocking(move || volumes.local_volumes()).await.unwrap_or_default()
-            {
-                if let Err(error) = self.adopt_released(volume.clone(), &image.image).await {
-                    tracing::warn!(%volume, error = chain(&error), "cannot record where a volume's data is");
-                }
+    async fn adopt(&self) {
+        let volumes = self.clone();
+        for (volume, image) in
+            tokio::task::spawn_blocking(move || volumes.local_volumes()).await.unwrap_or_default()
+        {
+            if let Err(error) = self.adopt_released(volume.clone(), &image.image).await {
+                tracing::warn!(%volume, error = chain(&error), "cannot record where a volume's data is");
             }
-        })
+        }
     }
 
-    fn accept(&self, vm: VmId, volumes: Images) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>> {
-        Box::pin(async move {
-            let mut accepted = Vec::new();
-            for (name, entry) in Register::read(&self.state_dir, &vm)?.all() {
-                let is_current = volumes.get(&name).is_some_and(|volume| volume.instance == entry.instance);
-                if is_current
-                    && self.accept_one(VolumeId { vm: vm.clone(), name: name.clone() }, entry).await?
-                {
-                    tracing::info!(%vm, volume = %name, "accepted the data that is at a volume's path");
-                    accepted.push(name);
-                }
+    async fn accept(&self, vm: VmId, volumes: Images) -> Result<Vec<VolumeName>, VolumeError> {
+        let mut accepted = Vec::new();
+        for (name, entry) in Register::read(&self.state_dir, &vm)?.all() {
+            let is_current = volumes.get(&name).is_some_and(|volume| volume.instance == entry.instance);
+            if is_current && self.accept_one(VolumeId { vm: vm.clone(), name: name.clone() }, entry).await? {
+                tracing::info!(%vm, volume = %name, "accepted the data that is at a volume's path");
+                accepted.push(name);
             }
-            Ok(accepted)
-        })
+        }
+        Ok(accepted)
     }
 
-    fn usage(&self) -> BoxFuture<'_, Vec<PlaceUsage>> {
-        Box::pin(async {
-            // The thread keeps the lock, so a hung file server blocks only one.
-            let alone = Arc::clone(&self.measuring).lock_owned().await;
-            let volumes = self.clone();
-            let measure = move || {
-                let _alone = alone;
-                volumes.usage_now()
-            };
-            tokio::task::spawn_blocking(measure).await.unwrap_or_default()
-        })
+    async fn usage(&self) -> Vec<PlaceUsage> {
+        // The thread keeps the lock, so a hung file server blocks only one.
+        let alone = Arc::clone(&self.measuring).lock_owned().await;
+        let volumes = self.clone();
+        let measure = move || {
+            let _alone = alone;
+            volumes.usage_now()
+        };
+        tokio::task::spawn_blocking(measure).await.unwrap_or_default()
     }
 
-    fn measure(&self, volume: VolumeId, share: Image) -> BoxFuture<'_, Result<u64, VolumeError>> {
+    async fn measure(&self, volume: VolumeId, share: Image) -> Result<u64, VolumeError> {
         let path = self.share_path(&volume.vm, &volume.name, &share.image, share.instance);
-        Box::pin(async move {
-            let size_mib = self.script.size_mib(&path).await?;
-            if share.backing().is_managed_directory() {
-                let VolumeId { vm, name } = volume.clone();
-                let record =
-                    move |state_dir: &Path| Register::read(state_dir, &vm)?.set_share_mib(&name, size_mib);
-                // A full disk must not hide the size of the share that has filled it.
-                if let Err(error) = self.with_vm_lock(&volume.vm, record).await {
-                    tracing::warn!(%volume, error = chain(&error), "cannot record the size of a share");
-                }
+        let size_mib = self.script.size_mib(&path).await?;
+        if share.backing().is_managed_directory() {
+            let VolumeId { vm, name } = volume.clone();
+            let record =
+                move |state_dir: &Path| Register::read(state_dir, &vm)?.set_share_mib(&name, size_mib);
+            // A full disk must not hide the size of the share that has filled it.
+            if let Err(error) = self.with_vm_lock(&volume.vm, record).await {
+                tracing::warn!(%volume, error = chain(&error), "cannot record the size of a share");
             }
-            Ok(size_mib)
-        })
+        }
+        Ok(size_mib)
     }
 
-    fn live_copy_obstacle(&self, image: String) -> BoxFuture<'_, Option<CopyError>> {
-        Box::pin(async move { self.check_live_copy(&image).await.err() })
+    async fn live_copy_obstacle(&self, image: String) -> Option<CopyError> {
+        self.check_live_copy(&image).await.err()
     }
 
-    fn is_occupied(&self, volume: VolumeId, image: String) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let directory = self.state_dir.join("vms").join(volume.vm.to_string());
-            if directory.join(import_name(&volume.name)).symlink_metadata().is_ok() {
-                return true;
-            }
-            match Backing::decode(&image) {
-                backing if backing.is_in_place() => {
-                    self.survey(&image).await.is_ok_and(|survey| survey.has_data)
-                }
-                // Each instance of a relative share has a directory of its own.
-                backing if backing.is_directory() => false,
-                _ => has_data(&directory.join(&image)),
-            }
-        })
+    async fn is_occupied(&self, volume: VolumeId, image: String) -> bool {
+        let directory = self.state_dir.join("vms").join(volume.vm.to_string());
+        if directory.join(import_name(&volume.name)).symlink_metadata().is_ok() {
+            return true;
+        }
+        match Backing::decode(&image) {
+            backing if backing.is_in_place() => self.survey(&image).await.is_ok_and(|survey| survey.has_data),
+            // Each instance of a relative share has a directory of its own.
+            backing if backing.is_directory() => false,
+            _ => has_data(&directory.join(&image)),
+        }
     }
 
-    fn start_obstacle(&self, image: String) -> BoxFuture<'_, Option<String>> {
-        Box::pin(async move {
-            let survey = self.survey(&image).await.ok()?;
-            let backing = Backing::decode(&image);
-            // A share that holds no state need not be listed as writable.
-            if backing.is_directory() && survey.has_directory {
-                return None;
-            }
-            if let Err(obstacle) = self.listed.check_usable(backing, &survey) {
-                return Some(obstacle);
-            }
-            if let Some(flaw) = survey.image_flaw {
-                return Some(flaw);
-            }
-            let directory = std::path::Path::new(&image).parent()?;
-            let is_read_only =
-                rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS);
-            (is_read_only && !backing.is_directory()).then(|| crate::image::READ_ONLY.to_owned())
-        })
+    async fn start_obstacle(&self, image: String) -> Option<String> {
+        let survey = self.survey(&image).await.ok()?;
+        let backing = Backing::decode(&image);
+        // A share that holds no state need not be listed as writable.
+        if backing.is_directory() && survey.has_directory {
+            return None;
+        }
+        if let Err(obstacle) = self.listed.check_usable(backing, &survey) {
+            return Some(obstacle);
+        }
+        if let Some(flaw) = survey.image_flaw {
+            return Some(flaw);
+        }
+        let directory = std::path::Path::new(&image).parent()?;
+        let is_read_only =
+            rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS);
+        (is_read_only && !backing.is_directory()).then(|| crate::image::READ_ONLY.to_owned())
     }
 }

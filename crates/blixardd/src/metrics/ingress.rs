@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::ingress::Proxy;
 
 use super::samples::vm_labels;
@@ -11,19 +11,18 @@ use super::{SampleSource, Samples};
 /// The responses of the proxy. Its counters begin again at each reload.
 pub struct ProxySource(pub Arc<dyn Proxy>);
 
+#[async_trait]
 impl SampleSource for ProxySource {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
-        Box::pin(async {
-            let (mut out, responses) = (Samples::default(), self.0.responses().await);
-            out.gauge("ingress_up", "Whether the host's proxy responds.").add(&[], responses.is_some());
-            for backend in responses.unwrap_or_default() {
-                let [tenant, vm] = vm_labels(&backend.workload);
-                for (code, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(backend.classes) {
-                    out.counter("ingress_requests", "Requests that the proxy has answered, by status.")
-                        .add(&[tenant, vm, ("port", &backend.port), ("code", code)], count);
-                }
+    async fn collect(&self) -> Samples {
+        let (mut out, responses) = (Samples::default(), self.0.responses().await);
+        out.gauge("ingress_up", "Whether the host's proxy responds.").add(&[], responses.is_some());
+        for backend in responses.unwrap_or_default() {
+            let [tenant, vm] = vm_labels(&backend.workload);
+            for (code, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(backend.classes) {
+                out.counter("ingress_requests", "Requests that the proxy has answered, by status.")
+                    .add(&[tenant, vm, ("port", &backend.port), ("code", code)], count);
             }
-            out
-        })
+        }
+        out
     }
 }

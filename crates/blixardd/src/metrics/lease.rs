@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use blixard_core::ports::Clock;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
-use blixard_core::ports::{BoxFuture, Clock};
 use blixard_model::lease_watchdog::{LeaseName, Until};
 use parking_lot::Mutex;
 
@@ -30,21 +31,20 @@ impl MeteredWatchdog {
     }
 }
 
+#[async_trait]
 impl LeaseWatchdog for MeteredWatchdog {
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
-        Box::pin(async move {
-            let name = self.inner.hold(until).await?;
-            let mut held = self.held.lock();
-            *held = Some(match held.take() {
-                Some(same) if same.name == name => Held { until: same.until.and_then(until), ..same },
-                old => Held {
-                    name: name.clone(),
-                    until,
-                    earlier_leases: old.map_or(0, |old| old.earlier_leases + 1),
-                },
-            });
-            Ok(name)
-        })
+    async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError> {
+        let name = self.inner.hold(until).await?;
+        let mut held = self.held.lock();
+        *held = Some(match held.take() {
+            Some(same) if same.name == name => Held { until: same.until.and_then(until), ..same },
+            old => Held {
+                name: name.clone(),
+                until,
+                earlier_leases: old.map_or(0, |old| old.earlier_leases + 1),
+            },
+        });
+        Ok(name)
     }
 
     fn voids_earlier(&self) -> bool {
@@ -52,8 +52,9 @@ impl LeaseWatchdog for MeteredWatchdog {
     }
 }
 
+#[async_trait]
 impl SampleSource for MeteredWatchdog {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
+    async fn collect(&self) -> Samples {
         let now = self.clock.boot().0;
         let held = self.held.lock().clone();
         let remaining = held.as_ref().and_then(|held| match held.until {
@@ -64,7 +65,7 @@ impl SampleSource for MeteredWatchdog {
         let mut samples = Samples::default();
         samples.gauge("lease_remaining_seconds", "Time until the host's lease expires.").add(&[], remaining);
         samples.counter("lease_expirations", "Leases that expired.").add(&[], expired);
-        Box::pin(std::future::ready(samples))
+        samples
     }
 }
 

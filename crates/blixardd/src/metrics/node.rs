@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::StorageUse;
 use blixard_core::ports::meter::{GuestReading, Meter, Readings};
@@ -63,20 +63,17 @@ pub struct FileSystems {
     pub directories: Vec<(&'static str, String)>,
 }
 
+#[async_trait]
 impl SampleSource for FileSystems {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
-        Box::pin(async {
-            let mut out = Samples::default();
-            for (name, path) in &self.directories {
-                let Some(space) = self.meter.space(path.clone()).await else { continue };
-                let labels = &[("directory", *name)];
-                out.gauge("node_filesystem_available_bytes", "Free space.")
-                    .add(labels, space.available_bytes);
-                out.gauge("node_filesystem_size_bytes", "Size of the file system.")
-                    .add(labels, space.size_bytes);
-            }
-            out
-        })
+    async fn collect(&self) -> Samples {
+        let mut out = Samples::default();
+        for (name, path) in &self.directories {
+            let Some(space) = self.meter.space(path.clone()).await else { continue };
+            let labels = &[("directory", *name)];
+            out.gauge("node_filesystem_available_bytes", "Free space.").add(labels, space.available_bytes);
+            out.gauge("node_filesystem_size_bytes", "Size of the file system.").add(labels, space.size_bytes);
+        }
+        out
     }
 }
 

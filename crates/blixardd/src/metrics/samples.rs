@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::time::UnixMillis;
 use blixard_model::{NodeName, VmId};
 use prometheus_client::collector::Collector;
@@ -14,8 +14,9 @@ use prometheus_client::registry::Registry;
 pub(crate) const PREFIX: &str = "blixard";
 
 /// Provides current values at each scrape. No two sources may provide the same metric.
+#[async_trait]
 pub trait SampleSource: Send + Sync + 'static {
-    fn collect(&self) -> BoxFuture<'_, Samples>;
+    async fn collect(&self) -> Samples;
 }
 
 /// Creates a registry whose metrics get the common prefix and the label `node`.

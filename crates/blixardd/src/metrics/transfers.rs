@@ -4,7 +4,7 @@ use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::store::transfer::TransferProgress;
 use blixard_model::{ClosureRef, NodeId, VmId};
@@ -40,32 +40,31 @@ impl MeteredFetcher {
     }
 }
 
+#[async_trait]
 impl ClosureFetcher for MeteredFetcher {
-    fn fetch(
+    async fn fetch(
         &self,
         vm: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         progress: FetchProgress,
-    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
+    ) -> Result<HeldClosure, FetchError> {
         let (bytes, counted) = (self.bytes.clone(), AtomicU64::new(0));
         let count = move |now: TransferProgress| {
             let (received, _) = now.bytes;
             bytes.inc_by(received.saturating_sub(counted.fetch_max(received, Ordering::Relaxed)));
             progress(now);
         };
-        Box::pin(async move {
-            self.active.inc();
-            // The guard also counts a fetch that is cancelled, which drops this future.
-            let mut result = DropGuard::new(&self.cancelled, |result| {
-                self.active.dec();
-                result.inc();
-            });
-            let held = self.inner.fetch(vm, closure, peers, Arc::new(count)).await;
-            *result = if held.is_ok() { &self.succeeded } else { &self.failed };
-            drop(result);
-            held
-        })
+        self.active.inc();
+        // The guard also counts a fetch that is cancelled, which drops this future.
+        let mut result = DropGuard::new(&self.cancelled, |result| {
+            self.active.dec();
+            result.inc();
+        });
+        let held = self.inner.fetch(vm, closure, peers, Arc::new(count)).await;
+        *result = if held.is_ok() { &self.succeeded } else { &self.failed };
+        drop(result);
+        held
     }
 }
 
@@ -79,21 +78,20 @@ mod tests {
     /// Receives 30 bytes in two steps, and yields once before it succeeds.
     struct TwoSteps;
 
+    #[async_trait]
     impl ClosureFetcher for TwoSteps {
-        fn fetch(
+        async fn fetch(
             &self,
             _: VmId,
             _: ClosureRef,
             peers: Vec<NodeId>,
             progress: FetchProgress,
-        ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
-            Box::pin(async move {
-                peers.first().ok_or(FetchError::NoPeers)?;
-                progress(TransferProgress { paths: (1, 2), bytes: (10, 30) });
-                tokio::task::yield_now().await;
-                progress(TransferProgress { paths: (2, 2), bytes: (30, 30) });
-                Ok(HeldClosure(Box::new(())))
-            })
+        ) -> Result<HeldClosure, FetchError> {
+            peers.first().ok_or(FetchError::NoPeers)?;
+            progress(TransferProgress { paths: (1, 2), bytes: (10, 30) });
+            tokio::task::yield_now().await;
+            progress(TransferProgress { paths: (2, 2), bytes: (30, 30) });
+            Ok(HeldClosure(Box::new(())))
         }
     }
 

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use async_trait::async_trait;
 use blixard_core::model::{first_name, second_name};
 use blixard_core::ports::meter::GuestMeter;
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
-use blixard_core::ports::{BoxFuture, BoxStream, Clock};
+use blixard_core::ports::{BoxStream, Clock};
 use blixard_core::time::BootMillis;
 use blixard_model::unit::RunUnitName;
 use blixard_model::{Epoch, VmId};
@@ -103,34 +104,30 @@ impl MeteredUnits {
     }
 }
 
+#[async_trait]
 impl UnitManager for MeteredUnits {
-    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
-        self.inner.start(unit)
+    async fn start(&self, unit: TransientUnit) -> Result<(), UnitError> {
+        self.inner.start(unit).await
     }
 
-    fn start_host_units(&self, vm: VmId, paths: Vec<String>) -> BoxFuture<'_, Result<(), UnitError>> {
-        self.inner.start_host_units(vm, paths)
+    async fn start_host_units(&self, vm: VmId, paths: Vec<String>) -> Result<(), UnitError> {
+        self.inner.start_host_units(vm, paths).await
     }
 
-    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
-        self.inner.stop(unit)
+    async fn stop(&self, unit: RunUnitName) -> Result<(), UnitError> {
+        self.inner.stop(unit).await
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
-        self.inner.shutdown(order)
+    async fn shutdown(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
+        self.inner.shutdown(order).await
     }
 
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(async { self.inner.observe().await.inspect(|units| self.record(|_| true, units)) })
+    async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.inner.observe().await.inspect(|units| self.record(|_| true, units))
     }
 
-    fn observe_vms(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(async move {
-            self.inner
-                .observe_vms(vms.clone())
-                .await
-                .inspect(|units| self.record(|vm| vms.contains(vm), units))
-        })
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
+        self.inner.observe_vms(vms.clone()).await.inspect(|units| self.record(|vm| vms.contains(vm), units))
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {
@@ -138,8 +135,9 @@ impl UnitManager for MeteredUnits {
     }
 }
 
+#[async_trait]
 impl SampleSource for MeteredUnits {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
+    async fn collect(&self) -> Samples {
         let mut samples = Samples::default();
         let restarts = samples.counter("vm_restarts", "Automatic restarts after a crash or a guest reboot.");
         let mut totals = BTreeMap::<VmId, u64>::new();
@@ -149,7 +147,7 @@ impl SampleSource for MeteredUnits {
         for (vm, total) in totals {
             restarts.add(&vm_labels(&vm), total);
         }
-        Box::pin(std::future::ready(samples))
+        samples
     }
 }
 

@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
 use blixard_api::v1::{
     DiskUsage, HostUsageRequest, HostUsageResponse, PlaceUsage, RefusedConnection, UsageHistory,
@@ -226,13 +227,12 @@ impl HostMonitoringService for UsageMonitor {
     }
 }
 
+#[async_trait]
 impl SampleSource for UsageMonitor {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
-        Box::pin(async {
-            let measurement = self.measure().await;
-            let mut samples = node::resources(&measurement.readings);
-            node::add_guests(&mut samples, &measurement.guests);
-            samples
-        })
+    async fn collect(&self) -> Samples {
+        let measurement = self.measure().await;
+        let mut samples = node::resources(&measurement.readings);
+        node::add_guests(&mut samples, &measurement.guests);
+        samples
     }
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::hint::with_hint;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
@@ -20,7 +21,7 @@ use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_api::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
 use blixard_convert::{ConvertError, directory_from};
 use blixard_core::cluster::directory::{LeaderHint, Listed, agreed_leader, likely_leader};
-use blixard_core::ports::{BoxFuture, Clock};
+use blixard_core::ports::Clock;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_model::{NodeAddress, NodeId, NodeName, VmId};
 use blixard_pki::SigningRequest;
@@ -271,10 +272,11 @@ impl Servers {
     }
 }
 
+#[async_trait]
 impl RotationServers for Servers {
-    fn connect(&self) -> BoxFuture<'_, Vec<Channel>> {
+    async fn connect(&self) -> Vec<Channel> {
         let servers = self.node_directory.servers().into_iter();
-        Box::pin(std::future::ready(servers.map(|(server, _)| self.mesh.dial(server, None)).collect()))
+        servers.map(|(server, _)| self.mesh.dial(server, None)).collect()
     }
 }
 
@@ -299,31 +301,26 @@ fn reason(status: &Status) -> String {
     innermost.unwrap_or_else(|| status.message().to_owned())
 }
 
+#[async_trait]
 impl ServerAccess for Servers {
     fn timeout(&self, nearby: Duration) -> Duration {
         self.mesh.timeout(nearby)
     }
 
-    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
-        Box::pin(async {
-            let server = self.any().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            Ok(OperationPeerServiceClient::new(self.mesh.channel_to(server)))
-        })
+    async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, Status> {
+        let server = self.any().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(OperationPeerServiceClient::new(self.mesh.channel_to(server)))
     }
 
-    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
-        Box::pin(async {
-            let server = self.any().await.map_err(|error| AccessError { reason: error.to_string() })?;
-            Ok(SecretPeerServiceClient::new(self.mesh.dial_bulk(server)))
-        })
+    async fn secrets(&self) -> Result<SecretPeerServiceClient<Channel>, AccessError> {
+        let server = self.any().await.map_err(|error| AccessError { reason: error.to_string() })?;
+        Ok(SecretPeerServiceClient::new(self.mesh.dial_bulk(server)))
     }
 
     /// Looks up the current leader and connects to it. The connection is new and dedicated, because a late lease
     /// renewal kills this host's VMs.
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-        Box::pin(async {
-            let leader = self.leader().await.map_err(|error| AccessError { reason: error.to_string() })?;
-            Ok(HostServiceClient::new(self.mesh.dial(leader, None)))
-        })
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
+        let leader = self.leader().await.map_err(|error| AccessError { reason: error.to_string() })?;
+        Ok(HostServiceClient::new(self.mesh.dial(leader, None)))
     }
 }

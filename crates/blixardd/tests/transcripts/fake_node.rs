@@ -15,13 +15,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_closure::FileSigner;
 use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_core::fencing::state::timings::Profile;
 use blixard_core::model::command::{Command, MembershipCommand, Outcome};
 use blixard_core::model::{Role, Roles};
+use blixard_core::ports::Clock as _;
 use blixard_core::ports::consensus::{Consensus as _, SharedConsensus};
-use blixard_core::ports::{BoxFuture, Clock as _};
 use blixard_fakes::git::FakeGit;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeProgram;
@@ -65,9 +66,10 @@ pub(crate) struct FakeNode {
 
 struct NoPeers;
 
+#[async_trait]
 impl PeerChannels for NoPeers {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable(format!("node {node} does not listen")))))
+    async fn channel(&self, node: NodeId) -> Result<Channel, Status> {
+        Err(Status::unavailable(format!("node {node} does not listen")))
     }
 }
 

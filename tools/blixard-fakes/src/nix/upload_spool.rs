@@ -1,5 +1,6 @@
 //! The fake upload spool. A source enters the store once it is complete and its hash matches.
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_model::{PathRecord, Sha256Hash};
@@ -15,22 +16,24 @@ struct Incoming {
     nar: Vec<u8>,
 }
 
+#[async_trait]
 impl UploadSpool for FakeNix {
-    fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>> {
+    async fn take(&self, source: ContentSource) -> Result<Box<dyn IncomingSource>, TakeError> {
         let incoming: Box<dyn IncomingSource> =
             Box::new(Incoming { nix: self.clone(), source, nar: Vec::new() });
-        ready(Ok(incoming))
+        Ok(incoming)
     }
 }
 
+#[async_trait]
 impl IncomingSource for Incoming {
-    fn piece<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TakeError>> {
+    async fn piece(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
         self.nar.extend_from_slice(bytes);
         if self.nar.len() > FAKE_UPLOAD_MAX {
             let (path, mib) = (self.source.path().clone(), (FAKE_UPLOAD_MAX >> 20) as u64);
-            return ready(Err(TakeError::TooLarge { path, mib }));
+            return Err(TakeError::TooLarge { path, mib });
         }
-        ready(Ok(()))
+        Ok(())
     }
 
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>> {

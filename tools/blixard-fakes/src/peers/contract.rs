@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use async_trait::async_trait;
 use blixard_core::ports::peer::{
     Outgoing, PeerAddress, PeerCall, PeerEndpoint, PeerError, PeerRefusal, ReceivedMessages,
     SharedPeerEndpoint, SharedPeerTransport,
@@ -27,10 +28,10 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 
 /// Makes endpoints reachable.
+#[async_trait]
 pub trait Fixture: Sync {
     /// Makes the endpoint reachable, replacing the previous one. Returns its transport and address.
-    fn plug(&self, endpoint: SharedPeerEndpoint)
-    -> BoxFuture<'_, Result<(SharedPeerTransport, PeerAddress)>>;
+    async fn plug(&self, endpoint: SharedPeerEndpoint) -> Result<(SharedPeerTransport, PeerAddress)>;
     /// Returns an address on which no peer listens.
     fn nowhere(&self) -> PeerAddress;
 }

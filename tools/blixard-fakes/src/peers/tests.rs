@@ -1,6 +1,6 @@
 //! Runs the peer transport contract against the hub.
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTransport};
 use blixard_model::NodeId;
 
@@ -9,14 +9,12 @@ use super::contract::{self, Fixture};
 
 struct OnHub(PeerHub);
 
+#[async_trait]
 impl Fixture for OnHub {
-    fn plug(
-        &self,
-        endpoint: SharedPeerEndpoint,
-    ) -> BoxFuture<'_, anyhow::Result<(SharedPeerTransport, PeerAddress)>> {
+    async fn plug(&self, endpoint: SharedPeerEndpoint) -> anyhow::Result<(SharedPeerTransport, PeerAddress)> {
         self.0.plug(NodeId(2), endpoint);
         let peer = PeerAddress { node: NodeId(2), address: String::new() };
-        Box::pin(std::future::ready(Ok((self.0.transport(NodeId(1)), peer))))
+        Ok((self.0.transport(NodeId(1)), peer))
     }
 
     fn nowhere(&self) -> PeerAddress {

@@ -1,5 +1,6 @@
 //! Imports into [`FakeVolumes`]. A disk's content is the text written at offset 0.
 
+use async_trait::async_trait;
 use blixard_core::model::Creation;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
@@ -25,12 +26,13 @@ struct Writer {
     text: String,
 }
 
+#[async_trait]
 impl ImportWriter for Writer {
-    fn write(&mut self, offset: u64, data: Vec<u8>) -> BoxFuture<'_, Result<(), VolumeError>> {
+    async fn write(&mut self, offset: u64, data: Vec<u8>) -> Result<(), VolumeError> {
         if offset == 0 {
             self.text = String::from_utf8_lossy_owned(data);
         }
-        Box::pin(std::future::ready(Ok(())))
+        Ok(())
     }
 
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<String, VolumeError>> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::store::transfer::PeerFault;
@@ -46,23 +46,22 @@ impl Closures {
     }
 }
 
+#[async_trait]
 impl ClosureFetcher for Closures {
-    fn fetch(
+    async fn fetch(
         &self,
         _: VmId,
         closure: ClosureRef,
         peers: Vec<NodeId>,
         _: FetchProgress,
-    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
-        Box::pin(async move {
-            let mut faults = Vec::new();
-            for peer in peers {
-                match self.from(peer, &closure).await {
-                    Ok(()) => return Ok(HeldClosure(Box::new(()))),
-                    Err(fault) => faults.push((peer, fault)),
-                }
+    ) -> Result<HeldClosure, FetchError> {
+        let mut faults = Vec::new();
+        for peer in peers {
+            match self.from(peer, &closure).await {
+                Ok(()) => return Ok(HeldClosure(Box::new(()))),
+                Err(fault) => faults.push((peer, fault)),
             }
-            Err(if faults.is_empty() { FetchError::NoPeers } else { FetchError::Peers(faults) })
-        })
+        }
+        Err(if faults.is_empty() { FetchError::NoPeers } else { FetchError::Peers(faults) })
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::data::backups::ListedBackup;
 use blixard_core::data::state::{FoundVolume, Images, MoveMethod, OperationPhase, SnapshotKey};
 use blixard_core::fencing::assignment::data::{Step, WorkKey};
@@ -58,26 +59,28 @@ impl SimMachine {
     }
 }
 
+#[async_trait]
 impl Hypervisor for Mover {
-    fn pause_of(&self, _: RunningGuest) -> BoxFuture<'_, Result<Option<Pause>, HypervisorError>> {
-        Box::pin(ready(Err(HypervisorError::NoSocket)))
+    async fn pause_of(&self, _: RunningGuest) -> Result<Option<Pause>, HypervisorError> {
+        Err(HypervisorError::NoSocket)
     }
 
-    fn resume(&self, _: RunningGuest) -> BoxFuture<'_, Result<(), HypervisorError>> {
-        Box::pin(ready(Err(HypervisorError::NoSocket)))
+    async fn resume(&self, _: RunningGuest) -> Result<(), HypervisorError> {
+        Err(HypervisorError::NoSocket)
     }
 
-    fn activate(&self, guest: RunningGuest) -> BoxFuture<'_, Result<bool, HypervisorError>> {
+    async fn activate(&self, guest: RunningGuest) -> Result<bool, HypervisorError> {
         let is_reserved = matches!(self.machine.halt_of(&guest.vm), Some((_, Halt::Reserved)));
         if is_reserved {
             self.machine.resume(&guest.vm);
         }
-        Box::pin(ready(Ok(is_reserved)))
+        Ok(is_reserved)
     }
 }
 
+#[async_trait]
 impl Copies for Mover {
-    fn run(&self, job: Job) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
+    async fn run(&self, job: Job) -> Result<PhaseResult, CopyError> {
         let images = job.order.volumes.into_iter().map(|(name, image)| VolumeImage {
             name,
             image: image.image,
@@ -88,65 +91,62 @@ impl Copies for Mover {
             is_9p: false,
             may_have_overlay: false,
         });
-        Box::pin(async move {
-            self.machine.volumes().prepare(job.vm, None, images.collect()).await?;
-            Ok(PhaseResult::default())
-        })
+        self.machine.volumes().prepare(job.vm, None, images.collect()).await?;
+        Ok(PhaseResult::default())
     }
 
-    fn tidy(&self, vm: VmId, kept: Option<WorkKey>, _: bool) -> BoxFuture<'_, Result<(), CopyError>> {
+    async fn tidy(&self, vm: VmId, kept: Option<WorkKey>, _: bool) -> Result<(), CopyError> {
         if matches!(self.machine.halt_of(&vm), Some((_, Halt::Sealed(key))) if Some(key) != kept) {
             self.machine.resume(&vm);
         }
-        Box::pin(ready(Ok(())))
+        Ok(())
     }
 
-    fn grow(&self, _: blixard_model::VolumeId, _: String, _: u64) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async { Err(CopyError::NoSocket) })
+    async fn grow(&self, _: blixard_model::VolumeId, _: String, _: u64) -> Result<(), CopyError> {
+        Err(CopyError::NoSocket)
     }
 
-    fn vms(&self) -> BoxFuture<'_, BTreeSet<VmId>> {
-        Box::pin(ready(self.machine.state().halted.keys().cloned().collect()))
+    async fn vms(&self) -> BTreeSet<VmId> {
+        self.machine.state().halted.keys().cloned().collect()
     }
 
-    fn open(&self, _: Job) -> BoxFuture<'_, Result<Box<dyn ImageReader>, CopyError>> {
-        unused()
+    async fn open(&self, _: Job) -> Result<Box<dyn ImageReader>, CopyError> {
+        unused().await
     }
 
-    fn delete_snapshot(&self, _: VmId, _: SnapshotKey) -> BoxFuture<'_, Result<(), CopyError>> {
-        unused()
+    async fn delete_snapshot(&self, _: VmId, _: SnapshotKey) -> Result<(), CopyError> {
+        unused().await
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Vec<FoundVolume>> {
-        Box::pin(async { Vec::new() })
+    async fn inventory(&self) -> Vec<FoundVolume> {
+        Vec::new()
     }
 
-    fn query_backups(
+    async fn query_backups(
         &self,
         _: RepositoryAccess,
         _: BackupQuery,
-    ) -> BoxFuture<'_, Result<Vec<ListedBackup>, CopyError>> {
-        unused()
+    ) -> Result<Vec<ListedBackup>, CopyError> {
+        unused().await
     }
 
-    fn read_secrets(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Vec<u8>, CopyError>> {
-        Box::pin(std::future::pending())
+    async fn read_secrets(&self, _: RepositoryAccess, _: String) -> Result<Vec<u8>, CopyError> {
+        std::future::pending().await
     }
 
-    fn read_backup(&self, _: RepositoryAccess, _: String) -> BoxFuture<'_, Result<Images, CopyError>> {
-        unused()
+    async fn read_backup(&self, _: RepositoryAccess, _: String) -> Result<Images, CopyError> {
+        unused().await
     }
 }
 
+#[async_trait]
 impl Moves for Mover {
     fn offer(&self, job: Job) -> Arc<dyn MoveTarget> {
         self.receive(job).0
     }
 
-    fn fetch(&self, _: Job, _: Arc<dyn MoveTarget>) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async {
-            Err(CopyError::Move { reason: "the simulation has no copies between VMs".to_owned() })
-        })
+    async fn fetch(&self, _: Job, _: Arc<dyn MoveTarget>) -> Result<(), CopyError> {
+        Err(CopyError::Move { reason: "the simulation has no copies between VMs".to_owned() })
     }
 
     fn transfer(&self, job: Job, _: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {
@@ -159,20 +159,20 @@ impl Moves for Mover {
 }
 
 /// The source writes to the target's machine itself.
+#[async_trait]
 impl MoveTarget for Mover {
-    fn call(&self, _: MoveCall, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>> {
-        unused()
+    async fn call(&self, _: MoveCall, _: Vec<u8>) -> Result<Vec<Sha256Hash>, CopyError> {
+        unused().await
     }
 
-    fn connect(&self, _: MoveStream) -> BoxFuture<'_, Result<std::os::fd::OwnedFd, CopyError>> {
-        unused()
+    async fn connect(&self, _: MoveStream) -> Result<std::os::fd::OwnedFd, CopyError> {
+        unused().await
     }
 }
 
+#[async_trait]
 impl Pace for Mover {
-    fn pace(&self, _: usize) -> BoxFuture<'_, ()> {
-        Box::pin(ready(()))
-    }
+    async fn pace(&self, _: usize) {}
 }
 
 struct Source {
@@ -210,24 +210,19 @@ impl Source {
     }
 }
 
+#[async_trait]
 impl Transfer for Source {
-    fn run(
-        &mut self,
-        phase: OperationPhase,
-        _: ProgressSink,
-    ) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
-        Box::pin(async move {
-            let rng = &self.mover.machine.0.rng;
-            tokio::time::sleep(rng.millis(1, 200)).await;
-            self.step(phase)?;
-            tokio::time::sleep(rng.millis(1, 200)).await;
-            Ok(PhaseResult::default())
-        })
+    async fn run(&mut self, phase: OperationPhase, _: ProgressSink) -> Result<PhaseResult, CopyError> {
+        let rng = &self.mover.machine.0.rng;
+        tokio::time::sleep(rng.millis(1, 200)).await;
+        self.step(phase)?;
+        tokio::time::sleep(rng.millis(1, 200)).await;
+        Ok(PhaseResult::default())
     }
 
-    fn check_sealed(&mut self) -> BoxFuture<'_, Result<(), CopyError>> {
+    async fn check_sealed(&mut self) -> Result<(), CopyError> {
         let halt = self.mover.machine.halt_of(&self.job.vm).map(|(_, halt)| halt);
         let is_sealed = halt == Some(Halt::Sealed(self.job.order.key));
-        Box::pin(ready(if is_sealed { Ok(()) } else { failure("the guest has restarted") }))
+        if is_sealed { Ok(()) } else { failure("the guest has restarted") }
     }
 }

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::units::{
     GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
@@ -85,48 +86,43 @@ impl Systemd {
     }
 }
 
+#[async_trait]
 impl UnitManager for Systemd {
-    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
+    async fn start(&self, unit: TransientUnit) -> Result<(), UnitError> {
         let first = !self.0.state().jobs.iter().any(|job| job.starts(&unit.name));
-        Box::pin(self.ask(self.delay(6000, first), |reply| Work::Start(Box::new(unit), reply)))
+        self.ask(self.delay(6000, first), |reply| Work::Start(Box::new(unit), reply)).await
     }
 
-    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
-        Box::pin(async move {
-            let gone = self.ask(self.delay(3000, false), |reply| Work::Stop(unit, reply));
-            if self.0.stops_too_early() {
-                // The broken rule: request the stop, but do not wait for it.
-                return gone.now_or_never().unwrap_or(Ok(()));
-            }
-            gone.await
-        })
+    async fn stop(&self, unit: RunUnitName) -> Result<(), UnitError> {
+        let gone = self.ask(self.delay(3000, false), |reply| Work::Stop(unit, reply));
+        if self.0.stops_too_early() {
+            // The broken rule: request the stop, but do not wait for it.
+            return gone.now_or_never().unwrap_or(Ok(()));
+        }
+        gone.await
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
-        Box::pin(self.ask(self.delay(2000, false), |reply| Work::Shutdown(Box::new(order), reply)))
+    async fn shutdown(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
+        self.ask(self.delay(2000, false), |reply| Work::Shutdown(Box::new(order), reply)).await
     }
 
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(async move {
-            tokio::time::sleep(self.0.0.rng.millis(0, 3)).await;
-            let units = self.0.state().units.clone();
-            let mut units = units.observe().await?;
-            if self.0.stops_too_early() {
-                let state = self.0.state();
-                units.retain(|unit| !state.jobs.iter().any(|job| job.stops(&unit.vm)));
-            }
-            Ok(units)
-        })
+    async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
+        tokio::time::sleep(self.0.0.rng.millis(0, 3)).await;
+        let units = self.0.state().units.clone();
+        let mut units = units.observe().await?;
+        if self.0.stops_too_early() {
+            let state = self.0.state();
+            units.retain(|unit| !state.jobs.iter().any(|job| job.stops(&unit.vm)));
+        }
+        Ok(units)
     }
 
-    fn observe_vms(
+    async fn observe_vms(
         &self,
         vms: std::collections::BTreeSet<VmId>,
-    ) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(async move {
-            let units = self.observe().await?;
-            Ok(units.into_iter().filter(|unit| vms.contains(&unit.vm)).collect())
-        })
+    ) -> Result<Vec<ObservedUnit>, UnitError> {
+        let units = self.observe().await?;
+        Ok(units.into_iter().filter(|unit| vms.contains(&unit.vm)).collect())
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_model::NodeId;
 use blixard_server::PeerChannels;
-use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tonic::Status;
@@ -51,8 +51,9 @@ impl Channels {
     }
 }
 
+#[async_trait]
 impl PeerChannels for Channels {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.to(node))))
+    async fn channel(&self, node: NodeId) -> Result<Channel, Status> {
+        Ok(self.to(node))
     }
 }

@@ -1,11 +1,11 @@
 //! A simulated server's environment: clock, random numbers, free disk space and no consoles.
 
+use async_trait::async_trait;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_model::NodeId;
 use blixard_server::{ConsoleAccess, Disk};
-use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -56,8 +56,9 @@ impl Disk for Outside {
 /// Console access that always fails.
 pub(super) struct NoConsoles;
 
+#[async_trait]
 impl ConsoleAccess for NoConsoles {
-    fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("the simulation has no consoles"))))
+    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        Err(Status::unavailable("the simulation has no consoles"))
     }
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_convert::{decode_envelope, encode_envelope};
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxStream, Entropy};
 use blixard_model::{LogPosition, RequestId};
 use blixard_raft::RaftNode;
-use futures_util::future::BoxFuture;
 
 use super::outside::Outside;
 
@@ -29,17 +29,18 @@ impl Renumbering {
     }
 }
 
+#[async_trait]
 impl Consensus for Renumbering {
-    fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        self.node.propose(self.renumbered(command))
+    async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        self.node.propose(self.renumbered(command)).await
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.node.linearize()
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
+        self.node.linearize().await
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.node.linearize_by_lease()
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.node.linearize_by_lease().await
     }
 
     fn raft_status(&self) -> RaftStatus {

@@ -1,28 +1,29 @@
 //! A rule broken on purpose: the leader does not confirm its leadership with a quorum.
 
+use async_trait::async_trait;
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_model::LogPosition;
 use blixard_raft::RaftNode;
-use futures_util::future::BoxFuture;
 
 /// Linearizes from local state, even if another node has become leader.
 pub(super) struct Unasked(pub(super) RaftNode);
 
+#[async_trait]
 impl Consensus for Unasked {
-    fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        self.0.propose(command)
+    async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        self.0.propose(command).await
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
         let raft_status = self.0.raft_status();
         let believed = raft_status.applied.filter(|_| raft_status.leads());
-        let answer = believed.ok_or(LinearizeError::NotLeader { leader: raft_status.leader });
-        Box::pin(std::future::ready(answer))
+
+        believed.ok_or(LinearizeError::NotLeader { leader: raft_status.leader })
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.linearize()
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.linearize().await
     }
 
     fn raft_status(&self) -> RaftStatus {

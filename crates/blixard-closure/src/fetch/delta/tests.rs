@@ -3,9 +3,9 @@
 use std::assert_matches;
 use std::path::PathBuf;
 
+use async_trait::async_trait;
 use blixard_api::v1::block_service_server::{BlockService, BlockServiceServer};
 use blixard_api::v1::{BlockRequest, BlockResponse};
-use blixard_core::ports::BoxFuture;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use tokio::task::JoinSet;
@@ -68,9 +68,10 @@ impl BlockService for Peer {
     }
 }
 
+#[async_trait]
 impl PeerAccess for Vec<Channel> {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>> {
-        Box::pin(async move { Ok(self[usize::try_from(node.0).unwrap()].clone()) })
+    async fn channel(&self, node: NodeId) -> Result<Channel, String> {
+        Ok(self[usize::try_from(node.0).unwrap()].clone())
     }
 }
 

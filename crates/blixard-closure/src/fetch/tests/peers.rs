@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::closure_service_server::{ClosureService, ClosureServiceServer};
 use blixard_api::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_convert::manifest_parts;
-use blixard_core::ports::BoxFuture;
 use blixard_model::{Manifest, NodeId};
 use futures_util::{Stream, StreamExt as _, stream};
 use hyper_util::rt::TokioIo;
@@ -139,8 +139,9 @@ impl Peers {
     }
 }
 
+#[async_trait]
 impl PeerAccess for Peers {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>> {
+    async fn channel(&self, node: NodeId) -> Result<Channel, String> {
         let peer = self.by_node[&node].clone();
         peer.counts.connections.fetch_add(1, Ordering::SeqCst);
         let (ours, theirs) = tokio::io::duplex(CONNECTION);
@@ -157,7 +158,7 @@ impl PeerAccess for Peers {
         let endpoint = Endpoint::from_static("http://peer")
             .initial_stream_window_size(self.window)
             .initial_connection_window_size(self.window);
-        Box::pin(std::future::ready(Ok(endpoint.connect_with_connector_lazy(connect))))
+        Ok(endpoint.connect_with_connector_lazy(connect))
     }
 }
 

@@ -1,11 +1,11 @@
 //! Evaluating flakes.
 
+use async_trait::async_trait;
 use blixard_model::{Sha256Hash, StorePath};
 use serde_json::Value;
 
 use super::{BuildError, NixCommandError, ProgressSink};
 use crate::model::{FlakeName, FlakeNameError};
-use crate::ports::BoxFuture;
 
 /// A flake source that is in the local store, locked by content.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,31 +225,32 @@ pub struct StaleResult {
 }
 
 /// Evaluates flakes in Nix's pure mode. Implementations of this trait run untrusted code.
+#[async_trait]
 pub trait FlakeEvaluator: Send + Sync + 'static {
     /// Evaluates the selected VMs. Afterwards their derivations are in the store.
-    fn evaluate(
+    async fn evaluate(
         &self,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
-    ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>>;
+    ) -> Result<Evaluated, EvaluateError>;
 
     /// Like `evaluate`, with partial results and the builder's cache.
-    fn evaluate_in_batches<'a>(
-        &'a self,
+    async fn evaluate_in_batches(
+        &self,
         _options: EvaluationOptions,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
-        _partial: PartialSink<'a>,
-    ) -> BoxFuture<'a, Result<Evaluated, EvaluateError>> {
-        self.evaluate(source, selection, progress)
+        _partial: PartialSink<'_>,
+    ) -> Result<Evaluated, EvaluateError> {
+        self.evaluate(source, selection, progress).await
     }
 
     /// Waits for an evaluation, and checks its results at idle priority, which makes them reusable for other sources.
     /// Call it in a loop, from one task.
-    fn check_cache(&self) -> BoxFuture<'_, Option<StaleResult>> {
-        Box::pin(std::future::pending())
+    async fn check_cache(&self) -> Option<StaleResult> {
+        std::future::pending().await
     }
 
     /// The store paths of the flake's locked inputs, whether or not the store has them. Empty if the lock file
@@ -258,13 +259,13 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
 
     /// The result of an earlier evaluation of exactly this source, if the builder's cache has all of it. Runs no Nix, so
     /// the store may lack its paths.
-    fn recall(
+    async fn recall(
         &self,
         _options: EvaluationOptions,
         _source: LockedSource,
         _selection: Selection,
-    ) -> BoxFuture<'_, Option<Recalled>> {
-        Box::pin(std::future::ready(None))
+    ) -> Option<Recalled> {
+        None
     }
 }
 

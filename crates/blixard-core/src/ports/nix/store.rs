@@ -1,9 +1,9 @@
 //! Building in the local Nix store, querying it, and its GC roots.
 
+use async_trait::async_trait;
 use blixard_model::{Manifest, ManifestError, Sha256Hash, StorePath};
 
 use super::{GuestContents, NixCommandError, ProgressSink};
-use crate::ports::BoxFuture;
 use crate::store::gc_roots::RootName;
 
 /// Why a derivation was not built.
@@ -90,62 +90,57 @@ pub enum Sharing {
 }
 
 /// The local Nix store.
+#[async_trait]
 pub trait NixStore: Send + Sync + 'static {
     /// Builds all outputs of these derivations, and their dependencies.
-    fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>>;
+    async fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> Result<(), BuildError>;
 
     /// Returns the paths that the store does not have, in input order.
-    fn missing(&self, paths: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<StorePath>, NixCommandError>>;
+    async fn missing(&self, paths: Vec<StorePath>) -> Result<Vec<StorePath>, NixCommandError>;
 
     /// The NAR hash that the store has recorded for a path, `None` if it does not have the path.
-    fn nar_hash(&self, path: StorePath) -> BoxFuture<'_, Result<Option<Sha256Hash>, NixCommandError>>;
+    async fn nar_hash(&self, path: StorePath) -> Result<Option<Sha256Hash>, NixCommandError>;
 
     /// The closures of these store paths, in input order.
-    fn closures(&self, roots: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<Manifest>, ClosureError>>;
+    async fn closures(&self, roots: Vec<StorePath>) -> Result<Vec<Manifest>, ClosureError>;
 
     /// Checks that the file `below`, relative to a store path, is an executable program.
-    fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>>;
+    async fn check_program(&self, path: StorePath, below: &'static str) -> Result<(), ProgramError>;
 
     /// The packages and units that a runner exposes about its guest, if any. Reads only the paths in `closure`.
-    fn guest_contents(
-        &self,
-        runner: StorePath,
-        closure: Vec<StorePath>,
-    ) -> BoxFuture<'_, Option<GuestContents>>;
+    async fn guest_contents(&self, runner: StorePath, closure: Vec<StorePath>) -> Option<GuestContents>;
 
     /// The closure of a store path: the path and everything that it references.
-    fn closure(&self, root: StorePath) -> BoxFuture<'_, Result<Manifest, ClosureError>> {
-        Box::pin(async move {
-            let listed = self.closures(vec![root.clone()]).await?;
-            listed.into_iter().next().ok_or(ClosureError::NotValid { path: root })
-        })
+    async fn closure(&self, root: StorePath) -> Result<Manifest, ClosureError> {
+        let listed = self.closures(vec![root.clone()]).await?;
+        listed.into_iter().next().ok_or(ClosureError::NotValid { path: root })
     }
 
     /// Durably creates or updates a GC root. On return, the path is protected.
-    fn add_root(&self, name: RootName, path: StorePath) -> BoxFuture<'_, Result<(), RootError>> {
-        self.add_roots(vec![(name, path)])
+    async fn add_root(&self, name: RootName, path: StorePath) -> Result<(), RootError> {
+        self.add_roots(vec![(name, path)]).await
     }
 
     /// Durably creates or updates GC roots. On return, their paths are protected. After a failure, some may exist.
-    fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>>;
+    async fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError>;
 
     /// Creates GC roots for paths that may not exist yet. Each path is protected as soon as it exists. A garbage
     /// collection that is already running may not see these roots.
-    fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>>;
+    async fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError>;
 
     /// Creates a GC root for a path that the Blixard root `holder` already protects, without spawning a process. A root
     /// that already protects the path is left unchanged. `holder` may be removed as soon as this returns, provided that
     /// it was created before this call.
-    fn share_root(
+    async fn share_root(
         &self,
         name: RootName,
         path: StorePath,
         holder: RootName,
-    ) -> BoxFuture<'_, Result<Sharing, RootError>>;
+    ) -> Result<Sharing, RootError>;
 
     /// Removes a GC root. Succeeds if it does not exist.
-    fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>>;
+    async fn remove_root(&self, name: RootName) -> Result<(), RootError>;
 
     /// All Blixard GC roots, with their targets.
-    fn roots(&self) -> BoxFuture<'_, Result<Vec<(RootName, StorePath)>, RootError>>;
+    async fn roots(&self) -> Result<Vec<(RootName, StorePath)>, RootError>;
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::{ChangeTarget, ChangedBlocks, MirrorProgress};
 use rustix::fs::OFlags;
@@ -19,83 +19,105 @@ const GRANULARITY: u64 = 64 << 10;
 /// At this rate, a job adds about 5 MiB to QEMU's memory.
 const BYTES_PER_S: u64 = 50 << 20;
 
-type Pending<'a, T> = BoxFuture<'a, Result<T, HypervisorError>>;
-
 fn new_bitmap(device: &str, mark: &str) -> Value {
     json!({ "node": device, "name": format!("{BITMAP}{mark}"), "granularity": GRANULARITY })
 }
 
+#[async_trait]
 impl ChangedBlocks for QmpMirrors {
-    fn mark(
+    async fn mark(
         &self,
         guest: RunningGuest,
         images: Vec<String>,
         name: String,
         kept: Option<String>,
-    ) -> Pending<'_, ()> {
+    ) -> Result<(), HypervisorError> {
         let directory = guest.directory.clone();
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| {
-            session.remove_mirrors().await?;
-            let disks: Vec<Disk> = session.execute("query-block").await?;
-            for image in &images {
-                let (device, node) = find(&disks, &directory, image)?;
-                for bitmap in &node.dirty_bitmaps {
-                    if bitmap.name.strip_prefix(BITMAP).is_some_and(|mark| Some(mark) != kept.as_deref()) {
-                        let old = json!({ "node": device, "name": bitmap.name });
-                        session.order("block-dirty-bitmap-remove", old).await?;
+        self.qmp
+            .call(guest, TIMEOUT, async move |session| {
+                session.remove_mirrors().await?;
+                let disks: Vec<Disk> = session.execute("query-block").await?;
+                for image in &images {
+                    let (device, node) = find(&disks, &directory, image)?;
+                    for bitmap in &node.dirty_bitmaps {
+                        if bitmap.name.strip_prefix(BITMAP).is_some_and(|mark| Some(mark) != kept.as_deref())
+                        {
+                            let old = json!({ "node": device, "name": bitmap.name });
+                            session.order("block-dirty-bitmap-remove", old).await?;
+                        }
                     }
+                    session.order("block-dirty-bitmap-add", new_bitmap(device, &name)).await?;
                 }
-                session.order("block-dirty-bitmap-add", new_bitmap(device, &name)).await?;
-            }
-            Ok(())
-        }))
-    }
-
-    fn changed_bytes(&self, guest: RunningGuest, image: String, since: String) -> Pending<'_, Option<u64>> {
-        let (directory, name) = (guest.directory.clone(), format!("{BITMAP}{since}"));
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| {
-            let disks: Vec<Disk> = session.execute("query-block").await?;
-            let (_, node) = find(&disks, &directory, &image)?;
-            Ok(node
-                .dirty_bitmaps
-                .iter()
-                .find(|bitmap| bitmap.name == name && bitmap.recording)
-                .map(|bitmap| bitmap.count))
-        }))
-    }
-
-    fn copy_changes(&self, guest: RunningGuest, targets: Vec<ChangeTarget>, mark: String) -> Pending<'_, ()> {
-        let directory = guest.directory.clone();
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| {
-            let disks: Vec<Disk> = session.execute("query-block").await?;
-            let mut jobs = Vec::new();
-            for (index, ChangeTarget { image, file, since }) in targets.into_iter().enumerate() {
-                let name = format!("{PREFIX}{index}");
-                session.open_target(&name, &file).await?;
-                jobs.push((find(&disks, &directory, &image)?.0.clone(), name, since));
-            }
-            // Without a limit, the buffers of a job exceed the VM's memory overhead. `x-perf` is not a stable interface.
-            let buffers = json!({ "max-workers": 2, "max-chunk": BUFFER_BYTES });
-            if session.order("transaction", transaction(&jobs, &mark, "x-perf", &buffers)).await.is_ok() {
-                return Ok(());
-            }
-            session.order("transaction", transaction(&jobs, &mark, "speed", &json!(BYTES_PER_S))).await
-        }))
-    }
-
-    fn changes_progress(&self, guest: RunningGuest, count: usize) -> Pending<'_, MirrorProgress> {
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| {
-            let jobs = session.jobs().await?;
-            if jobs.len() != count || jobs.iter().any(|job| job.error.is_some()) {
-                return Err(broken());
-            }
-            let sum = |bytes: fn(&Job) -> u64| jobs.iter().map(bytes).fold(0, u64::saturating_add);
-            Ok(MirrorProgress {
-                done_bytes: sum(|job| job.offset),
-                total_bytes: sum(|job| job.len),
-                is_ready: jobs.iter().all(Job::has_ended),
+                Ok(())
             })
-        }))
+            .await
+    }
+
+    async fn changed_bytes(
+        &self,
+        guest: RunningGuest,
+        image: String,
+        since: String,
+    ) -> Result<Option<u64>, HypervisorError> {
+        let (directory, name) = (guest.directory.clone(), format!("{BITMAP}{since}"));
+        self.qmp
+            .call(guest, TIMEOUT, async move |session| {
+                let disks: Vec<Disk> = session.execute("query-block").await?;
+                let (_, node) = find(&disks, &directory, &image)?;
+                Ok(node
+                    .dirty_bitmaps
+                    .iter()
+                    .find(|bitmap| bitmap.name == name && bitmap.recording)
+                    .map(|bitmap| bitmap.count))
+            })
+            .await
+    }
+
+    async fn copy_changes(
+        &self,
+        guest: RunningGuest,
+        targets: Vec<ChangeTarget>,
+        mark: String,
+    ) -> Result<(), HypervisorError> {
+        let directory = guest.directory.clone();
+        self.qmp
+            .call(guest, TIMEOUT, async move |session| {
+                let disks: Vec<Disk> = session.execute("query-block").await?;
+                let mut jobs = Vec::new();
+                for (index, ChangeTarget { image, file, since }) in targets.into_iter().enumerate() {
+                    let name = format!("{PREFIX}{index}");
+                    session.open_target(&name, &file).await?;
+                    jobs.push((find(&disks, &directory, &image)?.0.clone(), name, since));
+                }
+                // Without a limit, the buffers of a job exceed the VM's memory overhead. `x-perf` is not a stable interface.
+                let buffers = json!({ "max-workers": 2, "max-chunk": BUFFER_BYTES });
+                if session.order("transaction", transaction(&jobs, &mark, "x-perf", &buffers)).await.is_ok() {
+                    return Ok(());
+                }
+                session.order("transaction", transaction(&jobs, &mark, "speed", &json!(BYTES_PER_S))).await
+            })
+            .await
+    }
+
+    async fn changes_progress(
+        &self,
+        guest: RunningGuest,
+        count: usize,
+    ) -> Result<MirrorProgress, HypervisorError> {
+        self.qmp
+            .call(guest, TIMEOUT, async move |session| {
+                let jobs = session.jobs().await?;
+                if jobs.len() != count || jobs.iter().any(|job| job.error.is_some()) {
+                    return Err(broken());
+                }
+                let sum = |bytes: fn(&Job) -> u64| jobs.iter().map(bytes).fold(0, u64::saturating_add);
+                Ok(MirrorProgress {
+                    done_bytes: sum(|job| job.offset),
+                    total_bytes: sum(|job| job.len),
+                    is_ready: jobs.iter().all(Job::has_ended),
+                })
+            })
+            .await
     }
 }
 

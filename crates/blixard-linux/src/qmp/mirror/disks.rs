@@ -2,7 +2,7 @@
 
 use std::io;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::{DiskFiles, InPause, LiveDisks, MirrorProgress};
 use serde::de::IgnoredAny;
@@ -15,53 +15,43 @@ use crate::qmp::QmpSession;
 /// The name of a job, before that of its overlay.
 const PREFIX: &str = "blixard-merge-";
 
+#[async_trait]
 impl LiveDisks for QmpMirrors {
-    fn grow(
+    async fn grow(
         &self,
         guest: RunningGuest,
         disk: DiskFiles,
         size_bytes: u64,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
+    ) -> Result<(), HypervisorError> {
         let directory = guest.directory.clone();
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| {
-            let disks: Vec<Disk> = session.execute("query-block").await?;
-            let (device, node) =
-                with_overlay(&disks, &disk).map_or_else(|| find(&disks, &directory, &disk.image), Ok)?;
-            if node.image.virtual_size >= size_bytes {
-                return Ok(());
-            }
-            session.order("block_resize", json!({ "device": device, "size": size_bytes })).await
-        }))
+        self.qmp
+            .call(guest, TIMEOUT, async move |session| {
+                let disks: Vec<Disk> = session.execute("query-block").await?;
+                let (device, node) =
+                    with_overlay(&disks, &disk).map_or_else(|| find(&disks, &directory, &disk.image), Ok)?;
+                if node.image.virtual_size >= size_bytes {
+                    return Ok(());
+                }
+                session.order("block_resize", json!({ "device": device, "size": size_bytes })).await
+            })
+            .await
     }
 
-    fn merge(
-        &self,
-        guest: RunningGuest,
-        disk: DiskFiles,
-    ) -> BoxFuture<'_, Result<MirrorProgress, HypervisorError>> {
-        Box::pin(self.qmp.call(guest, TIMEOUT, async move |session| session.merge(&disk).await))
+    async fn merge(&self, guest: RunningGuest, disk: DiskFiles) -> Result<MirrorProgress, HypervisorError> {
+        self.qmp.call(guest, TIMEOUT, async move |session| session.merge(&disk).await).await
     }
 
-    fn end_merge(
+    async fn end_merge(
         &self,
         guest: RunningGuest,
         disk: DiskFiles,
         remove_overlay: InPause,
-    ) -> BoxFuture<'_, Result<(), HypervisorError>> {
+    ) -> Result<(), HypervisorError> {
         let qmp = self.qmp.clone();
         let directory = guest.directory.clone();
-        let (sender, ended) = oneshot::channel();
-        let mut seals = self.seals.lock();
-        while seals.try_join_next().is_some() {}
-        seals.spawn(async move {
-            let end = async move |session: &mut QmpSession| {
-                session.end_merge(&directory, &disk, remove_overlay).await
-            };
-            drop(sender.send(qmp.call(guest, TIMEOUT, end).await));
-        });
-        Box::pin(async {
-            ended.await.unwrap_or_else(|lost| Err(HypervisorError::Failed { reason: lost.to_string() }))
-        })
+        let end =
+            async move |session: &mut QmpSession| session.end_merge(&directory, &disk, remove_overlay).await;
+        self.pauses.run(async move { qmp.call(guest, TIMEOUT, end).await }).await
     }
 }
 

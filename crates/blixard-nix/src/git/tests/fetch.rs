@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::ports::sandbox::{
     LimitReached, Network, Sandbox, SandboxOutput, SandboxedProgram, StderrSink,
 };
@@ -24,16 +25,17 @@ struct ScriptedSandbox {
     programs: Mutex<Vec<SandboxedProgram>>,
 }
 
+#[async_trait]
 impl Sandbox for ScriptedSandbox {
-    fn run<'a>(
-        &'a self,
+    async fn run(
+        &self,
         program: SandboxedProgram,
-        stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
+        stderr: StderrSink<'_>,
+    ) -> Result<SandboxOutput, SandboxError> {
         self.programs.lock().push(program);
         stderr(self.stderr.as_bytes());
         let output = self.end.map(|end| SandboxOutput { end, stdout: self.stdout.clone().into_bytes() });
-        Box::pin(std::future::ready(output.map_err(SandboxError::Limit)))
+        output.map_err(SandboxError::Limit)
     }
 }
 

@@ -326,7 +326,6 @@ mod tests {
 
     use blixard_api::v1::cluster_service_server::ClusterServiceServer;
     use blixard_core::model::Fence;
-    use futures_util::future::BoxFuture;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
     use tokio_stream::wrappers::TcpListenerStream;
@@ -339,9 +338,10 @@ mod tests {
     /// Returns the same result for every connection attempt.
     struct FixedChannel(Result<Channel, Status>);
 
+    #[async_trait::async_trait]
     impl PeerChannels for FixedChannel {
-        fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-            Box::pin(std::future::ready(self.0.clone()))
+        async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
+            self.0.clone()
         }
     }
 

@@ -41,7 +41,6 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_api::v1::cluster_service_server::ClusterServiceServer;
-    use futures_util::future::BoxFuture;
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::Status;
     use tonic::transport::{Channel, Endpoint};
@@ -54,10 +53,11 @@ mod tests {
 
     struct Leader(Channel);
 
+    #[async_trait::async_trait]
     impl PeerChannels for Leader {
-        fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        async fn channel(&self, node: NodeId) -> Result<Channel, Status> {
             assert_eq!(node, NodeId(LEADER));
-            Box::pin(std::future::ready(Ok(self.0.clone())))
+            Ok(self.0.clone())
         }
     }
 

@@ -231,12 +231,10 @@ mod tests {
 
     struct Rejecting;
 
+    #[async_trait::async_trait]
     impl crate::PeerChannels for Rejecting {
-        fn channel(
-            &self,
-            _: NodeId,
-        ) -> futures_util::future::BoxFuture<'_, Result<tonic::transport::Channel, Status>> {
-            Box::pin(std::future::ready(Err(Status::unavailable("rejected"))))
+        async fn channel(&self, _: NodeId) -> Result<tonic::transport::Channel, Status> {
+            Err(Status::unavailable("rejected"))
         }
 
         fn is_rejected(&self) -> bool {

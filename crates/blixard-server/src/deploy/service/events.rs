@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use async_trait::async_trait;
 use blixard_api::v1::deploy_event::{self, Event, Message};
 use blixard_api::v1::{DeployEvent, UnlistedVm};
 use blixard_core::deploy::dry_run::Absence;
 use blixard_core::model::ClusterState;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixProgress;
 use blixard_model::{Definition, VmId};
 use tokio::sync::mpsc;
@@ -67,8 +67,9 @@ impl Call {
     }
 }
 
+#[async_trait]
 impl Observer for Call {
-    fn progress(&self, progress: DeployProgress) -> BoxFuture<'_, ()> {
+    async fn progress(&self, progress: DeployProgress) {
         let event = match progress {
             DeployProgress::Evaluating => Event::Evaluating(deploy_event::Evaluating {}),
             DeployProgress::Cached => Event::Recalled(deploy_event::Recalled {}),
@@ -76,13 +77,13 @@ impl Observer for Call {
                 Event::Building(deploy_event::Building { done: 0, expected: runners as u64 })
             }
             DeployProgress::Message(text) => Event::Message(Message { text }),
-            DeployProgress::Failed { has_more: false, .. } => return Box::pin(async {}),
+            DeployProgress::Failed { has_more: false, .. } => return,
             DeployProgress::Failed { build, .. } => {
                 Event::Message(Message { text: format!("the log is kept: `blixard build log {build}`") })
             }
-            DeployProgress::Committed(committed) => return Box::pin(self.emit_committed(committed)),
+            DeployProgress::Committed(committed) => return self.emit_committed(committed).await,
         };
-        Box::pin(emit(&self.events, event))
+        emit(&self.events, event).await;
     }
 
     /// A slow caller may miss log lines, but never results.

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use async_trait::async_trait;
 use blixard_convert::{decode_envelope, encode_outcome};
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::Outcome;
 use blixard_core::model::{HostPolicy, NodeFacts, VmReport};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus};
-use blixard_core::ports::{BoxFuture, BoxStream, Clock, Entropy};
+use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_model::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
@@ -22,21 +23,22 @@ struct Log {
     asked: Mutex<Vec<RequestId>>,
 }
 
+#[async_trait]
 impl Consensus for Log {
-    fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
         self.asked.lock().push(decode_envelope(&command).unwrap().request);
         let outcome = self.outcomes.lock().pop_front();
         let position = LogPosition { term: 1, index: 1 };
         let applied = outcome.map(|outcome| Applied { outcome: encode_outcome(&outcome).unwrap(), position });
-        Box::pin(std::future::ready(applied.ok_or(ProposeError::NoQuorum)))
+        applied.ok_or(ProposeError::NoQuorum)
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        Box::pin(std::future::ready(Err(LinearizeError::NoQuorum)))
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
+        Err(LinearizeError::NoQuorum)
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.linearize()
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.linearize().await
     }
 
     fn raft_status(&self) -> RaftStatus {

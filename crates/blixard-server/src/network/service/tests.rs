@@ -1,11 +1,11 @@
 //! Tests the network map's streams and the checks of `Enable`. Time is paused.
 
+use async_trait::async_trait;
 use blixard_api::hint::hint_of;
 use blixard_api::v1::NetworkMapChange;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_convert::decode_map_change;
 use blixard_core::network::map::MapChange;
-use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -140,9 +140,10 @@ fn split_default_route_is_no_overlap() {
 /// Hosts that predate the cluster network.
 struct OldHosts;
 
+#[async_trait]
 impl ConsoleAccess for OldHosts {
-    fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::pending())
+    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        std::future::pending().await
     }
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_api::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
 use blixard_model::NodeId;
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -44,11 +44,12 @@ impl TestHosts {
     }
 }
 
+#[async_trait]
 impl ConsoleAccess for TestHosts {
-    fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
+    async fn of(&self, node: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
         match self.channels.get(&node) {
-            Some(channel) => Box::pin(std::future::ready(Ok(ConsoleServiceClient::new(channel.clone())))),
-            None => Box::pin(std::future::pending()),
+            Some(channel) => Ok(ConsoleServiceClient::new(channel.clone())),
+            None => std::future::pending().await,
         }
     }
 }

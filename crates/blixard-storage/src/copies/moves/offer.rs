@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::copies::{CopyError, ImageReader as _, Job};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
 use blixard_model::Sha256Hash;
@@ -33,29 +33,28 @@ impl Offer {
     }
 }
 
+#[async_trait]
 impl MoveTarget for Offer {
-    fn call(&self, _: MoveCall, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>> {
-        Box::pin(async { Err(failure("the operation is not a move")) })
+    async fn call(&self, _: MoveCall, _: Vec<u8>) -> Result<Vec<Sha256Hash>, CopyError> {
+        Err(failure("the operation is not a move"))
     }
 
-    fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>> {
-        Box::pin(async move {
-            let name = match &stream {
-                MoveStream::Offered(name) if self.job.order.volumes.contains_key(name) => {
-                    self.job.order.stored_name(name)
-                }
-                _ => return Err(failure("the export has no such volume")),
-            };
-            let dir = self.copies.exported_dir(&self.job).await?;
-            let image = Reader::new(file::open(&dir, name)?, image_in(&dir, name))?;
-            let (sender_end, other) = tokio::net::UnixStream::pair().map_err(failed("send", &dir))?;
-            self.senders.lock().spawn(async {
-                if let Err(error) = send(image, BufWriter::new(sender_end)).await {
-                    tracing::warn!(%error, "cannot send an image");
-                }
-            });
-            other.into_std().map(OwnedFd::from).map_err(failed("send", &dir))
-        })
+    async fn connect(&self, stream: MoveStream) -> Result<OwnedFd, CopyError> {
+        let name = match &stream {
+            MoveStream::Offered(name) if self.job.order.volumes.contains_key(name) => {
+                self.job.order.stored_name(name)
+            }
+            _ => return Err(failure("the export has no such volume")),
+        };
+        let dir = self.copies.exported_dir(&self.job).await?;
+        let image = Reader::new(file::open(&dir, name)?, image_in(&dir, name))?;
+        let (sender_end, other) = tokio::net::UnixStream::pair().map_err(failed("send", &dir))?;
+        self.senders.lock().spawn(async {
+            if let Err(error) = send(image, BufWriter::new(sender_end)).await {
+                tracing::warn!(%error, "cannot send an image");
+            }
+        });
+        other.into_std().map(OwnedFd::from).map_err(failed("send", &dir))
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::data::state::{MoveMethod, OperationPhase};
 use blixard_core::host::convergence::{FIRST_PAUSE_MS, allowed_pause_ms};
 use blixard_core::model::command::PhaseResult;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::GuestState;
@@ -46,36 +46,29 @@ pub(super) struct SendingHost {
     changing: BTreeMap<VolumeName, Vec<u64>>,
 }
 
+#[async_trait]
 impl Transfer for SendingHost {
-    fn run(
-        &mut self,
-        phase: OperationPhase,
-        progress: ProgressSink,
-    ) -> BoxFuture<'_, Result<PhaseResult, CopyError>> {
-        Box::pin(async move {
-            let mut result = PhaseResult::default();
-            match phase {
-                OperationPhase::Copying => self.copy(&progress).await?,
-                OperationPhase::Verifying => self.verify(&progress).await?,
-                OperationPhase::Migrating => result.downtime_ms = Some(self.migrate(&progress).await?),
-                _ => self.await_shutdown().await?,
-            }
-            if part_of(&self.job)?.method.transfer_phases().last() == Some(&phase) {
-                self.target.call(MoveCall::Confirm, Vec::new()).await?;
-            }
-            Ok(result)
-        })
+    async fn run(&mut self, phase: OperationPhase, progress: ProgressSink) -> Result<PhaseResult, CopyError> {
+        let mut result = PhaseResult::default();
+        match phase {
+            OperationPhase::Copying => self.copy(&progress).await?,
+            OperationPhase::Verifying => self.verify(&progress).await?,
+            OperationPhase::Migrating => result.downtime_ms = Some(self.migrate(&progress).await?),
+            _ => self.await_shutdown().await?,
+        }
+        if part_of(&self.job)?.method.transfer_phases().last() == Some(&phase) {
+            self.target.call(MoveCall::Confirm, Vec::new()).await?;
+        }
+        Ok(result)
     }
 
-    fn check_sealed(&mut self) -> BoxFuture<'_, Result<(), CopyError>> {
-        Box::pin(async {
-            let state = self.copies.migrations.state(self.guest()).await;
-            if state == Ok(GuestState::Halted) {
-                Ok(())
-            } else {
-                Err(failure("the guest has resumed or restarted after the copy"))
-            }
-        })
+    async fn check_sealed(&mut self) -> Result<(), CopyError> {
+        let state = self.copies.migrations.state(self.guest()).await;
+        if state == Ok(GuestState::Halted) {
+            Ok(())
+        } else {
+            Err(failure("the guest has resumed or restarted after the copy"))
+        }
     }
 }
 

@@ -6,8 +6,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::data::state::MoveMethod;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
@@ -38,51 +38,45 @@ pub(super) struct Target {
     servers: Mutex<JoinSet<()>>,
 }
 
+#[async_trait]
 impl MoveTarget for Target {
-    fn call(&self, call: MoveCall, data: Vec<u8>) -> BoxFuture<'_, Result<Vec<Sha256Hash>, CopyError>> {
-        Box::pin(async move {
-            match call {
-                MoveCall::Begin { sizes, allocated_bytes } => {
-                    self.begin(sizes, allocated_bytes).await?;
-                    return cpu_limits(&self.copies, &self.job).await;
-                }
-                MoveCall::Write { volume, chunk } => {
-                    let write = move |image: &Chunks| {
-                        image.write(chunk, &data)?;
-                        if chunk % SYNC_CHUNKS == 0 {
-                            image.file.sync_data()?;
-                            rustix::fs::fadvise(&image.file, 0, None, Advice::DontNeed)?;
-                        }
-                        Ok(())
-                    };
-                    self.image(&volume)?.with("write", write).await?;
-                }
-                MoveCall::Digests { volume, chunks } => {
-                    return self.image(&volume)?.with("read", move |image| image.digests(&chunks)).await;
-                }
-                MoveCall::Confirm => {
-                    let images =
-                        self.images.get().ok_or_else(|| failure("the target has received nothing"))?;
-                    let synced =
-                        images.values().map(|image| image.with("sync", |image| image.file.sync_all()));
-                    let synced: Vec<_> = synced.collect();
-                    tokio::try_join!(try_join_all(synced), self.await_hypervisor(GuestState::Halted))?;
-                }
+    async fn call(&self, call: MoveCall, data: Vec<u8>) -> Result<Vec<Sha256Hash>, CopyError> {
+        match call {
+            MoveCall::Begin { sizes, allocated_bytes } => {
+                self.begin(sizes, allocated_bytes).await?;
+                return cpu_limits(&self.copies, &self.job).await;
             }
-            Ok(Vec::new())
-        })
+            MoveCall::Write { volume, chunk } => {
+                let write = move |image: &Chunks| {
+                    image.write(chunk, &data)?;
+                    if chunk % SYNC_CHUNKS == 0 {
+                        image.file.sync_data()?;
+                        rustix::fs::fadvise(&image.file, 0, None, Advice::DontNeed)?;
+                    }
+                    Ok(())
+                };
+                self.image(&volume)?.with("write", write).await?;
+            }
+            MoveCall::Digests { volume, chunks } => {
+                return self.image(&volume)?.with("read", move |image| image.digests(&chunks)).await;
+            }
+            MoveCall::Confirm => {
+                let images = self.images.get().ok_or_else(|| failure("the target has received nothing"))?;
+                let synced = images.values().map(|image| image.with("sync", |image| image.file.sync_all()));
+                let synced: Vec<_> = synced.collect();
+                tokio::try_join!(try_join_all(synced), self.await_hypervisor(GuestState::Halted))?;
+            }
+        }
+        Ok(Vec::new())
     }
 
-    fn connect(&self, stream: MoveStream) -> BoxFuture<'_, Result<OwnedFd, CopyError>> {
-        Box::pin(async move {
-            let MoveStream::Volume(volume) = stream else {
-                let (local_end, hypervisor) =
-                    UnixStream::pair().map_err(|error| failure(error.to_string()))?;
-                self.copies.migrations.receive(self.copies.guest(&self.job.vm), hypervisor.into()).await?;
-                return Ok(local_end.into());
-            };
-            self.serve(&volume).await
-        })
+    async fn connect(&self, stream: MoveStream) -> Result<OwnedFd, CopyError> {
+        let MoveStream::Volume(volume) = stream else {
+            let (local_end, hypervisor) = UnixStream::pair().map_err(|error| failure(error.to_string()))?;
+            self.copies.migrations.receive(self.copies.guest(&self.job.vm), hypervisor.into()).await?;
+            return Ok(local_end.into());
+        };
+        self.serve(&volume).await
     }
 }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::access::methods::Method;
 use blixard_core::access::state::Grants;
-use blixard_core::ports::BoxFuture;
 use blixard_core::problems;
 use blixard_server::{CallObserver, Keyring, Monitor, Server};
 use tokio::time::timeout;
@@ -24,15 +24,17 @@ async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send +
 
 pub(super) struct DaemonSource(pub(super) Arc<Keyring>);
 
+#[async_trait]
 impl SampleSource for DaemonSource {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
+    async fn collect(&self) -> Samples {
         let keyring = Arc::clone(&self.0);
-        Box::pin(blocking(move || {
+        blocking(move || {
             let certificate_expiry =
                 keyring.credentials().borrow().as_ref().map(|credentials| credentials.identity().not_after);
             let ca_expiry = keyring.files().root().ok().flatten().map(|root| root.not_after());
             DaemonStatus { version: env!("CARGO_PKG_VERSION"), certificate_expiry, ca_expiry }.samples()
-        }))
+        })
+        .await
     }
 }
 
@@ -41,19 +43,18 @@ pub(super) struct ServerSource {
     pub(super) last_backup: LastBackup,
 }
 
+#[async_trait]
 impl SampleSource for ServerSource {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
+    async fn collect(&self) -> Samples {
         let (server, file) = (&self.server, self.last_backup.clone());
-        Box::pin(async move {
-            let identity = server.state.read(|state| state.identity);
-            let (read, storage, last_backup) = tokio::join!(
-                timeout(QUORUM_TIMEOUT, server.consensus.linearize_by_lease()),
-                server.membership.storage(),
-                blocking(move || file.read(identity)),
-            );
-            let (raft, has_quorum) = (server.log.raft_status(), matches!(read, Ok(Ok(_))));
-            ServerStatus { raft, has_quorum, storage: storage.ok(), last_backup }.samples()
-        })
+        let identity = server.state.read(|state| state.identity);
+        let (read, storage, last_backup) = tokio::join!(
+            timeout(QUORUM_TIMEOUT, server.consensus.linearize_by_lease()),
+            server.membership.storage(),
+            blocking(move || file.read(identity)),
+        );
+        let (raft, has_quorum) = (server.log.raft_status(), matches!(read, Ok(Ok(_))));
+        ServerStatus { raft, has_quorum, storage: storage.ok(), last_backup }.samples()
     }
 }
 
@@ -64,21 +65,20 @@ pub(super) struct ClusterSource {
     pub(super) vm_labels: Vec<String>,
 }
 
+#[async_trait]
 impl SampleSource for ClusterSource {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
-        Box::pin(async {
-            let (server, keys) = (&self.server, self.vm_labels.clone());
-            let measured = self.monitor.measure().await;
-            let replication = server.membership.progress().unwrap_or_default();
-            let samples = self.monitor.read(Grants::admin(), move |view| {
-                let down = view.state.nodes.keys().copied().filter(|id| view.is_down(*id)).collect();
-                let mut samples = cluster::samples(view.state, &down, &replication, view.now);
-                cluster::add_vm_labels(&mut samples, view.state, &keys);
-                cluster::add_problems(&mut samples, &problems::derive(view, &measured).open);
-                samples
-            });
-            samples.await.unwrap_or_default()
-        })
+    async fn collect(&self) -> Samples {
+        let (server, keys) = (&self.server, self.vm_labels.clone());
+        let measured = self.monitor.measure().await;
+        let replication = server.membership.progress().unwrap_or_default();
+        let samples = self.monitor.read(Grants::admin(), move |view| {
+            let down = view.state.nodes.keys().copied().filter(|id| view.is_down(*id)).collect();
+            let mut samples = cluster::samples(view.state, &down, &replication, view.now);
+            cluster::add_vm_labels(&mut samples, view.state, &keys);
+            cluster::add_problems(&mut samples, &problems::derive(view, &measured).open);
+            samples
+        });
+        samples.await.unwrap_or_default()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the responses for `/metrics` and `/targets`.
 
+use async_trait::async_trait;
 use blixard_core::cluster::directory::{Directory, Listed};
-use blixard_core::ports::BoxFuture;
 use blixard_fakes::meter::FakeMeter;
 use blixard_model::NodeId;
 use serde_json::Value;
@@ -13,9 +13,10 @@ use crate::metrics::{ApiMetrics, Samples};
 
 struct Hung;
 
+#[async_trait]
 impl SampleSource for Hung {
-    fn collect(&self) -> BoxFuture<'_, Samples> {
-        Box::pin(std::future::pending())
+    async fn collect(&self) -> Samples {
+        std::future::pending().await
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::http2::SESSION_WINDOW_BYTES;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::host_data_service_client::HostDataServiceClient;
@@ -15,7 +16,6 @@ use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_closure::{FetchLimits, PeerAccess};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_model::NodeId;
@@ -69,66 +69,63 @@ impl ClusterAccess {
     }
 }
 
+#[async_trait]
 impl ServerAccess for ClusterAccess {
     fn timeout(&self, nearby: Duration) -> Duration {
         self.mesh.timeout(nearby)
     }
 
-    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(self.node, Mesh::channel_to).map_ok(OperationPeerServiceClient::new))
+    async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, Status> {
+        self.channel(self.node, Mesh::channel_to).map_ok(OperationPeerServiceClient::new).await
     }
 
-    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
-        Box::pin(self.local_channel().map_ok(SecretPeerServiceClient::new))
+    async fn secrets(&self) -> Result<SecretPeerServiceClient<Channel>, AccessError> {
+        self.local_channel().map_ok(SecretPeerServiceClient::new).await
     }
 
     /// Connects to the current leader. The connection is new and dedicated, because a late lease renewal kills this
     /// host's VMs.
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-        Box::pin(async {
-            match timeout(LEADER_TIMEOUT, leader_other_than(&*self.log, None)).await {
-                Ok(leader) if leader == self.node => self.local_channel().await.map(HostServiceClient::new),
-                Ok(leader) => Ok(HostServiceClient::new(self.mesh.dial(leader, None))),
-                Err(_) => {
-                    let reason = self.mesh.refused().unwrap_or("no leader is known").to_owned();
-                    Err(AccessError { reason })
-                }
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
+        match timeout(LEADER_TIMEOUT, leader_other_than(&*self.log, None)).await {
+            Ok(leader) if leader == self.node => self.local_channel().await.map(HostServiceClient::new),
+            Ok(leader) => Ok(HostServiceClient::new(self.mesh.dial(leader, None))),
+            Err(_) => {
+                let reason = self.mesh.refused().unwrap_or("no leader is known").to_owned();
+                Err(AccessError { reason })
             }
-        })
+        }
     }
 
-    fn moved(&self) -> BoxFuture<'_, ()> {
-        Box::pin(succession(&*self.log))
+    async fn moved(&self) {
+        succession(&*self.log).await
     }
 }
 
+#[async_trait]
 impl ConsoleAccess for ClusterAccess {
-    fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(ConsoleServiceClient::new))
+    async fn of(&self, node: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        self.channel(node, Mesh::dial_bulk).map_ok(ConsoleServiceClient::new).await
     }
 
-    fn files_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostFileServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostFileServiceClient::new))
+    async fn files_of(&self, node: NodeId) -> Result<HostFileServiceClient<Channel>, Status> {
+        self.channel(node, Mesh::dial_bulk).map_ok(HostFileServiceClient::new).await
     }
 
-    fn data_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostDataServiceClient::new))
+    async fn data_of(&self, node: NodeId) -> Result<HostDataServiceClient<Channel>, Status> {
+        self.channel(node, Mesh::dial_bulk).map_ok(HostDataServiceClient::new).await
     }
 
-    fn guests_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostGuestServiceClient::new))
+    async fn guests_of(&self, node: NodeId) -> Result<HostGuestServiceClient<Channel>, Status> {
+        self.channel(node, Mesh::dial_bulk).map_ok(HostGuestServiceClient::new).await
     }
 
     /// Uses the shared connection, because `top` polls every host.
-    fn monitoring_of(
-        &self,
-        node: NodeId,
-    ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(node, Mesh::channel_to).map_ok(HostMonitoringServiceClient::new))
+    async fn monitoring_of(&self, node: NodeId) -> Result<HostMonitoringServiceClient<Channel>, Status> {
+        self.channel(node, Mesh::channel_to).map_ok(HostMonitoringServiceClient::new).await
     }
 
-    fn network_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {
-        Box::pin(self.channel(node, Mesh::dial_bulk).map_ok(HostNetworkServiceClient::new))
+    async fn network_of(&self, node: NodeId) -> Result<HostNetworkServiceClient<Channel>, Status> {
+        self.channel(node, Mesh::dial_bulk).map_ok(HostNetworkServiceClient::new).await
     }
 }
 
@@ -157,39 +154,41 @@ fn windowed(endpoint: Endpoint, window: u32) -> Endpoint {
     endpoint.initial_stream_window_size(window).initial_connection_window_size(window)
 }
 
+#[async_trait]
 impl PeerAccess for ClosureAccess {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>> {
+    async fn channel(&self, node: NodeId) -> Result<Channel, String> {
         let reached = if node == self.node {
             Err("a node cannot fetch from itself".to_owned())
         } else {
             Ok(self.channel_to(node))
         };
-        Box::pin(std::future::ready(reached))
+        reached
     }
 }
 
 /// Connects a server to its peers.
 pub(crate) struct MeshChannels(pub(crate) Mesh);
 
+#[async_trait]
 impl PeerChannels for MeshChannels {
     fn timeout(&self, nearby: Duration) -> Duration {
         self.0.timeout(nearby)
     }
 
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.0.channel_to(node))))
+    async fn channel(&self, node: NodeId) -> Result<Channel, Status> {
+        Ok(self.0.channel_to(node))
     }
 
-    fn unverified_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.0.dial_unverified(node))))
+    async fn unverified_channel(&self, node: NodeId) -> Result<Channel, Status> {
+        Ok(self.0.dial_unverified(node))
     }
 
     fn is_rejected(&self) -> bool {
         self.0.refused().is_some()
     }
 
-    fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.0.dial_bulk(node))))
+    async fn bulk_channel(&self, node: NodeId) -> Result<Channel, Status> {
+        Ok(self.0.dial_bulk(node))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use blixard_core::ports::BoxFuture;
+use async_trait::async_trait;
 use blixard_core::ports::nix::{
     EvaluateError, Evaluated, FlakeEvaluator, LockedSource, ProgressSink, Selection,
 };
@@ -69,13 +69,14 @@ impl Evaluator {
     }
 }
 
+#[async_trait]
 impl FlakeEvaluator for Evaluator {
-    fn evaluate(
+    async fn evaluate(
         &self,
         source: LockedSource,
         selection: Selection,
         progress: ProgressSink,
-    ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
+    ) -> Result<Evaluated, EvaluateError> {
         let content = fs::read(format!("store/{}", source.path.basename())).unwrap();
         let flake = match serde_json::from_slice(&content).unwrap() {
             Value::Object(vms) => {
@@ -84,7 +85,7 @@ impl FlakeEvaluator for Evaluator {
             Value::String(message) => FakeFlake::Fails { message, position: None },
             _ => FakeFlake::NoMicrovms,
         };
-        self.0.evaluate(self.0.add_flake(source.path.basename(), flake), selection, progress)
+        self.0.evaluate(self.0.add_flake(source.path.basename(), flake), selection, progress).await
     }
 
     fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::host_data_service_client::HostDataServiceClient;
 use blixard_api::v1::host_file_service_client::HostFileServiceClient;
@@ -228,21 +229,20 @@ struct Copier {
     to: FakeNix,
 }
 
+#[async_trait]
 impl ClosureFetcher for Copier {
-    fn fetch(
+    async fn fetch(
         &self,
         _: VmId,
         closure: ClosureRef,
         _: Vec<NodeId>,
         _: FetchProgress,
-    ) -> BoxFuture<'_, Result<HeldClosure, FetchError>> {
-        Box::pin(async move {
-            let manifest = self.from.closure(closure.root).await.map_err(|_| FetchError::NoPeers)?;
-            for record in manifest.records() {
-                self.to.add_record(record.clone());
-            }
-            Ok(HeldClosure(Box::new(())))
-        })
+    ) -> Result<HeldClosure, FetchError> {
+        let manifest = self.from.closure(closure.root).await.map_err(|_| FetchError::NoPeers)?;
+        for record in manifest.records() {
+            self.to.add_record(record.clone());
+        }
+        Ok(HeldClosure(Box::new(())))
     }
 }
 
@@ -270,45 +270,44 @@ pub(super) fn peer_socket(from: NodeId, to: NodeId) -> PathBuf {
 /// The connections of this node to the others.
 pub(super) struct Sockets(pub(super) NodeId);
 
+#[async_trait]
 impl ServerAccess for Sockets {
-    fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-        client(self.0, HostServiceClient::new)
+    async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
+        client(self.0, HostServiceClient::new).await
     }
 
-    fn secrets(&self) -> BoxFuture<'_, Result<SecretPeerServiceClient<Channel>, AccessError>> {
-        client(self.0, SecretPeerServiceClient::new)
+    async fn secrets(&self) -> Result<SecretPeerServiceClient<Channel>, AccessError> {
+        client(self.0, SecretPeerServiceClient::new).await
     }
 
-    fn operations(&self) -> BoxFuture<'_, Result<OperationPeerServiceClient<Channel>, Status>> {
-        client(self.0, OperationPeerServiceClient::new)
+    async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, Status> {
+        client(self.0, OperationPeerServiceClient::new).await
     }
 }
 
+#[async_trait]
 impl ConsoleAccess for Sockets {
-    fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        client(node, ConsoleServiceClient::new)
+    async fn of(&self, node: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        client(node, ConsoleServiceClient::new).await
     }
 
-    fn guests_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostGuestServiceClient<Channel>, Status>> {
-        client(node, HostGuestServiceClient::new)
+    async fn guests_of(&self, node: NodeId) -> Result<HostGuestServiceClient<Channel>, Status> {
+        client(node, HostGuestServiceClient::new).await
     }
 
-    fn network_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostNetworkServiceClient<Channel>, Status>> {
-        client(node, HostNetworkServiceClient::new)
+    async fn network_of(&self, node: NodeId) -> Result<HostNetworkServiceClient<Channel>, Status> {
+        client(node, HostNetworkServiceClient::new).await
     }
 
-    fn data_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostDataServiceClient<Channel>, Status>> {
-        client(node, HostDataServiceClient::new)
+    async fn data_of(&self, node: NodeId) -> Result<HostDataServiceClient<Channel>, Status> {
+        client(node, HostDataServiceClient::new).await
     }
 
-    fn files_of(&self, node: NodeId) -> BoxFuture<'_, Result<HostFileServiceClient<Channel>, Status>> {
-        client(node, HostFileServiceClient::new)
+    async fn files_of(&self, node: NodeId) -> Result<HostFileServiceClient<Channel>, Status> {
+        client(node, HostFileServiceClient::new).await
     }
 
-    fn monitoring_of(
-        &self,
-        node: NodeId,
-    ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
-        client(node, HostMonitoringServiceClient::new)
+    async fn monitoring_of(&self, node: NodeId) -> Result<HostMonitoringServiceClient<Channel>, Status> {
+        client(node, HostMonitoringServiceClient::new).await
     }
 }

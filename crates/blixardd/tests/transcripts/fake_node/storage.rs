@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use blixard_core::model::{DirectoryUse, Sharing};
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::moves::Pace;
 use blixard_host::{MoveLinks, Mover, Operations};
 use blixard_launcher::Launcher;
@@ -25,10 +25,9 @@ const IMAGES: &str = "/run/srv/images";
 
 struct Unlimited;
 
+#[async_trait]
 impl Pace for Unlimited {
-    fn pace(&self, _: usize) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
+    async fn pace(&self, _: usize) {}
 }
 
 pub(super) fn sharing() -> Sharing {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use async_trait::async_trait;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, TakeOver, VmDefinition};
@@ -26,7 +27,6 @@ use blixard_server::{
     leader, services,
 };
 use clap::Args;
-use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
@@ -318,14 +318,16 @@ impl Disk for Outside {
     }
 }
 
+#[async_trait]
 impl PeerChannels for Outside {
-    fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("the benchmark has no peers"))))
+    async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
+        Err(Status::unavailable("the benchmark has no peers"))
     }
 }
 
+#[async_trait]
 impl ConsoleAccess for Outside {
-    fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("the benchmark has no consoles"))))
+    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        Err(Status::unavailable("the benchmark has no consoles"))
     }
 }

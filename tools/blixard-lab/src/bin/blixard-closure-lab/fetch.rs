@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use async_trait::async_trait;
 use blixard_closure::{
     ClosureServer, Downloads, FetchLimits, Fetcher, ImporterCommand, PeerAccess, ServeLimits,
 };
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher as _, FetchProgress};
 use blixard_core::store::gc_roots::RootName;
 use blixard_model::{ClosureRef, NodeId};
@@ -108,16 +108,15 @@ struct Peers {
     relay: Option<SocketAddr>,
 }
 
+#[async_trait]
 impl PeerAccess for Peers {
-    fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>> {
-        Box::pin(async move {
-            let relay = || Some((Ipv4Addr::from_bits(node.0.try_into().ok()?), self.relay?.port()).into());
-            let address = self.addresses.get(&node).copied().or_else(relay).ok_or("no such node")?;
-            let endpoint =
-                Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
-            let endpoint =
-                endpoint.initial_stream_window_size(self.window).initial_connection_window_size(self.window);
-            endpoint.connect().await.map_err(|error| format!("cannot connect to {address}: {error}"))
-        })
+    async fn channel(&self, node: NodeId) -> Result<Channel, String> {
+        let relay = || Some((Ipv4Addr::from_bits(node.0.try_into().ok()?), self.relay?.port()).into());
+        let address = self.addresses.get(&node).copied().or_else(relay).ok_or("no such node")?;
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
+        let endpoint =
+            endpoint.initial_stream_window_size(self.window).initial_connection_window_size(self.window);
+        endpoint.connect().await.map_err(|error| format!("cannot connect to {address}: {error}"))
     }
 }

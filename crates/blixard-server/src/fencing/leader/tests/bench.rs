@@ -5,6 +5,7 @@ mod clock;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use async_trait::async_trait;
 use blixard_convert::{decode_envelope, encode_envelope, encode_outcome};
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
@@ -357,38 +358,37 @@ impl Log {
     }
 }
 
+#[async_trait]
 impl Consensus for Log {
-    fn propose(&self, bytes: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    async fn propose(&self, bytes: Vec<u8>) -> Result<Applied, ProposeError> {
         let Envelope { request, command, .. } = decode_envelope(&bytes).unwrap();
         let scripted = self.inner(|inner| {
             inner.proposed.push((request, command));
             inner.results.pop_front()
         });
-        Box::pin(async move {
-            match scripted {
-                None => {}
-                Some(ProposalResult::Held(until)) => until.await.unwrap(),
-                Some(ProposalResult::Unknown) => return Err(ProposeError::OutcomeUnknown),
-                Some(ProposalResult::InsufficientCapacity) => {
-                    let outcome = encode_outcome(&Err(Rejection::TooManyCalls)).unwrap();
-                    return Ok(Applied { outcome, position: LogPosition { term: 1, index: 1 } });
-                }
+        match scripted {
+            None => {}
+            Some(ProposalResult::Held(until)) => until.await.unwrap(),
+            Some(ProposalResult::Unknown) => return Err(ProposeError::OutcomeUnknown),
+            Some(ProposalResult::InsufficientCapacity) => {
+                let outcome = encode_outcome(&Err(Rejection::TooManyCalls)).unwrap();
+                return Ok(Applied { outcome, position: LogPosition { term: 1, index: 1 } });
             }
-            Ok(self.commit(&bytes))
-        })
+        }
+        Ok(self.commit(&bytes))
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
         let (end, ended) = oneshot::channel();
         let index = self.inner(|inner| {
             inner.rounds_begun += 1;
             inner.rounds.push_back(end);
             inner.index
         });
-        Box::pin(async move { ended.await.unwrap().map(|()| LogPosition { term: 1, index }) })
+        ended.await.unwrap().map(|()| LogPosition { term: 1, index })
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
         panic!("a Raft leader lease must not replace a quorum round");
     }
 
@@ -428,47 +428,49 @@ fn done() -> Changed<'static> {
     Box::pin(std::future::ready(Ok(())))
 }
 
+#[async_trait]
 impl Membership for Members {
-    fn form(&self) -> Changed<'_> {
-        done()
+    async fn form(&self) -> Result<(), MembershipError> {
+        done().await
     }
 
-    fn add_learner(&self, _: NodeId, _: String, _: String) -> Changed<'_> {
-        done()
+    async fn add_learner(&self, _: NodeId, _: String, _: String) -> Result<(), MembershipError> {
+        done().await
     }
 
-    fn caught_up(&self, _: NodeId, _: u64) -> Changed<'_> {
-        done()
+    async fn caught_up(&self, _: NodeId, _: u64) -> Result<(), MembershipError> {
+        done().await
     }
 
-    fn set_voters(&self, _: std::collections::BTreeSet<NodeId>) -> Changed<'_> {
-        done()
+    async fn set_voters(&self, _: std::collections::BTreeSet<NodeId>) -> Result<(), MembershipError> {
+        done().await
     }
 
-    fn remove(&self, _: NodeId) -> Changed<'_> {
-        done()
+    async fn remove(&self, _: NodeId) -> Result<(), MembershipError> {
+        done().await
     }
 
-    fn transfer_leadership(&self, to: NodeId) -> Changed<'_> {
+    async fn transfer_leadership(&self, to: NodeId) -> Result<(), MembershipError> {
         self.0.lock().push(to);
-        done()
+        done().await
     }
 
     fn progress(&self) -> Option<Vec<MemberProgress>> {
         None
     }
 
-    fn storage(&self) -> BoxFuture<'_, Result<StorageUse, std::io::Error>> {
-        Box::pin(std::future::ready(Ok(StorageUse::default())))
+    async fn storage(&self) -> Result<StorageUse, std::io::Error> {
+        Ok(StorageUse::default())
     }
 }
 
 /// Unreachable peers and a full disk.
 struct Absent;
 
+#[async_trait]
 impl PeerChannels for Absent {
-    fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("unreachable"))))
+    async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
+        Err(Status::unavailable("unreachable"))
     }
 }
 

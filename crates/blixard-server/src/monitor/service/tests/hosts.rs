@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::host_monitoring_service_client::HostMonitoringServiceClient;
 use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, HostMonitoringServiceServer};
 use blixard_api::v1::{HostUsageRequest, HostUsageResponse, UsageSample};
 use blixard_core::model::Role;
 use blixard_core::time::BootMillis;
-use futures_util::future::BoxFuture;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};
 
@@ -18,22 +18,18 @@ use crate::monitor::liveness::{Liveness, PROBES_MAX, Round};
 /// n2 refuses connections. n3 is behind this channel, and never responds without one.
 pub(super) struct Hosts(pub(super) Option<Channel>);
 
+#[async_trait]
 impl ConsoleAccess for Hosts {
-    fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::pending())
+    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
+        std::future::pending().await
     }
 
-    fn monitoring_of(
-        &self,
-        node: NodeId,
-    ) -> BoxFuture<'_, Result<HostMonitoringServiceClient<Channel>, Status>> {
-        Box::pin(async move {
-            match (node, &self.0) {
-                (NodeId(2), _) => Err(Status::unavailable("connection refused")),
-                (_, Some(channel)) => Ok(HostMonitoringServiceClient::new(channel.clone())),
-                (_, None) => std::future::pending().await,
-            }
-        })
+    async fn monitoring_of(&self, node: NodeId) -> Result<HostMonitoringServiceClient<Channel>, Status> {
+        match (node, &self.0) {
+            (NodeId(2), _) => Err(Status::unavailable("connection refused")),
+            (_, Some(channel)) => Ok(HostMonitoringServiceClient::new(channel.clone())),
+            (_, None) => std::future::pending().await,
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_api::v1::host_service_server::{HostService, HostServiceServer};
 use blixard_api::v1::{
@@ -12,7 +13,7 @@ use blixard_api::v1::{
     ServerMessage, StateDirRequest, StateDirResponse, WatchNetworkRequest,
 };
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
-use blixard_core::ports::{BoxFuture, BoxStream, Clock as _};
+use blixard_core::ports::{BoxStream, Clock as _};
 use blixard_host::ServerAccess as _;
 use blixard_model::{CertificateSerial, ClusterId, LogPosition, NodeAddress, NodeId};
 use blixard_pki::{Authority, Credentials, MutualTls, NodeKey, Subject};
@@ -102,17 +103,18 @@ fn raft_status(leader: Option<NodeId>) -> RaftStatus {
     RaftStatus { node: NodeId(2), leader, ..RaftStatus::default() }
 }
 
+#[async_trait]
 impl Consensus for FollowerLog {
-    fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-        Box::pin(std::future::pending())
+    async fn propose(&self, _: Vec<u8>) -> Result<Applied, ProposeError> {
+        std::future::pending().await
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        Box::pin(std::future::pending())
+    async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
+        std::future::pending().await
     }
 
-    fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        self.linearize()
+    async fn linearize_by_lease(&self) -> Result<LogPosition, LinearizeError> {
+        self.linearize().await
     }
 
     fn raft_status(&self) -> RaftStatus {
