@@ -7,14 +7,12 @@ use tonic::metadata::MetadataValue;
 const KEY: &str = "blixard-hint-bin";
 
 /// Attaches a hint for the user to a gRPC error status.
-#[must_use]
 pub fn with_hint(mut status: Status, hint: &str) -> Status {
     status.metadata_mut().insert_bin(KEY, MetadataValue::from_bytes(hint.as_bytes()));
     status
 }
 
 /// Returns the hint for the user in a gRPC error status, if it has one.
-#[must_use]
 pub fn hint_of(status: &Status) -> Option<String> {
     let bytes = status.metadata().get_bin(KEY)?.to_bytes().ok()?;
     String::from_utf8(bytes.to_vec()).ok()

@@ -19,7 +19,6 @@ pub struct SourcePosition {
 }
 
 /// Adds the source position of a flake evaluation error to a gRPC status.
-#[must_use]
 pub fn with_position(mut status: Status, position: &SourcePosition) -> Status {
     let SourcePosition { file, line, column } = position;
     let text = format!("{line}:{column}:{file}");
@@ -28,7 +27,6 @@ pub fn with_position(mut status: Status, position: &SourcePosition) -> Status {
 }
 
 /// Returns the source position of a flake evaluation error from a gRPC status, if it has one.
-#[must_use]
 pub fn position_of(status: &Status) -> Option<SourcePosition> {
     let bytes = status.metadata().get_bin(KEY)?.to_bytes().ok()?;
     let text = std::str::from_utf8(&bytes).ok()?;

@@ -23,7 +23,6 @@ pub enum Reason {
 
 impl Reason {
     /// The value in the metadata.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Stopping => "stopping",
@@ -36,14 +35,12 @@ impl Reason {
 }
 
 /// Attaches a reason to a gRPC error status.
-#[must_use]
 pub fn with_reason(mut status: Status, reason: Reason) -> Status {
     status.metadata_mut().insert(KEY, MetadataValue::from_static(reason.name()));
     status
 }
 
 /// Whether a gRPC error status has this reason.
-#[must_use]
 pub fn has_reason(status: &Status, reason: Reason) -> bool {
     status.metadata().get(KEY).is_some_and(|value| value == reason.name())
 }

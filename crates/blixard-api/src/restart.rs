@@ -8,13 +8,11 @@ use crate::reason::{Reason, has_reason, with_reason};
 pub const RESUMED: &str = "blixard-resumed";
 
 /// The error of a call that ends because its server shuts down.
-#[must_use]
 pub fn stopping(text: impl Into<String>) -> Status {
     with_reason(Status::unavailable(text), Reason::Stopping)
 }
 
 /// Whether the daemon has gone away, or is about to. An error with a source comes from the local transport.
-#[must_use]
 pub fn is_disconnection(status: &Status) -> bool {
     std::error::Error::source(status).is_some() || has_reason(status, Reason::Stopping)
 }

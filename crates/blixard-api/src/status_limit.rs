@@ -20,7 +20,6 @@ const NOTE_MAX: usize = 64;
 /// Returns a shorter gRPC status with the same code, or `None` if the status fits.
 ///
 /// The beginning and the end of each text are kept: an error starts with the operation, and a log ends with the cause.
-#[must_use]
 pub fn shortened(status: &Status) -> Option<Status> {
     let hint = hint_of(status).filter(|hint| hint.len() > METADATA_MAX);
     let position = position_of(status).filter(|position| position.file.len() > METADATA_MAX);

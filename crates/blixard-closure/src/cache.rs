@@ -74,7 +74,6 @@ struct Inner {
 }
 
 impl Cache {
-    #[must_use]
     pub fn new(store: Arc<dyn NixStore>, signer: Arc<dyn Signer>, options: CacheOptions) -> Self {
         let token = options.token.clone().map(Token);
         let nars = Arc::new(Semaphore::new(NARS_MAX));
@@ -82,7 +81,6 @@ impl Cache {
     }
 
     /// The public key, in the format of `trusted-public-keys`.
-    #[must_use]
     pub fn public_key(&self) -> String {
         narinfo::public_key(&self.0.options.key_name, self.0.signer.as_ref())
     }

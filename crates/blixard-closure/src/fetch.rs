@@ -59,7 +59,6 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    #[must_use]
     pub fn new(
         peers: Arc<dyn PeerAccess>,
         store: Arc<dyn NixStore>,
@@ -79,7 +78,6 @@ impl Fetcher {
     }
 
     /// The limit for downloads, for other transfers to share.
-    #[must_use]
     pub fn pace(&self) -> Arc<dyn blixard_core::ports::moves::Pace> {
         Arc::new(self.throttle.clone())
     }

@@ -88,7 +88,6 @@ impl FetchLimits {
     }
 
     /// The HTTP/2 flow control window, for both the stream and its connection.
-    #[must_use]
     pub fn window(&self) -> u32 {
         u32::try_from(self.share() / 2).unwrap_or(i32::MAX as u32).min(i32::MAX as u32)
     }
@@ -127,7 +126,6 @@ impl ServeLimits {
 
     /// The minimum rate at which each of `uploads` uploads sends two chunks per stall timeout, so that none appears
     /// stalled.
-    #[must_use]
     pub fn bytes_per_s_min(uploads: usize) -> u64 {
         (2 * CHUNK as u64).saturating_mul(uploads as u64).div_ceil(STALLED_AFTER.as_secs())
     }

@@ -59,7 +59,6 @@ pub struct ClosureServer {
 }
 
 impl ClosureServer {
-    #[must_use]
     pub fn new(store: Arc<dyn NixStore>, clock: Arc<dyn Clock>, limits: ServeLimits, caller: Caller) -> Self {
         Self {
             store,
@@ -74,25 +73,21 @@ impl ClosureServer {
         }
     }
 
-    #[must_use]
     pub fn service(self) -> ClosureServiceServer<Self> {
         ClosureServiceServer::new(self)
     }
 
     /// The closures that this server relays. Pass them to [`crate::Fetcher::relaying`].
-    #[must_use]
     pub fn downloads(&self) -> Downloads {
         self.downloads.clone()
     }
 
     /// The limit for uploads, for other transfers to share.
-    #[must_use]
     pub fn pace(&self) -> Arc<dyn blixard_core::ports::moves::Pace> {
         Arc::new(self.throttle.clone())
     }
 
     /// The service for large files, which shares this server's limits.
-    #[must_use]
     pub fn block_service(&self) -> BlockServiceServer<Self> {
         BlockServiceServer::new(self.clone())
     }

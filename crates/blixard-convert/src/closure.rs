@@ -17,20 +17,17 @@ const BASENAME_MAX: usize = 255;
 const STORE: &str = "/nix/store/";
 
 /// Builds the request for the list of a closure's store paths.
-#[must_use]
 pub fn manifest_request(closure: &ClosureRef) -> v1::ManifestRequest {
     v1::ManifestRequest { closure: Some(closure_to(closure)) }
 }
 
 /// Builds the request that opens a stream for downloading a closure's store paths as Nix archives (NARs).
-#[must_use]
 pub fn fetch_closure(closure: &ClosureRef) -> v1::FetchRequest {
     let request = v1::fetch_request::Request::Closure(closure_to(closure));
     v1::FetchRequest { request: Some(request) }
 }
 
 /// Splits the list of a closure's store paths into gRPC messages.
-#[must_use]
 pub fn manifest_parts(manifest: &Manifest) -> Vec<v1::ManifestPart> {
     let records = manifest.records();
     let place = |path: &StorePath| {
@@ -58,7 +55,6 @@ pub struct ManifestReader<'a> {
 
 impl<'a> ManifestReader<'a> {
     /// Creates a reader for the manifest of `closure`.
-    #[must_use]
     pub fn new(closure: &'a ClosureRef) -> Self {
         Self { closure, records: Vec::new(), references: 0 }
     }

@@ -18,7 +18,6 @@ pub struct HostLoad {
 }
 
 /// The loads of all hosts that have VMs or volumes. The cost does not grow with the number of hosts.
-#[must_use]
 pub fn host_loads(state: &ClusterState) -> BTreeMap<NodeId, HostLoad> {
     let used = state.usage_by_host().into_iter();
     let mut loads: BTreeMap<_, _> = used.map(|(host, used)| (host, HostLoad { vms: 0, used })).collect();
@@ -29,13 +28,11 @@ pub fn host_loads(state: &ClusterState) -> BTreeMap<NodeId, HostLoad> {
 }
 
 /// Converts a node to its client API form.
-#[must_use]
 pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
     node_view_with(state, id, node, host_loads(state).remove(&id).unwrap_or_default())
 }
 
 /// Like [`node_view`], for lists, which call [`host_loads`] only once.
-#[must_use]
 pub fn node_view_with(state: &ClusterState, id: NodeId, node: &Node, load: HostLoad) -> v1::Node {
     let HostLoad { vms, used } = load;
     v1::Node {
@@ -71,7 +68,6 @@ fn listed_state(state: &ClusterState, node: &Node) -> v1::NodeState {
 }
 
 /// Returns the lifecycle state of a node.
-#[must_use]
 pub fn node_state(node: &Node) -> v1::NodeState {
     match (node.departure, node.presence, node.eligibility) {
         (Departure::Requested, ..) => v1::NodeState::Leaving,

@@ -67,7 +67,6 @@ pub fn decode_repository(open: Option<v1::OpenRepository>) -> Result<RepositoryA
 }
 
 /// Converts an operation to its client API form.
-#[must_use]
 pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operation {
     let result = operation.end.as_ref().map(|end| &end.result);
     let status = match result {
@@ -171,7 +170,6 @@ const fn phase_view(phase: OperationPhase) -> (v1::OperationPhase, &'static str)
 }
 
 /// Converts a snapshot to its client API form.
-#[must_use]
 pub fn snapshot_view(
     state: &ClusterState,
     vm: &VmId,
@@ -207,7 +205,6 @@ pub fn snapshot_view(
 }
 
 /// The status of a VM's backups, or without `vm` of the cluster's own. `None` if there are none.
-#[must_use]
 pub fn backup_status_view(
     state: &ClusterState,
     vm: Option<&VmId>,

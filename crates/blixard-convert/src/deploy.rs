@@ -51,14 +51,12 @@ pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, Conve
 
 /// Builds the API event that previews a deployment. `builds` lists the VMs that must be built, because they are not in
 /// the Nix store.
-#[must_use]
 pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> v1::DeployEvent {
     let planned = deploy_event::Planned { vms: planned_vms(state, vms, builds), id: String::new() };
     v1::DeployEvent { event: Some(deploy_event::Event::Planned(planned)) }
 }
 
 /// The VMs of [`planned`], without the differences between their closures.
-#[must_use]
 pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> Vec<v1::PlannedVm> {
     let name = |id: &NodeId| state.nodes.get(id).map_or_default(|node| node.name.to_string());
     let vm = |vm: &VmPreview| {
@@ -111,7 +109,6 @@ fn change(change: VmChange) -> v1::VmChange {
 
 /// Builds the API event that tells the client that its deployment has been committed. The caller sets the
 /// number of the record.
-#[must_use]
 pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent {
     let vm = |vm: &DeployedVm| v1::DeployedVm {
         vm: vm.vm.to_string(),
@@ -124,7 +121,6 @@ pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent
 }
 
 /// Builds the API event that tells the client that a VM has reached another stage of its deployment.
-#[must_use]
 pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::DeployEvent {
     let name = |id: &NodeId| state.nodes.get(id).map_or_default(|node| node.name.to_string());
     let (kind, node, detail) = match stage {

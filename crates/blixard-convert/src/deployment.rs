@@ -11,7 +11,6 @@ use blixard_model::settings::OnFailure;
 use crate::v1::{self, DeploymentStepStatus};
 
 /// Converts a record with the VMs for which `is_visible` is true. `waiting` tells why each waiting VM waits.
-#[must_use]
 pub fn deployment_view(
     state: &ClusterState,
     number: u64,

@@ -6,7 +6,6 @@ use blixard_core::deploy::spec_diff::SpecChange;
 use crate::v1;
 
 /// Encodes the changed keys of a spec.
-#[must_use]
 pub fn spec_changes(changes: &[SpecChange]) -> Vec<v1::SpecChange> {
     let encode = |SpecChange { key, before, after, restarts }: &SpecChange| v1::SpecChange {
         needs_no_restart: !restarts,
@@ -18,7 +17,6 @@ pub fn spec_changes(changes: &[SpecChange]) -> Vec<v1::SpecChange> {
 }
 
 /// Encodes the differences between two closures.
-#[must_use]
 pub fn closure_diff(diff: ClosureDiff) -> v1::ClosureDiff {
     let package = |PackageChange { name, change, versions_before, versions, size_before, size }| {
         v1::PackageChange { name, change: kind(change).into(), versions_before, versions, size_before, size }

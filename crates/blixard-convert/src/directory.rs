@@ -9,7 +9,6 @@ use super::{ConvertError, node_address, node_name, roles_from};
 use crate::v1::{ListedNode, NodeDirectory};
 
 /// Encodes the node directory. Also returns its hash, which changes whenever the list does.
-#[must_use]
 pub fn directory_to(directory: &Directory) -> (NodeDirectory, Sha256Hash) {
     let listed = |(id, node): (&NodeId, &Listed)| ListedNode {
         node: id.0,

@@ -23,7 +23,6 @@ pub enum Encoding {
 
 impl Encoding {
     /// The encoding for a cluster or a host of this version.
-    #[must_use]
     pub fn of(version: StateMachineVersion) -> Self {
         if version.has(Feature::TypedSpecs) { Self::Current } else { Self::Legacy }
     }

@@ -9,7 +9,6 @@ use crate::v1;
 const FENCED: &str = "its leases begin; nothing was stopped or reset";
 
 /// Converts an event to its client API form.
-#[must_use]
 pub fn event_view(state: &ClusterState, event: &Event) -> v1::Event {
     let by = event.by.map_or_default(|by| by.named(state));
     let view = base_view(event);

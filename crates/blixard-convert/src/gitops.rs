@@ -43,7 +43,6 @@ pub fn gitops_view(
 }
 
 /// Converts a failed evaluation or build.
-#[must_use]
 pub fn failed_build_view(state: &ClusterState, number: u64, build: &FailedBuild) -> v1::FailedBuild {
     v1::FailedBuild {
         number,

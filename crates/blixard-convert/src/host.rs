@@ -52,7 +52,6 @@ pub struct HostReport {
 }
 
 /// Converts the first message of a host's stream to protobuf.
-#[must_use]
 pub fn encode_hello(hello: &Hello) -> v1::Hello {
     v1::Hello {
         node: hello.node.0,
@@ -73,7 +72,6 @@ pub fn decode_hello(hello: v1::Hello) -> Result<Hello, ConvertError> {
 }
 
 /// Encodes a host's heartbeat. The sender is omitted, because the first message of the stream identifies it.
-#[must_use]
 pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
     let running = |vm: &RunningVm| v1::RunningVm {
         vm: vm.vm.to_string(),
@@ -375,7 +373,6 @@ fn attachment_from(network: assignment::run::Network) -> Result<Attachment, Conv
 }
 
 /// Converts a host's status report about a VM to protobuf.
-#[must_use]
 pub fn encode_host_report(report: &HostReport) -> v1::Report {
     v1::Report {
         sequence: report.sequence,

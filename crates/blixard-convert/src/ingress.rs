@@ -9,7 +9,6 @@ use blixard_core::time::UnixMillis;
 use crate::v1::{self, CertificateSource};
 
 /// Converts a domain.
-#[must_use]
 pub fn domain_view(state: &ClusterState, site: Site<'_>, now: UnixMillis) -> v1::IngressDomain {
     let Site { domain, workload, port, route, path, .. } = site;
     let guards = state.ingress.guards_of(site);

@@ -169,7 +169,6 @@ pub(crate) fn legacy_spec_from(json: &str) -> Result<blixard_model::Definition, 
 }
 
 /// Converts roles to their proto enum numbers.
-#[must_use]
 pub fn roles_to(roles: &Roles) -> Vec<i32> {
     roles.iter().map(|&role| role_to(role).into()).collect()
 }

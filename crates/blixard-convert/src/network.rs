@@ -29,7 +29,6 @@ fn json_from<T: DeserializeOwned + Default>(field: &'static str, json: &str) -> 
 }
 
 /// Encodes a change of the network map.
-#[must_use]
 pub fn encode_map_change(change: &MapChange) -> v1::NetworkMapChange {
     let tenants: BTreeSet<&TenantName> =
         change.vms.values().flatten().flat_map(|vm| &vm.allow_from).collect();
@@ -88,7 +87,6 @@ pub fn decode_map_change(message: v1::NetworkMapChange) -> Result<MapChange, Con
 }
 
 /// Encodes a node's addresses and port conflicts.
-#[must_use]
 pub fn encode_network_report(report: &NodeReport) -> v1::NetworkReport {
     let conflicts = report.conflicts.iter().map(|conflict| network_report::Conflict {
         protocol: protocol_to(conflict.protocol).into(),
@@ -134,7 +132,6 @@ pub fn port_number(number: u32) -> Result<u16, ConvertError> {
 }
 
 /// A VM's address, DNS name and ports, or `None` if it does not use an address.
-#[must_use]
 pub fn address_view(state: &ClusterState, id: &VmId) -> Option<v1::VmAddress> {
     let (address, spec) = (state.address_in_use(id)?, state.target_spec(state.vms.get(id)?)?);
     let ports = port_views(state, id, spec)

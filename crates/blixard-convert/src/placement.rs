@@ -8,13 +8,11 @@ use blixard_model::NodeId;
 use crate::{ConvertError, v1};
 
 /// Converts the protobuf boolean to the cluster's preemption setting.
-#[must_use]
 pub fn preemption(on: bool) -> Preemption {
     if on { Preemption::On } else { Preemption::Off }
 }
 
 /// Converts a rebalance plan to its client API form.
-#[must_use]
 pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::RebalanceResponse {
     let name = |node: &NodeId| state.nodes.get(node).map_or_default(|node| node.name.to_string());
     let share = |share: Share| u32::try_from(share.0).unwrap_or(u32::MAX);

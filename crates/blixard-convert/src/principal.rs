@@ -10,7 +10,6 @@ pub const PRINCIPAL: &str = "blixard-principal";
 
 /// Returns the gRPC metadata value `node/uid` or `user:NAME` that identifies a user as the caller. Other kinds of
 /// callers are not forwarded and yield `None`.
-#[must_use]
 pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
     match principal {
         Principal::User { node, uid } => format!("{node}/{uid}").parse().ok(),

@@ -7,7 +7,6 @@ use blixard_model::VmId;
 use crate::v1::{self, TaskRunStatus, TaskTrigger};
 
 /// Converts a run of a task to its client API form. `waiting` is the scheduler's reason for not placing the task.
-#[must_use]
 pub fn task_run_view(
     state: &ClusterState,
     id: &VmId,

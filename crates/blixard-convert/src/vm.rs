@@ -105,7 +105,6 @@ fn check_options_to(options: &CheckOptions) -> Result<String, ConvertError> {
 }
 
 /// Converts the explanation of a VM's placement to its client API form.
-#[must_use]
 pub fn explanation_view(
     state: &ClusterState,
     id: &VmId,
@@ -211,7 +210,6 @@ fn running_generation(vm: &Vm) -> Option<GenerationNumber> {
 }
 
 /// Returns a VM's status and its reason. `waiting` and `now` are as for [`vm_view_at`], and affect only the reason.
-#[must_use]
 pub fn vm_status(
     state: &ClusterState,
     id: &VmId,

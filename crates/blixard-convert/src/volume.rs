@@ -6,7 +6,6 @@ use blixard_model::{VolumeId, VolumeName};
 use crate::v1;
 
 /// Converts a volume, which may be an abandoned instance, to its client API form.
-#[must_use]
 pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::Volume {
     let is_same_instance =
         |(name, record): (&VolumeName, &Volume)| *name == id.name && record.instance == volume.instance;

@@ -26,7 +26,6 @@ impl Hasher {
         self
     }
 
-    #[must_use]
     pub fn finish(self) -> Sha256Hash {
         Sha256Hash(self.0.finish().as_ref().first_chunk().copied().unwrap_or_default())
     }
@@ -43,7 +42,6 @@ impl io::Write for Hasher {
     }
 }
 
-#[must_use]
 pub fn sha256(bytes: &[u8]) -> Sha256Hash {
     Hasher::default().chain(bytes).finish()
 }

@@ -11,7 +11,6 @@ use crate::model::{ClusterState, Generated, Run, Unplaced};
 const NAMED_MAX: usize = 8;
 
 /// Describes the loss if the secret was generated, and data may need it.
-#[must_use]
 pub fn of_secret(state: &ClusterState, id: &SecretId) -> Option<String> {
     let is_irreplaceable = |generated| generated != Generated::Replaceable;
     let mut values = state.secrets.values.get(id).into_iter().chain(state.secrets.previous.get(id));
@@ -34,7 +33,6 @@ pub fn of_secret(state: &ClusterState, id: &SecretId) -> Option<String> {
 }
 
 /// Describes the loss if a new value would displace a generated one, which is kept only as the secret's previous value.
-#[must_use]
 pub fn of_previous_value(state: &ClusterState, id: &SecretId, new_ciphertext: &str) -> Option<String> {
     let is_irreplaceable = state.secrets.previous.get(id)?.generated? != Generated::Replaceable;
     let is_known = [&state.secrets.values, &state.secrets.previous]
@@ -49,7 +47,6 @@ pub fn of_previous_value(state: &ClusterState, id: &SecretId, new_ciphertext: &s
 }
 
 /// Describes the loss if the VM waits for the snapshot, or if no volume and no other snapshot has some of its data.
-#[must_use]
 pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Option<String> {
     let snapshot = state.data.snapshots.get(vm)?.get(name).filter(|snapshot| !snapshot.deleting)?;
     let is_awaited =

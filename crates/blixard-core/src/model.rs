@@ -311,7 +311,6 @@ impl ClusterState {
 impl Usage {
     /// The resources that a placed VM with this spec uses. Local volumes outlive the placement and are counted
     /// separately.
-    #[must_use]
     pub fn of(spec: &Definition) -> Self {
         let with_it = spec.storage().filter(|volume| volume.kind == VolumeKind::Ephemeral);
         Self {

@@ -29,7 +29,6 @@ use blixard_model::Definition;
 use blixard_model::definition::NetworkMode;
 
 /// Whether the VM's runner opens the tap in a namespace of its own.
-#[must_use]
 pub fn has_tap(spec: &Definition) -> bool {
     matches!(spec.network_mode(), Some(NetworkMode::Cluster | NetworkMode::Lan))
 }

@@ -58,13 +58,11 @@ pub struct PlacementDecision {
 }
 
 /// Plans a placement for every VM that should run and has no host.
-#[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> SchedulePlan {
     Planner::of(state).plan(state, now)
 }
 
 /// Why a VM has no host, as in [`plan`]. Plans only if the VM needs a host.
-#[must_use]
 pub fn waiting_on(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<WaitingOn> {
     state.vms.get(id).filter(|vm| vm.run.host().is_none() && vm.wanted())?;
     plan(state, now).waiting.remove(id)

@@ -15,7 +15,6 @@ use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 /// Creates the gRPC service for the consoles of VMs. `state_dir` is the setting `host.state_dir`.
-#[must_use]
 pub fn service(journal: Arc<dyn Journal>, state_dir: &Path) -> ConsoleServiceServer<ConsoleApi> {
     ConsoleServiceServer::new(ConsoleApi::new(journal, state_dir))
 }

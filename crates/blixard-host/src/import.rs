@@ -17,7 +17,6 @@ use crate::Host;
 
 /// Creates a node's gRPC service for volume imports. A node without the host role refuses every import, and names the
 /// right node.
-#[must_use]
 pub fn service(host: Option<Host>) -> VolumeImportServiceServer<ImportApi> {
     VolumeImportServiceServer::new(ImportApi { host })
 }

@@ -76,7 +76,6 @@ struct Shared {
 
 impl ClusterNetwork {
     /// `lan` is the interface for guests on the LAN.
-    #[must_use]
     pub fn new(
         node: NodeId,
         lan: Option<String>,
@@ -101,7 +100,6 @@ impl ClusterNetwork {
         );
     }
 
-    #[must_use]
     pub fn service(&self) -> HostNetworkServiceServer<Self> {
         HostNetworkServiceServer::new(self.clone())
     }

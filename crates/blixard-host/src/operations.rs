@@ -61,7 +61,6 @@ pub struct Operations {
 }
 
 impl Operations {
-    #[must_use]
     pub fn new(copies: Arc<dyn Copies>) -> Self {
         Self { copies: Some(copies), ..Self::default() }
     }
@@ -88,7 +87,6 @@ impl Operations {
         Self { guests, ..self }
     }
 
-    #[must_use]
     pub fn places(&self) -> Option<Arc<dyn Places>> {
         self.places.clone()
     }

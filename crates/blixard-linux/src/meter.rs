@@ -41,7 +41,6 @@ impl Default for KernelMeter {
 
 impl KernelMeter {
     /// Creates a meter that finds `proc`, `sys` and `run` in `root`.
-    #[must_use]
     pub fn below(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into(), reading: Arc::default(), measuring_space: Arc::default() }
     }

@@ -60,7 +60,6 @@ fn write(file: &Path, text: &str) -> io::Result<()> {
 pub struct VfioDevices(Arc<Tree>);
 
 impl VfioDevices {
-    #[must_use]
     pub fn new(tree: Tree) -> Self {
         Self(Arc::new(tree))
     }

@@ -37,7 +37,6 @@ type Owners = Option<BTreeSet<VmId>>;
 impl IpNetworks {
     /// Creates the manager of tap interfaces. `program` is the `ip` command: a path, or a name that is looked up in
     /// `PATH` on each use.
-    #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self { ip: Ip::new(program.into()), owners: Arc::default() }
     }

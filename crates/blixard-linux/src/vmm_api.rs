@@ -90,7 +90,6 @@ struct Guest {
 
 impl ApiPauses {
     /// `sandbox` runs the program that resumes a guest if the daemon dies.
-    #[must_use]
     pub fn new(sandbox: Arc<dyn Sandbox>) -> Self {
         Self { root: "/".into(), sandbox, pauses: PauseTasks::default() }
     }

@@ -4,7 +4,6 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 /// An error and its causes, outermost first, separated by colons. For logs and for replies to other nodes.
-#[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

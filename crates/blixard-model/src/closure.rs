@@ -141,7 +141,6 @@ impl Manifest {
     /// The hash that identifies the closure's content: SHA-256 over `"blixard-closure-v1\0"`, the number of records,
     /// and each record sorted by basename: length and bytes of the basename, NAR hash, NAR size, number of references,
     /// and each reference's length and basename, sorted. Numbers are u64, little-endian.
-    #[must_use]
     pub fn digest(&self) -> Sha256Hash {
         let mut hasher = Sha256::new();
         hasher.update(DIGEST_DOMAIN);

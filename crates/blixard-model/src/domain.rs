@@ -28,13 +28,11 @@ pub struct DomainError {
 
 impl Domain {
     /// The name in ASCII.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Whether the name begins with `*.`.
-    #[must_use]
     pub fn is_wildcard(&self) -> bool {
         self.0.starts_with('*')
     }
@@ -46,7 +44,6 @@ impl Domain {
     }
 
     /// Whether `other` is this name, or is at any depth below this wildcard.
-    #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         self.0.strip_prefix('*').map_or(self == other, |suffix| other.0.ends_with(suffix))
     }

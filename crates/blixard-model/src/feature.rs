@@ -19,7 +19,6 @@ macro_rules! features {
 
         impl Feature {
             /// The first version that has the feature.
-            #[must_use]
             pub const fn since(self) -> StateMachineVersion {
                 match self {
                     $($(Self::$name)|* => StateMachineVersion($version),)*
@@ -27,7 +26,6 @@ macro_rules! features {
             }
 
             /// The feature's name in messages.
-            #[must_use]
             pub const fn label(self) -> &'static str {
                 match self {
                     $($(Self::$name => $label,)*)*
@@ -179,7 +177,6 @@ impl Feature {
 
     /// The version that a host's daemon must support to read this spec. Hosts get `onPartition` only as `stop` or `keep`,
     /// and no keys for moves.
-    #[must_use]
     pub fn host_version(spec: &Definition) -> StateMachineVersion {
         let newest =
             Self::of_spec(spec).find(|feature| !matches!(feature, Self::ReplaceOnPartition | Self::MoveKeys));
@@ -188,7 +185,6 @@ impl Feature {
 }
 
 impl StateMachineVersion {
-    #[must_use]
     pub fn has(self, feature: Feature) -> bool {
         self >= feature.since()
     }

@@ -8,13 +8,11 @@ const TOOL_DIRECTORIES: [&str; 6] = [".git", ".jj", ".hg", ".sl", ".pijul", ".di
 const TEMPORARY_SUFFIXES: [&str; 6] = [".log", ".swp", ".swx", ".swo", "~", "#"];
 
 /// Whether a directory of this name has a tool's own state, which is never a source.
-#[must_use]
 pub fn is_tool_directory(name: &OsStr) -> bool {
     TOOL_DIRECTORIES.iter().any(|directory| name == *directory)
 }
 
 /// Whether a file or directory of this name changes without an edit of the flake.
-#[must_use]
 pub fn is_transient(name: &OsStr) -> bool {
     let text = name.to_string_lossy();
     is_tool_directory(name)

@@ -13,7 +13,6 @@ pub struct Sha256Hash(pub [u8; 32]);
 
 impl Sha256Hash {
     /// Hashes these bytes.
-    #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }

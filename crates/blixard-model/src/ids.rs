@@ -149,7 +149,6 @@ pub struct LogPosition {
 
 impl LogPosition {
     /// The state revision of a change that was made by the log entry at this position.
-    #[must_use]
     pub const fn revision(self) -> Revision {
         Revision(self.index)
     }

@@ -38,7 +38,6 @@ pub const EPOCHS_LEASED: &str = "leased";
 pub const EXIT_STOPPED: u8 = 249;
 
 /// The file beside a VM's epoch mark. It has the ID of the VM's last main process that was asked to shut down.
-#[must_use]
 pub fn stop_mark(epoch_mark: &Path) -> PathBuf {
     epoch_mark.with_extension("stop")
 }
@@ -124,7 +123,6 @@ impl Until {
     }
 
     /// Whether the lease is valid at `now`.
-    #[must_use]
     pub const fn holds_at(self, now: u64) -> bool {
         match self {
             Self::At(deadline) => now < deadline,

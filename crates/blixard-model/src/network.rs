@@ -34,31 +34,26 @@ impl AddressRange {
     pub const DEFAULT: Self = Self(Ipv4Net::new_assert(Ipv4Addr::new(10, 213, 0, 0), 16));
 
     /// The range as a network.
-    #[must_use]
     pub const fn net(self) -> Ipv4Net {
         self.0
     }
 
     /// The gateway and DNS server of every guest: the first host address of the range.
-    #[must_use]
     pub fn gateway(self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.0.network().to_bits() + 1)
     }
 
     /// Whether the address is in the range.
-    #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
         self.0.contains(&address)
     }
 
     /// Whether the range and `other` have an address in common.
-    #[must_use]
     pub fn overlaps(self, other: Ipv4Net) -> bool {
         self.contains(other.network()) || other.contains(&self.0.network())
     }
 
     /// Number of addresses for VMs and hosts: all except the network, gateway and broadcast addresses.
-    #[must_use]
     pub fn capacity(self) -> u32 {
         self.0.hostmask().to_bits() - 2
     }

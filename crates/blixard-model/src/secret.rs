@@ -37,7 +37,6 @@ pub enum SecretIdError {
 }
 
 /// Whether a secret may have this name.
-#[must_use]
 pub fn is_secret_name(text: &str) -> bool {
     text.len() <= 128
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -58,13 +57,11 @@ impl SecretId {
     }
 
     /// The tenant whose VMs may use the secret.
-    #[must_use]
     pub fn tenant(&self) -> &TenantName {
         &self.tenant
     }
 
     /// The name within the tenant, which is also the name of the credential in the guest.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -24,19 +24,16 @@ pub struct SubnetError {
 
 impl Subnet {
     /// Whether every address of `other` is in this range.
-    #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self.0.contains(&other.0)
     }
 
     /// Whether the range has only one address.
-    #[must_use]
     pub fn is_single(self) -> bool {
         self.0.prefix_len() == self.0.max_prefix_len()
     }
 
     /// Whether this is an IPv4 range.
-    #[must_use]
     pub const fn is_ipv4(self) -> bool {
         matches!(self.0, IpNet::V4(_))
     }

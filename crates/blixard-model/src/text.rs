@@ -10,7 +10,6 @@ pub fn count(number: impl Display, noun: &str) -> String {
 }
 
 /// Escapes control characters, so that a quoted value cannot break the line of a message.
-#[must_use]
 pub fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {

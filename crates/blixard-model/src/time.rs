@@ -12,7 +12,6 @@ pub struct UnixMillis(pub u64);
 
 impl UnixMillis {
     /// Milliseconds since `earlier`, saturating at 0.
-    #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -23,13 +22,11 @@ impl UnixMillis {
     }
 
     /// Whether this time of a past event comes from a clock that was ahead. The event's age is then unknown.
-    #[must_use]
     pub const fn is_future(self, now: Self) -> bool {
         self.since(now) > CLOCKS_DIFFER_MS
     }
 
     /// Whether a past event at this time is known to be younger than `ms`.
-    #[must_use]
     pub const fn is_recent(self, now: Self, ms: u64) -> bool {
         now.since(self) < ms && !self.is_future(now)
     }
@@ -41,7 +38,6 @@ pub struct BootMillis(pub u64);
 
 impl BootMillis {
     /// Milliseconds since `earlier`, saturating at 0.
-    #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }

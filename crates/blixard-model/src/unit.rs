@@ -36,7 +36,6 @@ pub struct RunUnitName(String);
 
 impl RunUnitName {
     /// The name of the systemd unit that runs this VM's hypervisor.
-    #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{RUN_SUFFIX}"))
@@ -63,26 +62,22 @@ impl RunUnitName {
 
     /// The systemd unit that removes the VM's tap interfaces when the VM ends:
     /// `blixard-vm-<tenant>-<name>-net.service`.
-    #[must_use]
     pub fn net_unit(&self) -> String {
         format!("{}{NET_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
     /// The systemd unit that limits the hypervisor's connections: `blixard-vm-<tenant>-<name>-nft.service`.
-    #[must_use]
     pub fn table_unit(&self) -> String {
         format!("{}{TABLE_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
     /// The systemd unit that serves the VM's RBD volumes: `blixard-vm-<tenant>-<name>-rbd.service`.
-    #[must_use]
     pub fn rbd_unit(&self) -> String {
         format!("{}{RBD_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
     /// The possible cgroup paths of the VM's run unit and virtiofs unit, relative to the cgroup root. They can be
     /// checked even after systemd has unloaded the units.
-    #[must_use]
     pub fn control_groups(&self) -> Vec<String> {
         let Some(vm) = Self::vm(&self.0) else { return Vec::new() };
         let tenant = escape(vm.tenant().as_str());
@@ -99,14 +94,12 @@ pub struct FilesUnitName(String);
 
 impl FilesUnitName {
     /// The name of the systemd unit that serves this VM's virtiofs shares.
-    #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{FILES_SUFFIX}"))
     }
 
     /// The name of the virtiofs unit that accompanies a hypervisor unit, or `None` if that does not belong to a VM.
-    #[must_use]
     pub fn beside(run: &RunUnitName) -> Option<Self> {
         RunUnitName::vm(run.as_str()).map(|vm| Self::of(&vm))
     }
@@ -129,7 +122,6 @@ pub struct StopUnitName(String);
 
 impl StopUnitName {
     /// The name of the systemd unit that runs this VM's shutdown program.
-    #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{STOP_SUFFIX}"))
@@ -155,13 +147,11 @@ impl fmt::Display for RunUnitName {
 
 /// The systemd slice of a tenant's VMs that depend on the host's lease. It is under `blixard.slice`, whose processes
 /// are killed when the lease expires.
-#[must_use]
 pub fn tenant_slice(tenant: &TenantName) -> String {
     format!("blixard-{}.slice", escape(tenant.as_str()))
 }
 
 /// The slice of a tenant's VMs with `onPartition = "keep"`, outside `blixard.slice`.
-#[must_use]
 pub fn tenant_keep_slice(tenant: &TenantName) -> String {
     format!("blixardkeep-{}.slice", escape(tenant.as_str()))
 }

@@ -24,7 +24,6 @@ impl StateMachineVersion {
     pub const V13: Self = Self(13);
 
     /// Whether a node or a cluster with this version works together with this program. The data of older ones still opens.
-    #[must_use]
     pub fn is_supported(self) -> bool {
         self.has(crate::Feature::Changes)
     }

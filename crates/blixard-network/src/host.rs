@@ -141,7 +141,6 @@ fn failures(steps: impl IntoIterator<Item = Result<(), HostNetworkError>>) -> Ve
 }
 
 impl LinuxNetwork {
-    #[must_use]
     pub fn new(settings: NetworkSettings, services: Arc<dyn NetworkServices>) -> Self {
         Self {
             settings,

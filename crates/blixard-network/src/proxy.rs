@@ -58,7 +58,6 @@ struct Applied {
 }
 
 impl HaProxy {
-    #[must_use]
     pub fn new(
         services: Arc<dyn NetworkServices>,
         path: &'static str,

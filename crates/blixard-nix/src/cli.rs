@@ -259,7 +259,6 @@ impl NixCli {
 
 impl NixCli {
     /// Creates the fetcher of Git repositories, which shares the sandboxes for inputs and evaluations.
-    #[must_use]
     pub fn git(&self) -> crate::Git {
         crate::Git::new(self.nix.clone(), self.fetching.clone(), self.evaluation.clone())
     }

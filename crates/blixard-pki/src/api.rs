@@ -49,7 +49,6 @@ impl AccessToken {
     pub const PREFIX: &str = "blx1.";
 
     /// The hash that identifies the token in the cluster state. It does not depend on the addresses.
-    #[must_use]
     pub fn hash(&self) -> Sha256Hash {
         Sha256Hash::of(&[HASH_DOMAIN, &self.secret.0].concat())
     }
@@ -133,13 +132,11 @@ impl ApiTls {
         Ok(Self { acceptor: acceptor(config), pin, certificate_pem })
     }
 
-    #[must_use]
     pub const fn pin(&self) -> KeyPin {
         self.pin
     }
 
     /// The Ed25519 certificate and then the P-256 one, for clients that cannot pin a key.
-    #[must_use]
     pub fn certificate_pem(&self) -> String {
         self.certificate_pem.clone()
     }

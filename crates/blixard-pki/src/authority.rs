@@ -56,7 +56,6 @@ impl Root {
         Ok(Self { certificate: der.into(), name, not_after })
     }
 
-    #[must_use]
     pub fn not_after(&self) -> UnixMillis {
         self.not_after
     }
@@ -66,20 +65,17 @@ impl Root {
     }
 
     /// The CA certificate in DER encoding.
-    #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.certificate
     }
 
     /// The SHA-256 fingerprint, which operators compare and join tokens contain.
-    #[must_use]
     pub fn fingerprint(&self) -> Sha256Hash {
         Sha256Hash::of(&self.certificate)
     }
 
     /// Whether this CA issued a certificate that a TLS handshake has verified. Comparing names is enough, because the
     /// CAs of a cluster have different names and a handshake accepts no intermediate CA.
-    #[must_use]
     pub fn has_issued(&self, peer: &PeerIdentity) -> bool {
         self.name == peer.issuer
     }
@@ -155,13 +151,11 @@ impl Authority {
         Ok(Self { root, key })
     }
 
-    #[must_use]
     pub fn root(&self) -> &Root {
         &self.root
     }
 
     /// The CA's private key, for storing it or sending it to another server.
-    #[must_use]
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }

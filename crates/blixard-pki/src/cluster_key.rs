@@ -68,19 +68,16 @@ impl ClusterKey {
     }
 
     /// The key itself, for its file, a backup or another server.
-    #[must_use]
     pub fn to_hex(&self) -> String {
         HEXLOWER.encode(&self.0)
     }
 
     /// Identifies the key without revealing it.
-    #[must_use]
     pub fn fingerprint(&self) -> Sha256Hash {
         Sha256Hash(self.derive("fingerprint"))
     }
 
     /// Derives an independent key for `purpose`: the first block of HKDF-SHA256 (RFC 5869), which cannot fail.
-    #[must_use]
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
         mac(&mac(SALT, &self.0), &[purpose.as_bytes(), &[1]].concat())
     }

@@ -81,7 +81,6 @@ impl Credentials {
     }
 
     /// The node identity in the certificate.
-    #[must_use]
     pub fn identity(&self) -> PeerIdentity {
         self.identity
     }

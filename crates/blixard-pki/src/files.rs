@@ -71,18 +71,15 @@ pub enum FileError {
 
 impl KeyFiles {
     /// The `pki` directory in `data_dir`. It is created on the first write.
-    #[must_use]
     pub fn below(data_dir: &Path) -> Self {
         Self(data_dir.join("pki"))
     }
 
-    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.0
     }
 
     /// Whether a CA key or node certificate file exists, valid or not.
-    #[must_use]
     pub fn exist(&self) -> bool {
         [AUTHORITY_KEY, NODE].iter().any(|name| self.path(name).exists())
     }

@@ -10,7 +10,6 @@ pub(crate) fn cluster_domain(cluster: ClusterId) -> String {
 }
 
 /// The DNS name that a node's certificate carries.
-#[must_use]
 pub fn node_dns_name(node: NodeId, cluster: ClusterId) -> String {
     format!("node-{node}.{}", cluster_domain(cluster))
 }

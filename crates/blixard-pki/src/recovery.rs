@@ -27,14 +27,12 @@ fn statement(incarnation: Incarnation, survivor: &NodeName) -> String {
 }
 
 impl RecoveryNotice {
-    #[must_use]
     pub fn new(authority: &Authority, incarnation: Incarnation, survivor: NodeName) -> Self {
         let proof = hmac::sign(&key(authority), statement(incarnation, &survivor).as_bytes());
         Self { incarnation, survivor, proof: proof.as_ref().to_vec() }
     }
 
     /// Whether a holder of this CA's key has made the notice.
-    #[must_use]
     pub fn is_from(&self, authority: &Authority) -> bool {
         hmac::verify(&key(authority), statement(self.incarnation, &self.survivor).as_bytes(), &self.proof)
             .is_ok()

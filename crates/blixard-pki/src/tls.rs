@@ -199,7 +199,6 @@ impl fmt::Debug for MutualTls {
 }
 
 /// Whether a connection error means that the peer considers this node's certificate revoked.
-#[must_use]
 pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked)))

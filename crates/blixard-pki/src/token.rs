@@ -23,7 +23,6 @@ pub struct TokenSecret(pub [u8; 32]);
 
 impl TokenSecret {
     /// The hash that identifies the token. It needs no salt, because 256 random bits cannot be guessed.
-    #[must_use]
     pub fn hash(&self) -> Sha256Hash {
         Sha256Hash::of(&[HASH_DOMAIN, &self.0].concat())
     }
@@ -44,7 +43,6 @@ impl KeyPin {
     const SUFFIX: &str = ".invalid:1";
 
     /// Shortens the hash of a server's public key to the form that a join token contains.
-    #[must_use]
     pub fn of(key: Sha256Hash) -> Self {
         Self(key.0.first_chunk().copied().unwrap_or_default())
     }

@@ -80,13 +80,11 @@ impl ClusterKey {
 }
 
 impl WebKey {
-    #[must_use]
     pub fn to_pem(&self) -> String {
         key_pem(&self.0.private())
     }
 
     /// The hash of the public key as a JSON Web Key (RFC 7638).
-    #[must_use]
     pub fn thumbprint(&self) -> Sha256Hash {
         let point = self.0.der_bytes();
         let [x, y] =
@@ -167,23 +165,19 @@ impl WebCertificate {
         Ok(Self { id: Sha256Hash::of(given.as_bytes()), chain, key: key_pem(&key), not_before, not_after })
     }
 
-    #[must_use]
     pub fn id(&self) -> Sha256Hash {
         self.id
     }
 
-    #[must_use]
     pub fn chain(&self) -> &str {
         &self.chain
     }
 
     /// The chain and the key in PEM.
-    #[must_use]
     pub fn bundle(&self) -> String {
         format!("{}{}", self.chain, self.key)
     }
 
-    #[must_use]
     pub fn issued(&self, origin: Origin) -> Issued {
         Issued { id: self.id(), not_before: self.not_before, not_after: self.not_after, origin }
     }

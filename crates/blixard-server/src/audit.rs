@@ -96,7 +96,6 @@ impl AuditLog {
     }
 
     /// A log that records nothing.
-    #[must_use]
     pub const fn disabled() -> Self {
         Self(None)
     }

@@ -71,7 +71,6 @@ enum Attempt<T, E> {
 type Confirmed = OnceLock<()>;
 
 impl Forwarding {
-    #[must_use]
     pub fn new(log: SharedConsensus, peers: Arc<dyn PeerChannels>) -> Self {
         Self { log, peers }
     }

@@ -79,7 +79,6 @@ pub struct Guarded {
 }
 
 impl Gate {
-    #[must_use]
     pub fn new(server: Server) -> Self {
         Self {
             server: Arc::new(server),

@@ -78,13 +78,11 @@ impl Keyring {
     }
 
     /// The cluster's certificate authority, if this server has its private key.
-    #[must_use]
     pub fn authority(&self) -> Option<Arc<Authority>> {
         self.authority.read().clone()
     }
 
     /// Subscribes to changes of this node's TLS key and certificate.
-    #[must_use]
     pub fn credentials(&self) -> watch::Receiver<Option<Arc<Credentials>>> {
         self.credentials.subscribe()
     }
@@ -103,7 +101,6 @@ impl Keyring {
         Ok(())
     }
 
-    #[must_use]
     pub fn files(&self) -> &KeyFiles {
         &self.files
     }

@@ -137,7 +137,6 @@ pub struct Builder {
 
 impl Server {
     /// Returns a handle that proposes commands to the Raft log, forwarding them to the leader.
-    #[must_use]
     pub fn proposer(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
         Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_state_store(&self.state)

@@ -90,7 +90,6 @@ impl Proposer {
     }
 
     /// Generates a request ID, which makes retries idempotent, for a command that the server issues itself.
-    #[must_use]
     pub fn fresh_request(&self) -> RequestId {
         RequestId(self.entropy.id())
     }

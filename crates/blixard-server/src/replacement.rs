@@ -142,7 +142,6 @@ fn missing_peers(state: &ClusterState, raft: &(impl Consensus + Membership)) -> 
     silent.map(|progress| progress.member.node).chain(lost.map(|(id, _)| *id)).collect()
 }
 
-#[must_use]
 pub fn notice_from(notice: &v1::RecoveryNotice) -> Option<RecoveryNotice> {
     let survivor = notice.survivor.parse().ok()?;
     Some(RecoveryNotice {

@@ -96,7 +96,6 @@ pub struct Services {
 }
 
 /// Creates the service for users and API tokens. `listen` is the address of this server's TLS listener.
-#[must_use]
 pub fn access_service(
     server: &Server,
     listen: Option<NodeAddress>,
@@ -105,7 +104,6 @@ pub fn access_service(
 }
 
 /// Creates the service for the cluster network and the ingress. It reports if `acme` is not installed.
-#[must_use]
 pub fn network_service(
     server: &Server,
     hosts: Arc<dyn ConsoleAccess>,
@@ -117,7 +115,6 @@ pub fn network_service(
 /// The service for a node's Nix store.
 pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 
-#[must_use]
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
     let data = data::service::DataApi {

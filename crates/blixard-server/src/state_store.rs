@@ -87,7 +87,6 @@ impl StateStore {
     }
 
     /// Creates an empty copy of the cluster state that hashes itself every `entries` log entries, to detect divergence.
-    #[must_use]
     pub fn with_digest_interval(entries: u64) -> Self {
         Self::supporting(SUPPORTED_VERSIONS, entries)
     }
@@ -104,7 +103,6 @@ impl StateStore {
     }
 
     /// Subscribes to the newest periodic hash of the cluster state, which should be equal on all servers.
-    #[must_use]
     pub fn digests(&self) -> watch::Receiver<Option<StateDigest>> {
         self.digests.newest()
     }
@@ -127,7 +125,6 @@ impl StateStore {
     }
 
     /// Subscribes to changes of the cluster state.
-    #[must_use]
     pub fn changes(&self) -> Changes {
         self.changes.listen()
     }

@@ -78,7 +78,6 @@ impl Rbd for Ceph {
 }
 
 impl Ceph {
-    #[must_use]
     pub fn new(
         access: CephAccess,
         programs: Programs,

@@ -83,7 +83,6 @@ fn unreported() -> ProgressSink {
 
 impl DiskCopies {
     /// Creates the manager without any I/O. `programs` must run as another user than `restic`.
-    #[must_use]
     pub fn new(
         volumes: DiskVolumes,
         mirrors: Arc<dyn Mirrors>,
@@ -115,7 +114,6 @@ impl DiskCopies {
     }
 
     /// The directories that hold the snapshots of the VMs below a state directory.
-    #[must_use]
     pub fn snapshot_dirs(state_dir: &Path) -> Vec<PathBuf> {
         vms_in(&state_dir.join("copies")).map(|(_, dir)| dir.join("snapshots")).collect()
     }

@@ -93,7 +93,6 @@ impl VmLocks {
 
 impl DiskVolumes {
     /// Creates the volume manager without any I/O. Directories are created on demand.
-    #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>) -> Self {
         Self {
             state_dir: state_dir.into(),
@@ -144,7 +143,6 @@ impl DiskVolumes {
     }
 
     /// The local volumes in the register. Entries that cannot be read are left out, and a missing image has the size 0.
-    #[must_use]
     pub fn local_volumes(&self) -> Vec<(VolumeId, Image)> {
         let below = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let tenants = below(self.state_dir.join("volumes"));

@@ -121,7 +121,6 @@ pub(crate) fn check_origin(
 impl DiskVolumes {
     /// A registered volume whose data, or whose record of an absolute path, is not in this state directory, but still in
     /// `other`.
-    #[must_use]
     pub fn left_in(&self, other: &Path) -> Option<VolumeId> {
         let is_left = |volume: &VolumeId| {
             let register = Register::read(&self.state_dir, &volume.vm).ok();

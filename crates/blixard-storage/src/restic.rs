@@ -63,7 +63,6 @@ pub struct Restic {
 
 impl Restic {
     /// Removes the secrets that an earlier daemon has left in `secrets_dir`.
-    #[must_use]
     pub fn new(programs: Programs, state_dir: &Path, secrets_dir: PathBuf) -> Self {
         let left_locked = locks::left_in(&secrets_dir);
         drop(fs::remove_dir_all(&secrets_dir));

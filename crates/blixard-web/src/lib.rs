@@ -43,7 +43,6 @@ pub struct Dashboard {
 
 impl Dashboard {
     /// `url` is the address that browsers use. Requests for any other host are refused.
-    #[must_use]
     pub fn new(api: Api, login: Login, url: PublicUrl) -> Self {
         Self { api, login, url, sessions: Sessions::default(), pages: page::routes() }
     }

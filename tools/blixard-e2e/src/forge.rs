@@ -37,7 +37,6 @@ impl<'a> Forge<'a> {
         Ok(self.0.run_ok(&["cat", &format!("/root/{name}")])?.trim().to_owned())
     }
 
-    #[must_use]
     pub fn url(self, repository: &str) -> String {
         format!("ssh://git@{}/home/git/{repository}.git", self.0.address())
     }

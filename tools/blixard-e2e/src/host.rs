@@ -44,13 +44,11 @@ impl Host {
     }
 
     /// The host name, which the cluster's other hosts can resolve.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The host's address on the bridge.
-    #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -159,7 +157,6 @@ impl Host {
     }
 
     /// Whether the host has a PID 1.
-    #[must_use]
     pub fn is_up(&self) -> bool {
         self.leader().is_some()
     }

@@ -84,7 +84,6 @@ impl Image {
         &self.inits
     }
 
-    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }

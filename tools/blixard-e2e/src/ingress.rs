@@ -50,7 +50,6 @@ pub struct Guest {
 }
 
 impl Guest {
-    #[must_use]
     pub fn new(name: &'static str, port: &str) -> Self {
         Self {
             name,
@@ -190,7 +189,6 @@ impl<'a> Site<'a> {
 }
 
 /// A curl command that reaches every name at this address, and verifies certificates.
-#[must_use]
 pub fn curl(address: &str) -> String {
     format!("curl -sS --max-time 30 --cacert {ROOTS} --connect-to '::{address}:'")
 }

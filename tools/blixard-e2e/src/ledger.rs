@@ -69,19 +69,16 @@ pub struct Ledger<'a> {
 }
 
 impl<'a> Ledger<'a> {
-    #[must_use]
     pub const fn on(host: &'a Host) -> Self {
         Self { client: host, host, name: "ledger" }
     }
 
     /// The path of a volume's image.
-    #[must_use]
     pub fn image(self, volume: &str) -> String {
         format!("/var/lib/blixard/vms/default/{}/{volume}.img", self.name)
     }
 
     /// The directory of the VM's snapshots and working files.
-    #[must_use]
     pub fn copies(self) -> String {
         format!("/var/lib/blixard/copies/default/{}", self.name)
     }

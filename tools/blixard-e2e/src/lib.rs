@@ -52,7 +52,6 @@ pub use process::{Output, die_with_parent};
 pub use workspace::Workspace;
 
 /// A shell condition: the builder has ended its background checks, the last of which concerned this flake's current files.
-#[must_use]
 pub fn evaluation_is_checked(flake: &str) -> String {
     format!(
         "journalctl -u blixardd -o cat | grep 'checked the cached evaluations' | tail -n 1 | grep -q waiting=0 && \

@@ -35,7 +35,6 @@ impl Output {
     }
 
     /// An error that shows the whole output.
-    #[must_use]
     pub fn unexpected(&self, what: &str) -> anyhow::Error {
         anyhow::anyhow!(
             "`{}` {what} ({})\n--- stdout\n{}\n--- stderr\n{}",

@@ -258,7 +258,6 @@ enum Built {
 
 impl Context {
     /// A context without test clusters.
-    #[must_use]
     pub fn new(workspace: &Workspace, image: &Image) -> Self {
         Self {
             workspace: workspace.clone(),
@@ -269,13 +268,11 @@ impl Context {
     }
 
     /// A context that installs the release build, for benchmarks.
-    #[must_use]
     pub fn released(workspace: &Workspace, image: &Image) -> Self {
         Self { built: Built::ReleaseBuild, ..Self::new(workspace, image) }
     }
 
     /// A context for benchmarks of emulated guests, in which only the agent's speed matters.
-    #[must_use]
     pub fn with_release_agent(workspace: &Workspace, image: &Image) -> Self {
         Self { built: Built::ReleaseAgent, ..Self::new(workspace, image) }
     }

@@ -44,13 +44,11 @@ pub const BROKEN: (&str, &str) = (
 );
 
 /// The script of a VM that serves pages of this version.
-#[must_use]
 pub fn serving(version: &str, boot_seconds: u32) -> String {
     format!("echo host name: $BLIXARD_IDENTITY; sleep {boot_seconds}; exec perl {SERVER} {version}")
 }
 
 /// The script of a VM whose version is the values of these secrets. It exits if the first is `bad`.
-#[must_use]
 pub fn serving_secrets(names: &str, boot_seconds: u32) -> String {
     let read = format!("version=$(cd $BLIXARD_CREDENTIALS_DIR; cat {names})");
     format!("{read}; case $version in bad*) exit 1;; esac; {}", serving("$version", boot_seconds))

@@ -113,7 +113,6 @@ impl TestCluster {
     }
 
     /// The hosts, in the order of their names.
-    #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }

@@ -25,19 +25,16 @@ impl Workspace {
     }
 
     /// The directory of the workspace's `Cargo.toml`.
-    #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
     /// Cargo's target directory.
-    #[must_use]
     pub fn target(&self) -> &Path {
         &self.target
     }
 
     /// The cargo that runs this program, or plain `cargo` if it was started by hand.
-    #[must_use]
     pub fn cargo() -> OsString {
         std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
     }
@@ -65,7 +62,6 @@ impl Workspace {
     }
 
     /// The programs that the tests have installed. It is last in the `PATH` of [`Self::command`].
-    #[must_use]
     pub fn programs(&self) -> PathBuf {
         self.target.join("bin")
     }

@@ -35,7 +35,6 @@ struct State {
 }
 
 impl FakeDevices {
-    #[must_use]
     pub fn new(devices: &[Device]) -> Self {
         let devices = devices.iter().map(|device| (device.address.to_owned(), *device)).collect();
         Self(Arc::new(Mutex::new(State { devices, ..State::default() })))

@@ -48,7 +48,6 @@ impl FakeHostNetwork {
         self.state.send_modify(|state| state.report = Some(report));
     }
 
-    #[must_use]
     pub fn state(&self) -> HostState {
         self.state.borrow().clone()
     }
@@ -118,7 +117,6 @@ pub struct ServicesState {
 }
 
 impl FakeNetworkServices {
-    #[must_use]
     pub fn state(&self) -> ServicesState {
         self.state.borrow().clone()
     }

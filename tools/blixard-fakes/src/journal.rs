@@ -32,7 +32,6 @@ struct Console {
 }
 
 impl FakeJournal {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }

@@ -41,7 +41,6 @@ pub enum Mood {
 
 impl FakeWatchdog {
     /// Starts without a lease.
-    #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Arc::default() }
     }
@@ -56,7 +55,6 @@ impl FakeWatchdog {
     }
 
     /// Returns the current lease and its deadline.
-    #[must_use]
     pub fn held(&self) -> Option<(LeaseName, Until)> {
         let now = self.clock.boot().0;
         self.state().held.clone().filter(|(_, until)| until.holds_at(now))

@@ -25,7 +25,6 @@ struct State {
 
 impl FakeNetworks {
     /// A host with these bridges and foreign interfaces.
-    #[must_use]
     pub fn new(bridges: &[&str], foreign: &[&str]) -> Self {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let state = State { foreign: owned(foreign), bridges: owned(bridges), taps: BTreeMap::new() };
@@ -33,7 +32,6 @@ impl FakeNetworks {
     }
 
     /// Returns the existing taps by name.
-    #[must_use]
     pub fn taps(&self) -> BTreeMap<String, (VmId, Tap)> {
         self.state().taps.clone()
     }

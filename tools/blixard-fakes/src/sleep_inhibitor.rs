@@ -11,7 +11,6 @@ pub struct FakeSleepInhibitor(Arc<()>);
 
 impl FakeSleepInhibitor {
     /// Returns the number of inhibitor locks currently held.
-    #[must_use]
     pub fn held(&self) -> usize {
         Arc::weak_count(&self.0)
     }

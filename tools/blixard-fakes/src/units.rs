@@ -96,7 +96,6 @@ impl Default for FakeUnits {
 
 impl FakeUnits {
     /// Creates a manager with no units, on which every program runs.
-    #[must_use]
     pub fn new() -> Self {
         Self { state: Arc::default(), changes: broadcast::channel(CHANGE_BUFFER_LEN).0 }
     }

@@ -33,7 +33,6 @@ struct State {
 
 impl FakeVolumes {
     /// Lists the files in the VM's directory.
-    #[must_use]
     pub fn files(&self, vm: &VmId) -> Vec<String> {
         self.state().files.keys().filter(|(of, _)| of == vm).map(|(_, path)| path.clone()).collect()
     }

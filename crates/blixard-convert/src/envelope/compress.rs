@@ -17,7 +17,6 @@ const LEVEL: u8 = 6;
 
 /// Wraps an encoded log entry in a compressed one. Returns `None` if it exceeds [`UNCOMPRESSED_MAX_BYTES`]. Servers can
 /// read the result from state machine version 9.
-#[must_use]
 pub fn compress_envelope(entry: &[u8]) -> Option<Vec<u8>> {
     (entry.len() <= UNCOMPRESSED_MAX_BYTES).then(|| wrap(entry))
 }

@@ -19,7 +19,6 @@ pub enum Need {
 
 impl Need {
     /// Whether a user with these grants may make the call.
-    #[must_use]
     pub fn is_met_by(self, grants: &Grants) -> bool {
         match self {
             Self::Nothing | Self::Anyone => true,
@@ -44,7 +43,6 @@ pub struct Method {
 }
 
 /// Looks up a method by its HTTP path.
-#[must_use]
 pub fn find(path: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.path == path)
 }

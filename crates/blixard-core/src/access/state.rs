@@ -51,7 +51,6 @@ pub struct Access {
 
 impl Access {
     /// The latest expiry that a renewal can give a token. `None` if the policy allows no renewal for its user.
-    #[must_use]
     pub fn renewable_until(&self, token: &ApiToken) -> Option<UnixMillis> {
         let policy = self.policy.as_ref()?;
         let user_limit_ms = policy.users.get(&token.user).and_then(|user| user.token_renewal_limit_ms);
@@ -80,14 +79,12 @@ pub struct ApiToken {
 
 impl ApiToken {
     /// Whether a use at this time should be recorded.
-    #[must_use]
     pub fn is_use_due(&self, now: UnixMillis) -> bool {
         self.last_used.is_none_or(|used| !used.is_recent(now, API_TOKEN_USE_INTERVAL_MS))
     }
 }
 
 /// A token's ID: the first 48 bits of its hash, in hex. They are enough to distinguish the tokens that a cluster stores.
-#[must_use]
 pub fn token_id(hash: Sha256Hash) -> String {
     let bits = hash.0.iter().take(6).fold(0_u64, |bits, &byte| (bits << 8) | u64::from(byte));
     format!("{bits:012x}")

@@ -34,7 +34,6 @@ pub struct Listed {
 }
 
 impl Listed {
-    #[must_use]
     pub fn of(node: &Node) -> Self {
         let (name, roles) = (node.name.clone(), node.roles.clone());
         Self { name, roles, address: node.address.clone(), certificates: node.certificates.clone() }
@@ -42,7 +41,6 @@ impl Listed {
 }
 
 impl Directory {
-    #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let registry = &state.registry;
         let (highest_node, highest_serial) = (registry.highest_node, registry.highest_serial);
@@ -51,7 +49,6 @@ impl Directory {
     }
 
     /// Whether a peer that presents this node ID and certificate serial is a current member of the cluster.
-    #[must_use]
     pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         PeerStatus::of(certificates, node, serial, self.highest_node, self.highest_serial)
@@ -75,7 +72,6 @@ pub struct LeaderHint {
 
 /// The leader that a majority of all servers names. A single hint is not enough, because a partitioned leader may still
 /// claim to lead.
-#[must_use]
 pub fn agreed_leader(servers: usize, sightings: &[LeaderHint]) -> Option<NodeId> {
     let leader = likely_leader(sightings)?;
     let agree = sightings.iter().filter(|leader_hint| leader_hint.leader == Some(leader)).count();
@@ -83,7 +79,6 @@ pub fn agreed_leader(servers: usize, sightings: &[LeaderHint]) -> Option<NodeId>
 }
 
 /// The Raft leader named by the server that reports the newest term.
-#[must_use]
 pub fn likely_leader(sightings: &[LeaderHint]) -> Option<NodeId> {
     let named = sightings.iter().filter_map(|leader_hint| Some((leader_hint.term, leader_hint.leader?)));
     named.max_by_key(|(term, _)| *term).map(|(_, leader)| leader)

@@ -53,7 +53,6 @@ pub enum MembershipStep {
 }
 
 /// Returns the next membership change, or `None` if the Raft group is as desired or no change is possible yet.
-#[must_use]
 pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
     let view = View { state, group };
     if group.change == Change::UnderWay {
@@ -81,7 +80,6 @@ pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
 }
 
 /// Explains to the operator why the removal of `node` is blocked, if it is.
-#[must_use]
 pub fn obstacle(state: &ClusterState, group: &Group, node: NodeId) -> Option<&'static str> {
     let view = View { state, group };
     if !view.must_leave(node) || view.member(node).is_none_or(|member| !is_voter(member)) {

@@ -166,7 +166,6 @@ fn next_incarnation(last: Incarnation, now: UnixMillis) -> Incarnation {
 
 impl Recovery {
     /// The replicated command that completes the recovery by starting a new cluster incarnation.
-    #[must_use]
     pub fn command(&self) -> Command {
         let (incarnation, survivor) = (self.incarnation, Some(self.survivor));
         Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor })
@@ -174,7 +173,6 @@ impl Recovery {
 
     /// All commands of the recovery, in order: [`Self::command`], those for the nodes that the operator confirms to
     /// be powered off, and the revocation of API tokens.
-    #[must_use]
     pub fn commands(&self) -> Vec<Command> {
         let lost = self.off.iter().map(|off| Command::Fence(FenceCommand::DeclareLost { node: off.node }));
         let removed = self.off.iter().filter(|off| off.removed).map(|off| remove(off.node));
@@ -192,7 +190,6 @@ impl Recovery {
     }
 
     /// The command that follows [`Self::commands`] in the log's `term`, if no other node can hold a lease.
-    #[must_use]
     pub fn end_of_quarantine(&self, term: u64) -> Option<Command> {
         let stamp = LeaderStamp { incarnation: self.incarnation, term };
         (self.quarantine_ms == 0).then_some(Command::Fence(FenceCommand::EndQuarantine { stamp }))

@@ -96,7 +96,6 @@ pub enum Departure {
 
 impl Node {
     /// Creates the record of a node whose daemon has not connected yet.
-    #[must_use]
     pub fn new(name: NodeName, roles: Roles, fence: Fence) -> Self {
         Self {
             name,

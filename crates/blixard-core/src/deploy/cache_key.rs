@@ -12,7 +12,6 @@ const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v2\0";
 ///
 /// The source's hash covers its lock file. A substitute lock file is identified by its content-addressed path. The
 /// key also includes everything else that a flake can read about itself: its path, directory, revision and dates.
-#[must_use]
 pub fn cache_key(source: &LockedSource, evaluator: Sha256Hash) -> EvaluationKey {
     let mut text = KEY_DOMAIN.to_vec();
     text.extend(evaluator.0);

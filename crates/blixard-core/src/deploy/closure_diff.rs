@@ -22,7 +22,6 @@ pub struct Inventory {
 pub type Inventories = BTreeMap<Sha256Hash, Inventory>;
 
 impl Inventory {
-    #[must_use]
     pub fn new(manifest: &Manifest, guest: Option<GuestContents>) -> Self {
         let listed = |record: &PathRecord| {
             let (hash, name) = record.path.basename().split_once('-').unwrap_or_default();
@@ -77,7 +76,6 @@ pub enum Change {
 }
 
 /// Compares two closures. `before` is `None` for a new VM. Equal closures need no inventory.
-#[must_use]
 pub fn compare(before: Option<&ClosureRef>, after: &ClosureRef, inventories: &Inventories) -> ClosureDiff {
     let size_before = before.map(|closure| closure.nar_size);
     let sizes = ClosureDiff { size_before, size: after.nar_size, ..ClosureDiff::default() };

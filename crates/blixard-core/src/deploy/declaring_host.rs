@@ -20,7 +20,6 @@ pub struct OtherHostsGuest {
 }
 
 /// `configurations` has the names of the flake's `nixosConfigurations`, if they are known.
-#[must_use]
 pub fn conflicts(
     state: &ClusterState,
     vms: &[ValidatedVm],

@@ -6,7 +6,6 @@ use crate::data::state::declares;
 use crate::model::{ClusterState, Deployment, Step, managed};
 
 /// `record` is the rollback's, from its preview.
-#[must_use]
 pub fn of_rollback(state: &ClusterState, record: &Deployment) -> Option<VolumeId> {
     let of_step = |(id, step): (&VmId, &Step)| {
         let vm = state.vms.get(id)?;

@@ -175,7 +175,6 @@ pub enum Absence {
 /// Returns the VMs of a flake that it no longer lists and that are not already being deleted. For a flake without a
 /// name at a local path, only VMs deployed from the same node count. `configurations` holds the names of its
 /// `nixosConfigurations`, if known. With a policy, only the tenants of the listed VMs count.
-#[must_use]
 pub fn unlisted<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,
@@ -210,7 +209,6 @@ pub fn unlisted<'a>(
 }
 
 /// Returns the VMs that [`unlisted`] skips because another node deployed them from the same path, with that node.
-#[must_use]
 pub fn deployed_elsewhere<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,
@@ -225,7 +223,6 @@ pub fn deployed_elsewhere<'a>(
 }
 
 /// Returns the VMs that [`unlisted`] skips because the flake lists no VM in their tenant, if the caller may delete them.
-#[must_use]
 pub fn in_other_tenants<'a>(
     state: &ClusterState,
     flake: impl Into<FlakeIdentity<'a>>,

@@ -69,7 +69,6 @@ pub fn searches<'a>(
 
 /// The VMs that start empty although their flake declares a repository that the cluster does not know yet, each with its
 /// refusal. `declared` has the tenants of the flake's repositories.
-#[must_use]
 pub fn unapplied_repositories<'a>(
     state: &ClusterState,
     vms: &'a [ValidatedVm],
@@ -99,7 +98,6 @@ fn has_backups(state: &ClusterState, tenant: &TenantName) -> bool {
 
 impl Search<'_> {
     /// The names whose backups must be listed. Empty for all names.
-    #[must_use]
     pub fn names(&self) -> BTreeSet<VmId> {
         if self.is_new_cluster {
             return BTreeSet::new();

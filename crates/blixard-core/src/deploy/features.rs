@@ -17,7 +17,6 @@ pub fn check_keys(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Needs
     vms.iter().flat_map(|vm| Feature::of_spec(&vm.spec)).try_for_each(|feature| state.require(feature))
 }
 
-#[must_use]
 pub fn ignored_keys(vms: &[ValidatedVm]) -> Vec<Note> {
     let keys = vms.iter().flat_map(|vm| vm.definition.ignored.iter().map(move |key| (&vm.vm, key)));
     keys.map(|(vm, key)| Note { vm: vm.clone(), text: one_line(&key.to_string()), is_warning: true })

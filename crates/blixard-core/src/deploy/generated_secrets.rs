@@ -16,7 +16,6 @@ use crate::time::UnixMillis;
 pub type NewSecrets = BTreeMap<SecretId, Generated>;
 
 /// The secrets that the VMs ask to be generated, and that do not exist. The value is true if every VM marks the secret as replaceable.
-#[must_use]
 pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> BTreeMap<SecretId, bool> {
     let mut found = BTreeMap::new();
     for ValidatedVm { vm, definition, .. } in vms {
@@ -39,7 +38,6 @@ pub struct NewVolume {
 }
 
 /// Those of the VMs that would get a new secret.
-#[must_use]
 pub fn new_volumes(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData) -> Vec<NewVolume> {
     let mut secrets = missing(state, vms);
     secrets.retain(|_, is_replaceable| !*is_replaceable);
@@ -47,7 +45,6 @@ pub fn new_volumes(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData)
     consumers.flat_map(|vm| new_volumes_of(state, vm, data)).collect()
 }
 
-#[must_use]
 pub fn new_volumes_of(state: &ClusterState, vm: &ValidatedVm, data: &DeployData) -> Vec<NewVolume> {
     let owner = data.renames.get(&vm.vm).unwrap_or(&vm.vm);
     let mut hosts: Vec<_> = possible_hosts(state, vm).into_iter().map(|(node, _)| node).collect();
@@ -104,7 +101,6 @@ fn no_longer_replaceable<'a>(
 }
 
 /// The VMs that are not deployed yet and get an existing generated secret, each with that secret.
-#[must_use]
 pub fn inherited<'a>(state: &ClusterState, vms: &'a [ValidatedVm]) -> Vec<(&'a ValidatedVm, SecretId)> {
     let generated: Vec<_> = state.secrets.values.keys().filter(|id| is_irreplaceable(state, id)).collect();
     let new = vms.iter().filter(|vm| !state.vms.contains_key(&vm.vm));
@@ -191,7 +187,6 @@ fn risk(state: &ClusterState, generated: Generated, consumer: &ValidatedVm) -> O
 }
 
 /// The generated secrets that a VM's data may need, and that its backups therefore store.
-#[must_use]
 pub fn needed_by_data(state: &ClusterState, vm: &VmId) -> Vec<SecretId> {
     let mut secrets = possible_secrets(state, vm);
     secrets.retain(|id| is_irreplaceable(state, id));
@@ -228,7 +223,6 @@ pub fn check_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> R
 }
 
 /// A secret of the VM that was generated since the last recovery, and so after the images that hosts report.
-#[must_use]
 pub fn since_recovery(state: &ClusterState, vm: &VmId) -> Option<SecretId> {
     let incarnation = |id: &SecretId| state.secrets.values.get(id)?.origin?.incarnation;
     needed_by_data(state, vm).into_iter().find(|id| incarnation(id) == Some(state.incarnation()))

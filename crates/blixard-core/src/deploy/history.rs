@@ -21,7 +21,6 @@ pub enum GenerationOutcome {
 }
 
 /// The number and the record of the deployment that added a generation, if the record is still kept.
-#[must_use]
 pub fn added_by<'a>(state: &'a ClusterState, generation: &Generation) -> Option<(u64, &'a Deployment)> {
     let mut records = state.rollouts.deployments.iter().rev();
     records
@@ -30,7 +29,6 @@ pub fn added_by<'a>(state: &'a ClusterState, generation: &Generation) -> Option<
 }
 
 /// The outcome of one of a VM's generations.
-#[must_use]
 pub fn outcome(state: &ClusterState, id: &VmId, vm: &Vm, number: GenerationNumber) -> GenerationOutcome {
     let Some(generation) = vm.generations.get(&number) else { return GenerationOutcome::Unproven };
     let runs = vm.task.runs.iter().rev().filter(|run| run.generation == number);
@@ -78,7 +76,6 @@ fn is_failing(vm: &Vm, number: GenerationNumber) -> bool {
 }
 
 /// The generation that `number` last replaced. Without a record of that, the newest earlier generation.
-#[must_use]
 pub fn replaced_by(
     state: &ClusterState,
     id: &VmId,

@@ -59,7 +59,6 @@ fn links(hosts: &[HostSettings], specs: &[Value]) -> BTreeSet<String> {
 }
 
 /// `None` if nothing is missing.
-#[must_use]
 pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     let hosts = || state.nodes.values().filter_map(|node| Some(&node.session.as_ref()?.facts));
     let settings: Vec<_> = hosts().map(NodeFacts::settings).collect();

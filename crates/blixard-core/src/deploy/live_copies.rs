@@ -28,7 +28,6 @@ pub struct LiveCopy {
 pub type Obstacles = BTreeMap<NodeId, BTreeMap<String, String>>;
 
 /// Whether copying the volumes of the running guest needs a control socket, and the runner seems to have none.
-#[must_use]
 pub fn lacks_socket(spec: &Definition) -> bool {
     let volumes: Vec<_> = spec.volumes_of(VolumeKind::Local).map(|(_, volume)| volume).collect();
     let needs_socket = volumes.len() > 1 || volumes.iter().any(|volume| !volume.backing.is_directory());

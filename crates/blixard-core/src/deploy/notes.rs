@@ -325,7 +325,6 @@ impl Notes {
 }
 
 /// What `auth.allowOtherInterfaces` means for a port.
-#[must_use]
 pub fn bypass_warning(name: &str, number: u16) -> String {
     format!(
         "the sign-in guards port {name} only on the cluster network; unless the guest's firewall closes port {number} on \

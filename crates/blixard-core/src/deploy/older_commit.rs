@@ -8,7 +8,6 @@ use crate::model::{ClusterState, FlakeCommit, FlakeName, NamedFlake};
 use crate::ports::nix::LockedSource;
 
 /// The commit of a source, if it is in a repository.
-#[must_use]
 pub fn commit_of(source: &LockedSource) -> Option<FlakeCommit> {
     let rev = source.rev.as_ref().or_else(|| source.git.as_ref()?.dirty_rev.as_ref())?;
     Some(FlakeCommit { rev: rev.clone(), time: source.last_modified?, count: source.rev_count })
@@ -24,7 +23,6 @@ pub struct OlderCommit {
 
 /// The flake's last commit that has changed or removed a VM, unless the VM records one itself. It does not once it is removed,
 /// or after a deployment without a commit.
-#[must_use]
 pub fn remembered<'a>(state: &'a ClusterState, flake: &NamedFlake, vm: &VmId) -> Option<&'a NamedFlake> {
     if state.vms.get(vm).and_then(|vm| vm.named.as_ref()).is_some_and(|named| named.commit.is_some()) {
         return None;
@@ -37,7 +35,6 @@ pub fn remembered<'a>(state: &'a ClusterState, flake: &NamedFlake, vm: &VmId) ->
 }
 
 /// Finds the newest of the `deployed` flakes with the same name, if `flake` is at an older commit.
-#[must_use]
 pub fn find<'a>(
     flake: &NamedFlake,
     deployed: impl IntoIterator<Item = &'a NamedFlake>,

@@ -13,7 +13,6 @@ use crate::model::ClusterState;
 use crate::model::command::{DeployRollout, VmDefinition};
 
 /// Returns the ID, as 16 hexadecimal digits, of the plan that deploys `vms` and prunes `removed`.
-#[must_use]
 pub fn plan_id(
     state: &ClusterState,
     vms: &[VmDefinition],

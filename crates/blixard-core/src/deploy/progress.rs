@@ -73,7 +73,6 @@ impl Stage {
 /// is that of [`crate::rollout::frozen::plan`].
 ///
 /// A VM that was rolled back passes through the stages of its earlier generation, and then fails.
-#[must_use]
 pub fn stages(
     state: &ClusterState,
     vms: &[DeployedVm],
@@ -169,7 +168,6 @@ fn stage_of_step(
 }
 
 /// If the deployed generation of a VM was rolled back, returns that rollback and the generation that replaces it.
-#[must_use]
 pub fn rollback_of<'a>(
     state: &'a ClusterState,
     deployed: &DeployedVm,
@@ -181,7 +179,6 @@ pub fn rollback_of<'a>(
 
 /// If a VM's deployed generation was rolled back, turns the final rollout stage of the earlier generation into a
 /// failure that reports the rollback. Other stages are unchanged.
-#[must_use]
 pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage) -> Stage {
     let Some((rollback, target)) = rollback_of(state, deployed).filter(|_| stage.is_final()) else {
         return stage;
@@ -197,7 +194,6 @@ pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage)
 }
 
 /// Explains why a VM's new generation has not replaced the running one yet.
-#[must_use]
 pub fn runs_on(vm: &Vm, reason: &str) -> String {
     let runs = vm
         .run

@@ -12,7 +12,6 @@ use crate::model::{ClusterState, FlakeIdentity};
 use crate::rollout::rules::workloads_of;
 
 /// The secrets and repositories that the VMs lack.
-#[must_use]
 pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
     let generated = generated_secrets::missing(state, vms);
     let mut found = Vec::new();
@@ -33,7 +32,6 @@ pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
 
 /// The tenant limits and conflicts that remain after the rollout's pruning, renames and scaling. `vms` lists each replica.
 /// `found` starts with the refusals from planning the renames.
-#[must_use]
 pub fn unavailable(
     state: &ClusterState,
     flake: FlakeIdentity<'_>,
@@ -67,7 +65,6 @@ pub fn unavailable(
 }
 
 /// The spec of each VM, as the checks take them.
-#[must_use]
 pub fn specs(vms: &[ValidatedVm]) -> BTreeMap<&VmId, &Definition> {
     vms.iter().map(|vm| (&vm.vm, &vm.spec)).collect()
 }

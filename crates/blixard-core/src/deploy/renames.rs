@@ -12,7 +12,6 @@ use crate::rollout::rules::workloads_of;
 
 /// The old name of each VM that is renamed now, and the refusals of the other renames. `absent` has the deployed VMs that the
 /// flake no longer defines, and is `None` if only a part of the flake is deployed.
-#[must_use]
 pub fn plan(
     state: &ClusterState,
     vms: &[ValidatedVm],
@@ -50,7 +49,6 @@ pub fn plan(
 }
 
 /// The replicas of renamed groups that no replica takes over. They go like any surplus replica, without `--prune`.
-#[must_use]
 pub fn surplus(
     state: &ClusterState,
     renames: &BTreeMap<VmId, VmId>,

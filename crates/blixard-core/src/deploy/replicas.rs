@@ -9,7 +9,6 @@ use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, DeployRollout};
 
 /// The rollout settings that differ from the default, by the name of the VM or group.
-#[must_use]
 pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
     // A VM that has settings here is updated step by step, which its backups and domains must not cause.
     let all = vms.iter().map(|vm| {
@@ -20,28 +19,24 @@ pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
 }
 
 /// The settings for backups and the rollback of data that differ from the default, by the same names.
-#[must_use]
 pub fn protection(vms: &[ValidatedVm]) -> BTreeMap<VmId, Protection> {
     let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.protection()));
     all.filter(|(_, protection)| !protection.is_default()).collect()
 }
 
 /// The settings of the ports that have any, by the same names.
-#[must_use]
 pub fn routes(vms: &[ValidatedVm]) -> BTreeMap<VmId, Routes> {
     let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.routes()));
     all.filter(|(_, routes)| !routes.is_empty()).collect()
 }
 
 /// The remaining settings that differ from the default, by the same names.
-#[must_use]
 pub fn data_settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, DataSettings> {
     let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.data_settings()));
     all.filter(|(_, settings)| !settings.is_default()).collect()
 }
 
 /// Everything that a deployment stores about these VMs and groups beside their specs.
-#[must_use]
 pub fn rollout(vms: &[ValidatedVm]) -> DeployRollout {
     DeployRollout {
         settings: settings(vms),
@@ -63,13 +58,11 @@ pub fn rollout(vms: &[ValidatedVm]) -> DeployRollout {
 }
 
 /// The number of VMs that [`expand`] returns.
-#[must_use]
 pub fn count(vms: &[ValidatedVm]) -> usize {
     vms.iter().map(|vm| vm.definition.replicas.unwrap_or(1) as usize).sum()
 }
 
 /// The VM's own ID, or those of a group's replicas in the order of their indexes. Validation has checked that they fit.
-#[must_use]
 pub fn member_ids(validated: &ValidatedVm) -> Vec<VmId> {
     match validated.definition.replicas {
         None => vec![validated.vm.clone()],
@@ -78,7 +71,6 @@ pub fn member_ids(validated: &ValidatedVm) -> Vec<VmId> {
 }
 
 /// Replaces each group with its replicas.
-#[must_use]
 pub fn expand(vms: Vec<ValidatedVm>) -> Vec<ValidatedVm> {
     let members = |validated: ValidatedVm| {
         member_ids(&validated).into_iter().map(move |vm| ValidatedVm { vm, ..validated.clone() })

@@ -62,7 +62,6 @@ fn attributes(source: &LockedSource) -> BTreeMap<&'static str, String> {
 
 /// The same files, as they would appear after a commit, or with uncommitted changes. An edit usually switches between
 /// the two states.
-#[must_use]
 pub fn in_other_git_state(source: &LockedSource) -> Option<LockedSource> {
     let git = source.git.as_ref()?;
     let (rev, dirty_rev) = match (&source.rev, &git.dirty_rev) {
@@ -76,7 +75,6 @@ pub fn in_other_git_state(source: &LockedSource) -> Option<LockedSource> {
 
 impl Reads {
     /// Describes an evaluation that has opened these files, and has used these attributes of `self`.
-    #[must_use]
     pub fn new(
         source: &LockedSource,
         tree: &Tree,
@@ -148,13 +146,11 @@ fn add_newest(results: &mut Vec<(EvaluationKey, Printed)>, key: EvaluationKey, p
 
 impl Results {
     /// The result of an evaluation of exactly this source.
-    #[must_use]
     pub fn exact(&self, key: EvaluationKey) -> Option<&Printed> {
         result_for(&self.exact, key)
     }
 
     /// The result that this source has reused, if no evaluation has confirmed it yet.
-    #[must_use]
     pub fn reused(&self, key: EvaluationKey) -> Option<&Printed> {
         result_for(&self.reused, key)
     }
@@ -181,7 +177,6 @@ impl Results {
     }
 
     /// Whether the second evaluation of this source would add nothing.
-    #[must_use]
     pub fn is_traced(&self, source: &LockedSource, tree: &Tree) -> bool {
         self.traced.iter().any(|(reads, _)| reads.difference(source, tree).is_none())
     }

@@ -69,7 +69,6 @@ pub enum NotRestored {
 
 impl NotRestored {
     /// The VM or group.
-    #[must_use]
     pub const fn vm(&self) -> &VmId {
         match self {
             Self::Deleted(vm)
@@ -105,7 +104,6 @@ impl fmt::Display for NotRestored {
 
 impl Undone {
     /// What a record undoes, if it is a rollback of a flake.
-    #[must_use]
     pub const fn by(record: &Deployment) -> Option<Self> {
         match record.kind {
             DeploymentKind::Rollback { from, to } => Some(Self { from, to }),
@@ -117,7 +115,6 @@ impl Undone {
     }
 
     /// The deployment that is undone or, with `--to`, the one that is restored.
-    #[must_use]
     pub fn named(self) -> u64 {
         self.to.unwrap_or(self.from)
     }
@@ -180,7 +177,6 @@ impl Undone {
     }
 
     /// The changes since the restored state that a rollback cannot undo.
-    #[must_use]
     pub fn not_restored(self, state: &ClusterState) -> Vec<NotRestored> {
         let mut left = BTreeSet::new();
         let mut scaled = BTreeMap::<VmId, Vec<NotRestored>>::new();
@@ -235,7 +231,6 @@ impl Undone {
 }
 
 /// The keys that a rollback changes, each with its VM or group.
-#[must_use]
 pub fn changes(state: &ClusterState, rollback: &Deployment) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for (id, step) in &rollback.steps {
@@ -254,7 +249,6 @@ pub fn changes(state: &ClusterState, rollback: &Deployment) -> BTreeSet<String> 
 }
 
 /// The sign-ins that a rollback restores for guests with other interfaces.
-#[must_use]
 pub fn warnings(state: &ClusterState, rollback: &Deployment) -> BTreeSet<(VmId, String)> {
     let mut warnings = BTreeSet::new();
     for (id, step) in &rollback.steps {
@@ -277,7 +271,6 @@ pub fn warnings(state: &ClusterState, rollback: &Deployment) -> BTreeSet<(VmId, 
 }
 
 /// The data and the secrets that the VMs of a rollback keep.
-#[must_use]
 pub fn untouched(state: &ClusterState, rollback: &Deployment) -> BTreeSet<NotRestored> {
     let mut left = BTreeSet::new();
     for (id, step) in rollback.steps.iter().filter(|(_, step)| !step.is_settings_only) {

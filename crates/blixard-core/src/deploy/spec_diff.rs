@@ -22,13 +22,11 @@ pub struct SpecChange {
 }
 
 /// Returns the keys of two specs that differ, in alphabetical order.
-#[must_use]
 pub fn compare(before: &Definition, after: &Definition) -> Vec<SpecChange> {
     compare_definitions((before, &Settings::default()), (after, &Settings::default()))
 }
 
 /// Like [`compare`], for whole definitions.
-#[must_use]
 pub fn compare_definitions(
     before: (&Definition, &Settings),
     after: (&Definition, &Settings),

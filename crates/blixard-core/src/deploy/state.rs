@@ -32,7 +32,6 @@ impl SourceId {
     }
 
     /// Whether the flake reference is a local path. The same path on another node is a different flake.
-    #[must_use]
     pub fn is_local(&self) -> bool {
         let scheme = self.0.split_once(':').map_or("", |(scheme, _)| scheme);
         scheme == "path" || scheme.ends_with("file")

@@ -24,7 +24,6 @@ pub struct RunnerSwitch {
 }
 
 /// Replicas with the same runner are one entry.
-#[must_use]
 pub fn switches(
     state: &ClusterState,
     vms: &[VmDefinition],
@@ -52,7 +51,6 @@ fn switch_of(state: &ClusterState, next: &VmDefinition, rollout: &DeployRollout)
 }
 
 /// `old` is `None` if the builder does not have the running guest's runner.
-#[must_use]
 pub fn warnings(workload: &VmId, old: Option<&GuestContents>, new: &GuestContents) -> Vec<Note> {
     let warning = |text: &str| Note { vm: workload.clone(), text: one_line(text), is_warning: true };
     let Some(old) = old else {

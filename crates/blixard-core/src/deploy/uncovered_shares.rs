@@ -12,7 +12,6 @@ pub struct UncoveredShare {
     directory: String,
 }
 
-#[must_use]
 pub fn find(vms: &[ValidatedVm]) -> Vec<UncoveredShare> {
     let mut found = Vec::new();
     for ValidatedVm { vm, definition, .. } in vms {

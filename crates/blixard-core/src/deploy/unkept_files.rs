@@ -26,7 +26,6 @@ pub struct EndingGuest {
     disposable: Vec<String>,
 }
 
-#[must_use]
 pub fn ending_guests(state: &ClusterState, vms: &[ValidatedVm], pruned: &BTreeSet<VmId>) -> Vec<EndingGuest> {
     let guest = |id: &VmId, disposable: &[String]| {
         let vm = state.vms.get(id)?;
@@ -57,7 +56,6 @@ pub(super) fn restarts(state: &ClusterState, next: &ValidatedVm) -> bool {
 }
 
 /// Whether a command restarts guests with another generation, although no flake is deployed.
-#[must_use]
 pub const fn may_restart_guests(command: &Command) -> bool {
     matches!(
         command,
@@ -76,7 +74,6 @@ pub fn guests_with_files(state: &ClusterState) -> impl Iterator<Item = &VmId> {
 }
 
 /// A VM whose files the command would erase. `None` also if the command is refused.
-#[must_use]
 pub fn erased_by(before: &ClusterState, envelope: &Envelope) -> Option<VmId> {
     let mut after = before.clone();
     let mut position = after.applied;
@@ -94,7 +91,6 @@ pub fn erased_by(before: &ClusterState, envelope: &Envelope) -> Option<VmId> {
 
 impl EndingGuest {
     /// What the deployment would erase of the `unkept` paths that the guest has reported.
-    #[must_use]
     pub fn loss(&self, unkept: &[String]) -> Option<String> {
         let is_kept = |path: &&String| !self.disposable.iter().any(|top| Path::new(path).starts_with(top));
         let lost: Vec<_> = unkept.iter().filter(is_kept).cloned().collect();
@@ -103,7 +99,6 @@ impl EndingGuest {
 }
 
 /// Names the paths of a guest's unkept files, which are untrusted text, and the remedies.
-#[must_use]
 pub fn describe(paths: &[String]) -> Option<String> {
     let shown =
         paths.iter().take(LISTED).map(|path| one_line(&path.chars().take(PATH_MAX).collect::<String>()));

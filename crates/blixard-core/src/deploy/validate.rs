@@ -59,7 +59,6 @@ pub struct ValidationError {
 
 impl ValidationError {
     /// The documentation file that explains this validation problem.
-    #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self.problem {
             ValidationProblem::MicrovmOption(_) => {
@@ -332,7 +331,6 @@ fn obstacles(mut spec: Value, refusals: Vec<String>) -> Vec<ValidationProblem> {
 }
 
 /// A VM without the parts that [`admit`] refuses, so that a dry run can check the others.
-#[must_use]
 pub fn salvage(mut vm: EvaluatedVm) -> Option<ValidatedVm> {
     microvm_nix::take_refusals(&mut vm.spec);
     AdoptedItems::take(&mut vm.spec);
@@ -447,7 +445,6 @@ fn unsupported(definition: &Definition) -> Vec<ValidationProblem> {
 
 /// Whether VMs can run under this hypervisor. crosvm puts its devices into separate namespaces, which the VM sandbox
 /// forbids, and its virtiofsd would need to know the share tags.
-#[must_use]
 pub fn is_supported(hypervisor: Hypervisor) -> bool {
     hypervisor != Hypervisor::Crosvm
 }

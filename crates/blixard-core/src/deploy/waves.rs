@@ -16,7 +16,6 @@ pub struct Position {
 }
 
 /// The expected positions of the VMs of a deployment that has just been accepted.
-#[must_use]
 pub fn positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId, Position> {
     assign_waves(state, deployment, |name, members| {
         let serves =
@@ -30,7 +29,6 @@ pub fn positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId
 
 /// The positions of the VMs of a deployment at any stage. They equal [`positions`] if all replicas were healthy at the
 /// start. A record stores neither that health nor the settings, so this assumes the former and uses today's settings.
-#[must_use]
 pub fn recorded_positions(state: &ClusterState, deployment: &Deployment) -> BTreeMap<VmId, Position> {
     assign_waves(state, deployment, |name, members| {
         let served = |member: &Member<'_>| member.step.before.is_some() && member.vm.wanted();

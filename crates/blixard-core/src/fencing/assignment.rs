@@ -49,7 +49,6 @@ pub struct AssignmentSet {
 
 impl AssignmentSet {
     /// Whether these assignments require the host to do anything for this VM.
-    #[must_use]
     pub fn concerns(&self, vm: &VmId) -> bool {
         self.assignments.contains_key(vm)
             || self.discarded.contains_key(vm)
@@ -124,7 +123,6 @@ pub enum Attachment {
 
 impl Attachment {
     /// The attachment of a VM that runs `spec`.
-    #[must_use]
     pub fn of(state: &ClusterState, id: &VmId, spec: &Definition) -> Self {
         let attachment = match spec.network_mode() {
             Some(NetworkMode::Cluster) => {
@@ -176,14 +174,12 @@ pub struct VolumeInstance {
 }
 
 /// Computes from the cluster state which VMs a host must run or stop.
-#[must_use]
 pub fn assignments_of(state: &ClusterState, host: NodeId) -> AssignmentSet {
     Index::of(state).assignments(state, host)
 }
 
 impl Index {
     /// The VMs that a host must run or stop. `state` must be the cluster state that this index was last updated from.
-    #[must_use]
     pub fn assignments(&self, state: &ClusterState, host: NodeId) -> AssignmentSet {
         let mut set = AssignmentSet::default();
         for id in self.vms_of(host) {

@@ -28,7 +28,6 @@ pub enum Trust {
 
 /// Whether a host may request another lease, which its own clock will time. A lease without a deadline needs no clock.
 /// `leased` is whether the previous daemon's last lease had a deadline, and applies until this daemon receives a lease.
-#[must_use]
 pub fn may_renew(trust: Trust, term: LeaseDeadline, leased: bool) -> bool {
     let ends = match term {
         LeaseDeadline::Nothing => leased,
@@ -47,7 +46,6 @@ pub struct ClockWatch {
 
 impl ClockWatch {
     /// Creates a clock drift detector that continues from the last reading of an earlier detector in the same boot.
-    #[must_use]
     pub fn after(reading: Option<(BootMillis, RawMillis)>) -> Self {
         Self { since: reading, trust: Trust::default() }
     }

@@ -44,7 +44,6 @@ fn names(vms: &[VmId]) -> String {
 impl Objection {
     /// Whether this objection blocks declaring the host lost unless the operator overrides it. Other objections also
     /// apply to a host that is powered off, so they are only warnings.
-    #[must_use]
     pub fn forbids(&self) -> bool {
         matches!(self, Self::StillReachable | Self::OnlyHost { .. })
     }
@@ -52,7 +51,6 @@ impl Objection {
 
 /// All objections to declaring a node lost. For a node that is already lost, the only possible objection is that some
 /// of its VMs may keep running.
-#[must_use]
 pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Vec<Objection> {
     let Some(node) = state.nodes.get(&id).filter(|node| node.fence != Fence::None) else {
         return Vec::new();

@@ -83,7 +83,6 @@ impl Default for HostTimings {
 }
 
 impl HostTimings {
-    #[must_use]
     pub const fn of(timings: &LeaseTimings) -> Self {
         Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms, restart_lease_ms: 0 }
     }

@@ -83,7 +83,6 @@ pub type Duty = FenceCommand;
 
 impl LeaderLeases {
     /// Starts tracking the hosts' heartbeat timeouts, once this new leader has applied the first log entry of its term.
-    #[must_use]
     pub fn begin(stamp: LeaderStamp, now: BootMillis) -> Self {
         Self {
             stamp,
@@ -101,7 +100,6 @@ impl LeaderLeases {
     }
 
     /// The cluster incarnation and Raft term of this leader, which its commands carry.
-    #[must_use]
     pub fn stamp(&self) -> LeaderStamp {
         self.stamp
     }
@@ -120,7 +118,6 @@ impl LeaderLeases {
 
     /// Whether the leader must ask a majority of the servers to confirm its leadership, because no heartbeat has caused
     /// such a check recently.
-    #[must_use]
     pub fn needs_quorum_round(&self, state: &ClusterState, now: BootMillis) -> bool {
         let timings = &state.fencing.timings;
         now.since(self.quorum_at).saturating_add(timings.tick_ms) > timings.lease_ms / 4
@@ -128,7 +125,6 @@ impl LeaderLeases {
 
     /// How long heartbeats are collected before the next quorum round: 1 ms for every 40 nodes, and at most a 40th of
     /// the heartbeat interval. A round costs more CPU time than a grant, on every server.
-    #[must_use]
     pub fn round_pause_ms(state: &ClusterState) -> u64 {
         (state.nodes.len() as u64).min(state.fencing.timings.heartbeat_ms) / 40
     }
@@ -169,7 +165,6 @@ impl LeaderLeases {
     }
 
     /// The Raft command to propose because of a host's heartbeat, whether or not the host's lease is renewed.
-    #[must_use]
     pub fn heard(&self, state: &ClusterState, heartbeat: &Heartbeat) -> Option<Duty> {
         let Heartbeat { node, daemon, .. } = *heartbeat;
         let host = reporter(state, node, daemon)?;

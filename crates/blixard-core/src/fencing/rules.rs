@@ -10,7 +10,6 @@ impl ClusterState {
     /// How long VM placement waits for old leases to expire after a recovery. The surviving server's state may be
     /// arbitrarily old and miss later settings, so this covers at least the slowest lease profile and the default lease
     /// extension.
-    #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
         let ordinary = self.fencing.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms);
         if !self.has(Feature::LeaseExtension) {

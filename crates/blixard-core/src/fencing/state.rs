@@ -140,7 +140,6 @@ impl Fencing {
     }
 
     /// The heartbeat timeout (W) that outlasts every lease that may still be valid (lease rule R12).
-    #[must_use]
     pub fn heartbeat_timeout_ms(&self) -> u64 {
         let before = self.pending_change.map_or(0, |timings| timings.heartbeat_timeout_ms);
         self.timings.heartbeat_timeout_ms.max(before)
@@ -148,7 +147,6 @@ impl Fencing {
 
     /// How long a recovered or restored cluster waits for the earlier leases to expire (lease rule R10): the longest
     /// heartbeat timeout that the state records. Timings that were set after the backup are unknown.
-    #[must_use]
     pub fn quarantine_ms(&self) -> u64 {
         self.heartbeat_timeout_ms().max(self.max_heartbeat_timeout_ms)
     }
@@ -197,20 +195,17 @@ pub struct LeaseExtension {
 
 impl ClusterState {
     /// The duration of the next ordinary lease that the leader grants, or `None` if leases have no deadline.
-    #[must_use]
     pub fn lease_ms(&self) -> Option<u64> {
         self.fencing.since.filter(|_| self.pause.is_none()).map(|_| self.fencing.timings.lease_ms)
     }
 
     /// The lease that a host's daemon can obtain when it is stopped on purpose. 0 if it can obtain none.
-    #[must_use]
     pub fn restart_lease_ms(&self, host: NodeId) -> u64 {
         let session = self.nodes.get(&host).and_then(|node| node.session.as_ref());
         session.map_or(0, |session| session.facts.restart_lease_ms)
     }
 
     /// How long a leader waits until an extended lease of this duration has expired and its VMs are dead.
-    #[must_use]
     pub fn extension_timeout_ms(&self, lease_ms: u64) -> u64 {
         let drifted = lease_ms.saturating_mul(CLOCK_RATE_ERROR + 1).div_ceil(CLOCK_RATE_ERROR - 1);
         drifted.saturating_add(self.fencing.heartbeat_timeout_ms())
@@ -224,7 +219,6 @@ impl ClusterState {
 
     /// Whether a VM may run without a lease deadline. It then stays placed after a recovery, until its host reports its
     /// end or an operator confirms that the host is off.
-    #[must_use]
     pub fn outlives_recovery(&self, vm: &Vm) -> bool {
         let host = vm.run.host().and_then(|host| self.nodes.get(&host));
         let is_disarmed = host.is_some_and(|host| host.fence == Fence::Disarmed);
@@ -232,7 +226,6 @@ impl ClusterState {
     }
 
     /// The lost host on which a VM is still placed, because no lease expiry has stopped it.
-    #[must_use]
     pub fn may_run_on_lost_host(&self, vm: &Vm) -> Option<NodeId> {
         vm.run.host().filter(|host| self.nodes.get(host).is_some_and(|host| host.presence == Presence::Lost))
     }
@@ -241,7 +234,6 @@ impl ClusterState {
 impl InPartition {
     /// The `onPartition` setting that is sent to a VM's host: always `stop` or `keep`, so that a host never infers it
     /// from the spec.
-    #[must_use]
     pub fn for_host(self, spec: &Definition) -> OnPartition {
         match self {
             Self::MayRun | Self::Replaced => OnPartition::Keep,

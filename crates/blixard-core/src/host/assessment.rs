@@ -76,7 +76,6 @@ pub struct Evidence {
 }
 
 /// Whether a VM declares neither checks nor units.
-#[must_use]
 pub fn uses_default_check(health: &Health) -> bool {
     health.checks.is_empty() && health.units.is_empty()
 }
@@ -98,7 +97,6 @@ pub struct Assessor {
 }
 
 impl Assessor {
-    #[must_use]
     pub fn new(run: &RunIntent, memory: &VmMemory, now: BootMillis) -> Self {
         let health = &run.spec.health;
         let started = memory.running.map_or(now, |started| started.at);
@@ -115,7 +113,6 @@ impl Assessor {
         }
     }
 
-    #[must_use]
     pub const fn diagnosis(&self) -> &Diagnosis {
         &self.diagnosis
     }

@@ -28,7 +28,6 @@ const GATEWAY_MAC: &str = "02:62:6c:78:00:02";
 pub struct NoLan(String);
 
 /// The network settings on a VM's identity disk.
-#[must_use]
 pub fn identity_values(vm: &VmId, spec: &Definition, attachment: Attachment) -> Vec<(String, String)> {
     let mut values = match attachment {
         Attachment::None => Vec::new(),
@@ -50,7 +49,6 @@ pub fn identity_values(vm: &VmId, spec: &Definition, attachment: Attachment) -> 
 }
 
 /// The name of a VM's network namespace in `/run/netns`.
-#[must_use]
 pub fn namespace_name(vm: &VmId) -> String {
     format!("blixard-{}.{}", vm.tenant(), vm.name())
 }
@@ -135,7 +133,6 @@ fn routed(namespace: &str, address: Ipv4Addr, range: AddressRange, spec: &Defini
 }
 
 /// The commands that connect a VM's namespace to its host. A reserved epoch starts without them.
-#[must_use]
 pub fn connection(attachment: Attachment, spec: &Definition) -> Vec<Vec<String>> {
     let Attachment::Cluster { address, .. } = attachment else { return Vec::new() };
     let link = link_name(address);

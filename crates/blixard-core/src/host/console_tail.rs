@@ -25,14 +25,12 @@ pub struct Excerpt {
 
 impl Excerpt {
     /// The period of the last lines. `None` if there are none.
-    #[must_use]
     pub fn of(vm: VmId, host: NodeId, output: &[LogLine]) -> Option<Self> {
         let tail = last_lines(output);
         Some(Self { vm, host, first: tail.first()?.at, last: tail.last()?.at })
     }
 
     /// The excerpt that ends a reason. A guest can influence a reason, so check its tenant.
-    #[must_use]
     pub fn in_reason(reason: &str) -> Option<Self> {
         let text = split_console(reason).1?.strip_circumfix("see `blixard vm logs ", ")")?;
         let (vm, place) = text.split_once("` (node ")?;
@@ -55,7 +53,6 @@ impl fmt::Display for Excerpt {
 }
 
 /// Puts the last lines of `output` in the place of the reason's excerpt. `None` if there are none.
-#[must_use]
 pub fn with_lines(reason: &str, output: &[LogLine]) -> Option<String> {
     let lines: Vec<&str> = last_lines(output).into_iter().map(|line| cut(line.text.trim_end())).collect();
     (!lines.is_empty()).then(|| format!("{}{CONSOLE_TAIL}{}", split_console(reason).0, lines.join("\n")))

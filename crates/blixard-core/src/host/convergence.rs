@@ -13,7 +13,6 @@ const THROTTLED_MAX_MS: u64 = 10 * 60_000;
 const PASSES_MAX: u64 = 30;
 
 /// How long the guest may be paused at the end. `None` if the move must fail.
-#[must_use]
 pub fn allowed_pause_ms(progress: MigrationProgress, throttled_ms: u64) -> Option<u64> {
     let passes = progress.sent_bytes.checked_div(progress.total_bytes).unwrap_or(0);
     let steps = (throttled_ms / STEP_MS).max(passes.saturating_sub(FREE_PASSES));

@@ -8,7 +8,6 @@ use crate::vm::state::pending::WaitingOn;
 
 /// Describes a failed VM: the cause, what happens next, and last the guest's console. The time until the next attempt
 /// counts from `now`, or else from the failure. Returns an empty string if the VM has not failed.
-#[must_use]
 pub fn describe_failure(
     state: &ClusterState,
     vm: &Vm,

@@ -74,7 +74,6 @@ fn image(
 }
 
 /// The paths of a VM's shared volumes and absolute images, which its process may write to in addition to its own directories.
-#[must_use]
 pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     let shared = run.spec.volumes_of(VolumeKind::Shared);
     let images = run.spec.host_images().map(str::to_owned);

@@ -43,7 +43,6 @@ pub struct HostLease {
 }
 
 /// The deadline to send to the lease watchdog, or `None` before the leader has granted a lease.
-#[must_use]
 pub fn order(term: LeaseDeadline) -> Option<Until> {
     match term {
         LeaseDeadline::Nothing => None,

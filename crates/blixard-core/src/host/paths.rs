@@ -80,13 +80,11 @@ impl HostLayout {
     }
 
     /// Path of the file that records the latest switch of the VM's guest.
-    #[must_use]
     pub fn switch_record(&self, vm: &VmId) -> String {
         format!("{}.switch", self.epoch_mark(vm).trim_end_matches(".service"))
     }
 
     /// It is outside the VM's own directories, because root writes to it.
-    #[must_use]
     pub fn switch_drive(&self, vm: &VmId) -> String {
         format!("{}/switch/{}.{}", self.state_dir, vm.tenant(), vm.name())
     }

@@ -122,7 +122,6 @@ impl HostPlan {
 }
 
 /// Plans the next step for every VM that is assigned or has a unit.
-#[must_use]
 pub fn plan(
     granted: &AssignmentSet,
     units: &BTreeMap<VmId, ObservedUnit>,

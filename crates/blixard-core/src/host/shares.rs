@@ -20,12 +20,10 @@ pub const ENV_SHARES: &str = "BLIXARD_SHARES";
 pub const SHARES_DIR: &str = "/run/blixard-shares";
 
 /// Has a VM's relative shares. In the VM's own directory, its runner could replace one with a link.
-#[must_use]
 pub fn shares_dir(state_dir: &str, vm: &VmId) -> String {
     format!("{state_dir}/shares/{vm}")
 }
 
-#[must_use]
 pub fn share_name(volume: &VolumeName, instance: Epoch) -> String {
     format!("{volume}.{instance}")
 }

@@ -99,7 +99,6 @@ pub struct UnitLease {
 
 /// Builds the systemd unit that runs one generation of a VM for one placement (epoch). The unit stops with the host's
 /// lease, unless the VM is set to keep running in a network partition.
-#[must_use]
 pub fn run_unit(
     vm: &VmId,
     epoch: Epoch,
@@ -142,7 +141,6 @@ pub fn run_unit(
 }
 
 /// Turns a VM's unit into that of a reserved epoch. Its runner waits for the guest's memory, and has no network.
-#[must_use]
 pub fn reserved(mut unit: TransientUnit, vm: &VmId, run: &RunIntent, layout: &HostLayout) -> TransientUnit {
     unit.environment.insert(ENV_RESERVED.to_owned(), layout.activation_mark(vm));
     if let Some(namespace) = &mut unit.namespace {
@@ -255,7 +253,6 @@ fn identity_values(vm: &VmId, identity: &Identity, run: &RunIntent) -> String {
 }
 
 /// How to shut down a unit's guest gracefully. `None` if nothing runs or the unit does not support it.
-#[must_use]
 pub fn graceful_stop(unit: &ObservedUnit) -> Option<GracefulStop> {
     if !unit.is_up() {
         return None;
@@ -287,7 +284,6 @@ fn account(text: String) -> Result<Account, String> {
 }
 
 /// The taps and macvtaps that a VM with this spec opens. Taps use the host's default bridge unless they name another.
-#[must_use]
 pub fn taps(spec: &Definition, bridge: Option<&str>) -> Vec<Tap> {
     let tap = |interface: &Interface| Tap {
         id: interface.id.clone(),

@@ -126,7 +126,6 @@ impl ClusterState {
     }
 
     /// Checks the sign-in of each deployed port, for the sake of a clear error. The proxies enforce it by themselves.
-    #[must_use]
     pub fn sign_in_refusals(
         &self,
         specs: &BTreeMap<&VmId, &Definition>,

@@ -182,7 +182,6 @@ pub enum Caller {
 
 impl Command {
     /// On whose behalf this command is proposed.
-    #[must_use]
     pub const fn caller(&self) -> Caller {
         match self {
             Self::OpenSession { .. }

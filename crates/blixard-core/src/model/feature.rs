@@ -9,14 +9,12 @@ pub use blixard_model::Feature;
 
 impl ClusterState {
     /// Whether every server supports the feature. Once this is true, it stays true.
-    #[must_use]
     pub fn has(&self, feature: Feature) -> bool {
         self.machine_version.has(feature)
     }
 
     /// The time against which the rules of `apply` call a stored time [future](UnixMillis::is_future). Before
     /// [`Feature::FutureTimes`], none is.
-    #[must_use]
     pub fn present(&self, now: UnixMillis) -> UnixMillis {
         if self.has(Feature::FutureTimes) { now } else { UnixMillis(u64::MAX) }
     }
@@ -28,7 +26,6 @@ impl Command {
     ///
     /// Every release reads the commands without a feature. They keep guests running in a cluster that is too old for
     /// [`Feature::Changes`], and finish its upgrade.
-    #[must_use]
     pub const fn feature(&self) -> Option<Feature> {
         match self {
             Self::Fence(

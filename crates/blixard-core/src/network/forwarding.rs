@@ -12,7 +12,6 @@ pub enum Family {
     Ipv6,
 }
 
-#[must_use]
 pub fn table(family: Family) -> KeptTable {
     // The kernel forwards no IPv4 packet that claims an address of the host, but does not check IPv6.
     let forged = (family == Family::Ipv6).then(|| {

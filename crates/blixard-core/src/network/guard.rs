@@ -24,7 +24,6 @@ pub(super) fn marking_chain() -> String {
     format!("chain mark_seen {{ {}}}\n", on_links(&format!("meta priority set {SEEN}")))
 }
 
-#[must_use]
 pub fn table() -> KeptTable {
     let filter =
         |hook| format!("chain {hook} {{ type filter hook {hook} priority -9; ct state new jump links; }}");

@@ -65,7 +65,6 @@ pub struct ProxyConfig {
 }
 
 /// The name of the file with a certificate's chain and key.
-#[must_use]
 pub fn certificate_file(name: &Domain) -> String {
     format!("{}.pem", digest(name.as_str()))
 }
@@ -75,7 +74,6 @@ fn digest(text: &str) -> String {
 }
 
 /// The VM or group, and the port, that a backend's name stands for.
-#[must_use]
 pub fn parse_backend(name: &str) -> Option<(VmId, &str)> {
     let (workload, port) = name.rsplit_once(':')?;
     Some((workload.replace(':', "/").parse().ok()?, port))
@@ -95,7 +93,6 @@ impl Files {
 }
 
 impl ProxyConfig {
-    #[must_use]
     pub fn of(map: &NetworkMap, host: ProxyHost<'_>) -> Self {
         let published = map.published_ports();
         let is_used =

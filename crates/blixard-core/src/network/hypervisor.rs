@@ -19,7 +19,6 @@ const ONLY_TO_VMS: &str = "\"213:215\"";
 /// Like [`AWAY_FROM_VMS`], and the host's table refuses the packet if it goes to a node. The packets of own taps get it too.
 pub(super) const AWAY_FROM_NODES: &str = "\"213:216\"";
 
-#[must_use]
 pub fn table_name(vm: &VmId) -> String {
     format!("blixard_vm_{:.24}", HEXLOWER.encode(&Sha256Hash::of(vm.to_string().as_bytes()).0))
 }

@@ -21,7 +21,6 @@ const GUEST_MAC: &str = "02:62:6c:78:00:01";
 /// NAT64 and 6to4 would bypass the rules for IPv4. The last two are the metadata services of clouds.
 const FORBIDDEN: &str = "64:ff9b::/32, 2002::/16, fd00:ec2::254, fd20:ce::254";
 
-#[must_use]
 pub fn address_of(vm: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(PREFIX.to_bits() | u128::from(vm.to_bits()))
 }
@@ -32,21 +31,18 @@ pub(crate) fn guest_filter(vm: Ipv4Addr) -> String {
 }
 
 /// The arguments of `ip` that lead replies to a VM.
-#[must_use]
 pub fn link_commands(vm: Ipv4Addr) -> [String; 2] {
     let target = format!("{} dev {}", address_of(vm), link_name(vm));
     [format!("neighbour replace {target} lladdr {GUEST_MAC}"), format!("route replace {target}")]
 }
 
 impl MapVm {
-    #[must_use]
     pub fn has_ipv6(&self) -> bool {
         self.limits.iter().any(|limit| limit.ipv6)
     }
 }
 
 /// An `nft` script that replaces the table. `None` if no VM on the host has IPv6.
-#[must_use]
 pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay) -> Option<String> {
     let mut vms = map.vms.values().filter(|vm| vm.node == Some(node) && vm.has_ipv6()).peekable();
     vms.peek()?;

@@ -25,7 +25,6 @@ impl KeptTable {
     }
 
     /// The command that keeps the table for as long as it runs.
-    #[must_use]
     pub fn argv(&self) -> Vec<String> {
         ["sh", "-c", include_str!("keep-table.sh"), "keep-table", &self.name, &self.body, &self.link_body]
             .map(str::to_owned)

@@ -99,7 +99,6 @@ pub struct OutboundLimit {
 }
 
 impl OutboundLimit {
-    #[must_use]
     pub fn of(spec: &Definition) -> Option<Self> {
         let network = spec.network.as_ref().filter(|network| !network.limit().is_all() || spec.has_ipv6())?;
         Some(Self { egress: network.limit(), allow_to: network.allow_to.clone(), ipv6: spec.has_ipv6() })
@@ -135,7 +134,6 @@ pub struct MapChange {
 }
 
 impl NetworkMap {
-    #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::host(state, id)?)));
         let servers = state.nodes.keys().filter_map(|&id| Some((id, MapNode::server(state, id)?)));
@@ -155,7 +153,6 @@ impl NetworkMap {
     }
 
     /// The change that replaces any map with this one.
-    #[must_use]
     pub fn whole(&self) -> MapChange {
         MapChange {
             whole: true,
@@ -214,7 +211,6 @@ impl MapNode {
 
 impl MapVm {
     /// The map entry of a VM, if the VM has an address.
-    #[must_use]
     pub fn of(state: &ClusterState, id: &VmId) -> Option<Self> {
         let &address = state.network.addresses.get(id)?;
         let (owner, entry) = if state.vms.contains_key(id) {
@@ -312,7 +308,6 @@ struct Outdated {
 
 impl MapTracker {
     /// The map at the last call of [`Self::follow`].
-    #[must_use]
     pub const fn map(&self) -> &NetworkMap {
         &self.map
     }

@@ -25,7 +25,6 @@ pub enum Resolved {
 
 impl NetworkMap {
     /// Resolves `NAME`, `NAME.TENANT.internal` or the reverse name of an address, given as lower-case labels.
-    #[must_use]
     pub fn resolve(&self, caller: &VmId, labels: &[&str]) -> Resolved {
         // A query for a foreign name carries data out of the cluster.
         let is_closed = |vm: &MapVm| vm.limits.iter().any(|limit| limit.egress == Egress::None);
@@ -36,7 +35,6 @@ impl NetworkMap {
     }
 
     /// Resolves a full name for a program of the host, which reaches the VMs of every tenant.
-    #[must_use]
     pub fn resolve_for_host(&self, labels: &[&str]) -> Resolved {
         let [.., tenant, "internal"] = labels else { return Resolved::Forward };
         let member = self.vms.keys().find(|id| id.tenant().as_str() == *tenant);

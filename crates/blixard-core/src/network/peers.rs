@@ -37,7 +37,6 @@ pub struct PeerChanges<'a> {
 
 impl NetworkMap {
     /// The peers of a host. WireGuard accepts a VM's packets only from the VM's current host.
-    #[must_use]
     pub fn peers(&self, local_node: NodeId, underlay: &Underlay) -> Peers {
         let mut placed: BTreeMap<NodeId, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         for vm in self.vms.values() {
@@ -61,7 +60,6 @@ impl NetworkMap {
 }
 
 impl<'a> PeerChanges<'a> {
-    #[must_use]
     pub fn between(actual: &'a Peers, wanted: &'a Peers) -> Self {
         let mut changes = Self::default();
         for (key, peer) in wanted {

@@ -17,13 +17,11 @@ pub type Underlay = BTreeMap<NodeId, IpAddr>;
 
 impl NetworkMap {
     /// The cluster's range, if a VM has an address. Until then hosts leave their network alone.
-    #[must_use]
     pub fn active_range(&self) -> Option<AddressRange> {
         self.range.filter(|_| !self.vms.is_empty())
     }
 
     /// Whether the hosts need a tunnel.
-    #[must_use]
     pub fn needs_tunnel(&self) -> bool {
         self.active_range().is_some() && self.nodes.len() > 1
     }
@@ -34,7 +32,6 @@ impl NetworkMap {
     }
 
     /// The tunnel settings that a host has announced.
-    #[must_use]
     pub fn tunnel_of(&self, node: NodeId) -> Option<&Tunnel> {
         self.nodes.get(&node)?.tunnel.as_ref()
     }
@@ -110,13 +107,11 @@ pub const LINK_PREFIX: &str = "bx";
 pub const PROBE_LINKS: [&str; 2] = ["bx-probe0", "bx-probe1"];
 
 /// The addresses behind [`PROBE_LINKS`]. No VM or host gets the first or the last one of the range.
-#[must_use]
 pub fn probe_addresses(range: AddressRange) -> [Ipv4Addr; 2] {
     [range.net().network(), range.net().broadcast()]
 }
 
 /// The name of the host's end of the link to the VM with this address.
-#[must_use]
 pub fn link_name(address: Ipv4Addr) -> String {
     format!("{LINK_PREFIX}{:08x}", address.to_bits())
 }

@@ -68,14 +68,12 @@ pub struct Flow {
 
 impl NetworkMap {
     /// The ports that some VM publishes, healthy or not.
-    #[must_use]
     pub fn published_ports(&self) -> BTreeSet<(Protocol, u16)> {
         self.vms.values().flat_map(|vm| &vm.published).map(|port| (port.protocol, port.publish)).collect()
     }
 }
 
 impl PortTable {
-    #[must_use]
     pub fn new(
         map: &NetworkMap,
         node: NodeId,
@@ -111,13 +109,11 @@ impl PortTable {
         self
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Whether the rules would translate the flow differently today. `local_addresses` are the host's.
-    #[must_use]
     pub fn is_stale(&self, flow: Flow, local_addresses: &BTreeSet<Ipv4Addr>) -> bool {
         let entry = |address: SocketAddrV4| self.entries.get(&(Protocol::Udp, address.port()));
         let (source, destination) = (*flow.source.ip(), *flow.destination.ip());

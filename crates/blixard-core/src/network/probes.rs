@@ -166,7 +166,6 @@ impl TunnelEnds {
 
 impl ProbePlan {
     /// Tests only the traffic that some VM needs.
-    #[must_use]
     pub fn of_cluster_network(
         map: &NetworkMap,
         node: NodeId,
@@ -198,7 +197,6 @@ impl ProbePlan {
         plan
     }
 
-    #[must_use]
     pub fn without_cluster_network(uplink: Option<Uplink>) -> Self {
         Self { uplink, ..Self::default() }
     }
@@ -277,7 +275,6 @@ impl ProbePlan {
     /// The addresses from which probes enter there.
     ///
     /// The uplink has two, because a test of the reverse path accepts only the router's while a VPN's rules divert all others.
-    #[must_use]
     pub fn sources(&self, origin: &Origin) -> Vec<Ipv4Addr> {
         match origin {
             Origin::Guest => self.range.iter().map(|range| probe_addresses(*range)[0]).collect(),
@@ -294,7 +291,6 @@ impl ProbePlan {
     /// The packets of a probe. It has passed if [`PASSED_SET`] then has `source_port`.
     ///
     /// The first one uses the dummy address. Send the others only after a miss: a firewall may limit the rate of each source.
-    #[must_use]
     pub fn packets(&self, probe: &Probe, source_port: u16) -> Vec<Packet> {
         let mut packets = Vec::new();
         for source in self.sources(&probe.traffic.origin()) {
@@ -391,7 +387,6 @@ impl Probe {
 }
 
 impl Traffic {
-    #[must_use]
     pub fn origin(&self) -> Origin {
         match self {
             Self::Published(_) | Self::OutboundReply | Self::RoutedReply(_) => Origin::Uplink,

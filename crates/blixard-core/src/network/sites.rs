@@ -295,7 +295,6 @@ impl MapVm {
 
 impl NetworkMap {
     /// The first domain of a guest's port that is no wildcard.
-    #[must_use]
     pub fn host_name(&self, id: &VmId, port: u16) -> Option<&Domain> {
         let vm = self.vms.get(id).filter(|vm| !vm.served.is_empty())?;
         let rank = |site: &MapSite| {
@@ -326,7 +325,6 @@ impl NetworkMap {
     }
 
     /// The ID of each certificate that some domain uses, by its name.
-    #[must_use]
     pub fn certificates(&self) -> BTreeMap<Domain, Sha256Hash> {
         self.sites.values().filter_map(|site| site.certificate.clone()).collect()
     }

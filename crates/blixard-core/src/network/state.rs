@@ -64,7 +64,6 @@ impl ClusterNetwork {
 impl ClusterState {
     /// The VM's address, if its running or target generation uses it. A VM that has left the cluster network keeps its
     /// address for a rollback.
-    #[must_use]
     pub fn address_in_use(&self, id: &VmId) -> Option<Ipv4Addr> {
         let (&address, vm) = (self.network.addresses.get(id)?, self.vms.get(id)?);
         let mut specs = self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm));
@@ -149,7 +148,6 @@ pub struct NodeReport {
 
 impl NodeReport {
     /// Leaves out the addresses that other rules cover, and entries beyond the limit.
-    #[must_use]
     pub fn new(
         range: AddressRange,
         all: impl Iterator<Item = IpAddr>,
@@ -177,7 +175,6 @@ impl NodeReport {
         }
     }
 
-    #[must_use]
     pub fn is_within_limits(&self) -> bool {
         let is_valid = |proxy: &ProxyReport| {
             proxy.ports.iter().all(|port| PROXY_PORTS.contains(port))

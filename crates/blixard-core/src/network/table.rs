@@ -25,7 +25,6 @@ pub const REMOVE: &str = "table ip blixard\ndelete table ip blixard\n";
 pub const PROBE_PORT: u16 = 9;
 
 /// An `nft` script that replaces the table in one transaction.
-#[must_use]
 pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay, ports: &PortTable) -> String {
     let range = ports.range;
     let nodes = map.nodes.values().filter_map(|node| Some(node.tunnel.as_ref()?.address));

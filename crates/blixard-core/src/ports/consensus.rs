@@ -109,7 +109,6 @@ pub struct RaftStatus {
 
 impl RaftStatus {
     /// Whether this node is the Raft leader.
-    #[must_use]
     pub fn leads(&self) -> bool {
         self.leader == Some(self.node) && self.stopped.is_none()
     }

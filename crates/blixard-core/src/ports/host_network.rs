@@ -100,7 +100,6 @@ pub struct NetworkService {
 
 impl NetworkService {
     /// The unit `name`, which keeps a table. It replaces one that keeps other rules.
-    #[must_use]
     pub fn of_table(name: &'static str, table: &KeptTable) -> Self {
         let digest = blixard_model::Sha256Hash::of(table.body.as_bytes()).to_string();
         Self {

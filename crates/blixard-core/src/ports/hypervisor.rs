@@ -32,7 +32,6 @@ pub enum Pause {
 
 impl Pause {
     /// Whether the host should try to resume the guest. It pauses again if the cause remains.
-    #[must_use]
     pub const fn is_retried(self) -> bool {
         matches!(self, Self::DiskFull | Self::DiskError)
     }

@@ -89,7 +89,6 @@ pub struct VolumeReading {
 impl VolumeReading {
     /// Whether four fifths of the space or of the inodes are used. A file system that has not taken up the last growth of its
     /// volume does not count.
-    #[must_use]
     pub fn outgrows(&self, size_mib: u64) -> bool {
         let size_bytes = self.used_bytes.saturating_add(self.available_bytes);
         let is_filling = self.available_bytes < size_bytes / 5

@@ -12,7 +12,6 @@ pub struct InhibitGuard {
 
 impl InhibitGuard {
     /// Wraps the implementation's inhibitor lock, which prevents suspend until the guard is dropped.
-    #[must_use]
     pub fn holding(what: impl Any + Send) -> Self {
         Self { _held: Box::new(what) }
     }

@@ -23,7 +23,6 @@ pub struct Tap {
 /// The arguments of `ip` that create a tap interface as microvm.nix's `tap-up` does: with virtio-net headers, and owned
 /// by the user that opens it. No group is set, because the kernel would then require both the user and the group to
 /// match.
-#[must_use]
 pub fn add_tap_arguments(name: &str, account: Option<&Account>, multi_queue: bool) -> Vec<String> {
     let mut add = ["tuntap", "add", "dev", name, "mode", "tap"].map(str::to_owned).to_vec();
     if let Some(account) = account {
@@ -42,7 +41,6 @@ pub fn add_tap_arguments(name: &str, account: Option<&Account>, multi_queue: boo
 ///
 /// A bridge without a MAC address of its own takes the lowest of its ports. Every guest's port has the same high one, so
 /// that starting or stopping a guest does not outdate its neighbours' ARP caches.
-#[must_use]
 pub const fn bridge_port_arguments(bridge: &str) -> [&str; 4] {
     ["address", "fe:ff:ff:ff:ff:fd", "master", bridge]
 }

@@ -162,7 +162,6 @@ pub struct ObservedUnit {
 
 impl ObservedUnit {
     /// Whether the program of the VM's systemd unit is running, or is about to.
-    #[must_use]
     pub fn is_up(&self) -> bool {
         matches!(self.state, UnitState::Activating | UnitState::Active)
     }

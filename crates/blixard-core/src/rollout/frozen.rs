@@ -48,7 +48,6 @@ pub enum Action {
 }
 
 /// Plans the next steps of all deployments in progress.
-#[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> RolloutPlan {
     let mut planner = Planner { state, now, plan: RolloutPlan::default(), withdrawn: BTreeSet::new() };
     let open = || state.rollouts.deployments.iter().filter(|(_, deployment)| deployment.is_open());
@@ -74,7 +73,6 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> RolloutPlan {
 }
 
 /// Why each VM that waits for its turn does so.
-#[must_use]
 pub fn waiting(state: &ClusterState, now: UnixMillis) -> BTreeMap<VmId, Wait> {
     plan(state, now).waiting
 }

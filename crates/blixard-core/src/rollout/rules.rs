@@ -92,7 +92,6 @@ impl ClusterState {
     }
 
     /// The VMs that deploying `vms` deletes: surplus replicas, and a VM or group that is replaced by the other.
-    #[must_use]
     pub fn surplus<'a>(&self, vms: impl IntoIterator<Item = &'a VmId>, settings: &'a Settings) -> Vec<VmId> {
         self.surplus_of(&workloads_of(vms, settings))
     }

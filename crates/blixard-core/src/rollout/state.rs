@@ -95,7 +95,6 @@ pub enum RolloutChange {
 
 impl RolloutChange {
     /// The kind of the event in the API.
-    #[must_use]
     pub const fn event_name(self) -> &'static str {
         match self {
             Self::Queued => "update-queued",
@@ -120,7 +119,6 @@ impl Rollouts {
 
 impl Vm {
     /// Whether a deployment in progress deletes the VM if it succeeds. Until then, the VM serves as before.
-    #[must_use]
     pub fn is_retiring(&self) -> bool {
         self.rollout.surplus && self.deletion == Deletion::Keep
     }
@@ -172,14 +170,12 @@ impl Budgets {
 
 impl ClusterState {
     /// The VM's group, or the VM itself if it is not a replica.
-    #[must_use]
     pub fn workload_of<'a>(&'a self, id: &'a VmId) -> &'a VmId {
         self.vms.get(id).and_then(|vm| vm.rollout.group.as_ref()).unwrap_or(id)
     }
 
     /// The replicas of a group in the order of their indexes, without those that scaling has removed. Empty if no group
     /// has this name.
-    #[must_use]
     pub fn replicas_of(&self, group: &VmId) -> Vec<(&VmId, &Vm)> {
         let count = self.rollouts.settings.get(group).and_then(|settings| settings.replicas).unwrap_or(0);
         let replicas = (0..count).filter_map(|index| self.vms.get_key_value(&group.replica(index).ok()?));
@@ -187,20 +183,17 @@ impl ClusterState {
     }
 
     /// The replicas of the group with this name, or else the VM with this name.
-    #[must_use]
     pub fn members_of(&self, workload: &VmId) -> Vec<(&VmId, &Vm)> {
         let replicas = self.replicas_of(workload);
         if replicas.is_empty() { self.vms.get_key_value(workload).into_iter().collect() } else { replicas }
     }
 
     /// Whether a replica may receive requests: it is healthy, and is not about to stop.
-    #[must_use]
     pub fn serves(&self, id: &VmId, vm: &Vm) -> bool {
         self.is_up(vm) && !self.rollouts.withdrawn.contains_key(id)
     }
 
     /// Whether the VM's target generation is healthy on a host that is online and should keep running it.
-    #[must_use]
     pub fn runs_healthy(&self, vm: &Vm) -> bool {
         let Run::Placed { phase: Phase::Running { generation, health }, .. } = &vm.run else { return false };
         *generation == vm.target
@@ -221,7 +214,6 @@ impl ClusterState {
     }
 
     /// Whether the VM is on a lost host, or has not found another one since.
-    #[must_use]
     pub fn is_offline(&self, vm: &Vm) -> bool {
         match &vm.run {
             Run::Placed { node, .. } => {
@@ -232,7 +224,6 @@ impl ClusterState {
     }
 
     /// The unavailability budget of a group, which rollouts, drains and rebalancing share.
-    #[must_use]
     pub fn budget(&self, group: &VmId) -> Budget {
         let limit = self.rollouts.settings.get(group).map_or(1, |settings| settings.max_parallel) as usize;
         let mut budget = Budget { limit, serving: 0, unavailable: 0, offline: 0 };
@@ -257,7 +248,6 @@ impl ClusterState {
     }
 
     /// The VM's latest deployment with its number, and the VM's step in it.
-    #[must_use]
     pub fn latest_step(&self, id: &VmId) -> Option<(u64, &Deployment, &Step)> {
         let number = self.vms.get(id)?.rollout.deployment?;
         let deployment = self.rollouts.deployments.get(&number)?;
@@ -266,7 +256,6 @@ impl ClusterState {
 
     /// The generation to which a deployment in progress would revert the VM. `None` for a VM without rollout settings,
     /// unless the deployment reverts all VMs: such a VM has only its own automatic rollback.
-    #[must_use]
     pub fn revert_point(&self, id: &VmId) -> Option<GenerationNumber> {
         let (_, deployment, step) = self.latest_step(id).filter(|(_, deployment, _)| deployment.is_open())?;
         let is_rolled = self.rollouts.settings.contains_key(self.workload_of(id));
@@ -281,7 +270,6 @@ impl ClusterState {
     }
 
     /// The VM's step in a deployment that is in progress.
-    #[must_use]
     pub fn open_step(&self, id: &VmId) -> Option<&Step> {
         let (_, deployment, step) = self.latest_step(id)?;
         deployment.is_open().then_some(step)

@@ -75,7 +75,6 @@ pub enum DrainBlocker {
 
 impl DrainBlocker {
     /// Whether the VM stays until an operator acts.
-    #[must_use]
     pub const fn is_lasting(&self) -> bool {
         match self {
             Self::NoTarget(NoTarget::Rejected(Rejection::Data(
@@ -94,7 +93,6 @@ fn list(vms: &[VmId]) -> String {
 }
 
 /// Plans the next moves off draining hosts.
-#[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     let mut plan = DrainPlan::default();
     let drains = |(&node, of): (&NodeId, &crate::model::Node)| match of.eligibility {
@@ -134,7 +132,6 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
 }
 
 /// The VMs that have begun to leave a host, and are not healthy elsewhere yet.
-#[must_use]
 pub fn on_the_way(state: &ClusterState, node: NodeId) -> Vec<VmId> {
     let is_source = |(_, image): (_, &Volume)| {
         image.node == node && matches!(image.disposition, VolumeDisposition::Superseded { .. })

@@ -44,7 +44,6 @@ pub struct HostScore {
 }
 
 /// Explains why a VM is on its host, or has none. Returns `None` if the VM does not exist.
-#[must_use]
 pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Explanation> {
     let vm = state.vms.get(id)?;
     let waiting = match vm.run {

@@ -95,7 +95,6 @@ pub(super) struct Subject<'a> {
 }
 
 impl Planner {
-    #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut planner = Self::default();
         planner.rebuild(state);

@@ -42,7 +42,6 @@ struct Victim {
 type Candidates = BTreeMap<NodeId, Vec<Victim>>;
 
 /// Plans the VMs to preempt now. Returns none if preemption is off.
-#[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     let asks = |vm: &Vm| vm.run.host().is_none() && preempts(state, vm).is_some();
     if state.preemption == Preemption::Off || !state.vms.values().any(asks) {

@@ -44,7 +44,6 @@ pub struct Points {
 }
 
 impl Points {
-    #[must_use]
     pub fn total(self) -> i32 {
         self.by_spec().saturating_add(self.history)
     }

@@ -37,7 +37,6 @@ pub struct Standby {
 }
 
 impl Standbys {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.next.is_none() && self.before.is_none()
     }
@@ -48,7 +47,6 @@ impl Standbys {
     }
 
     /// Whether a standby host has reported that it has the closure of this VM generation.
-    #[must_use]
     pub fn has(&self, node: NodeId, generation: GenerationNumber) -> bool {
         self.iter().any(|standby| standby.node == node && standby.has.contains(&generation))
     }
@@ -101,7 +99,6 @@ pub enum ClosurePresence {
 impl Vm {
     /// The epoch of the current placement, or else the last one. A recovery and a move raise the last epoch of a VM that
     /// continues at its old one.
-    #[must_use]
     pub fn current_epoch(&self) -> Epoch {
         match self.run {
             Run::Placed { epoch, .. } => epoch,
@@ -110,7 +107,6 @@ impl Vm {
     }
 
     /// Whether `node` has prefetched the closure of the generation that the VM should run.
-    #[must_use]
     pub fn closure_at(&self, node: NodeId) -> ClosurePresence {
         let next = self.standbys.next.as_ref().filter(|next| next.node == node && next.last_error.is_none());
         if self.standbys.has(node, self.target) {

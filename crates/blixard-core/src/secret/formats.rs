@@ -39,7 +39,6 @@ pub enum Format {
 
 impl Format {
     /// The formats that the policy requires of a secret.
-    #[must_use]
     pub fn of(state: &ClusterState, id: &SecretId) -> Vec<Self> {
         let mut formats = Vec::new();
         let mut certificates = state.ingress.policy.certificates.values();
@@ -72,7 +71,6 @@ impl Format {
     }
 
     /// What the secret is, in messages.
-    #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
             Self::DnsVariables => "the `environmentSecret` of a DNS provider",

@@ -110,7 +110,6 @@ pub enum KeyPurpose {
 
 impl Secrets {
     /// The fingerprint of the key for `purpose`, once the cluster has a key.
-    #[must_use]
     pub fn key_for(&self, purpose: KeyPurpose) -> Option<Sha256Hash> {
         match purpose {
             KeyPurpose::Secrets => self.key,
@@ -120,7 +119,6 @@ impl Secrets {
     }
 
     /// The part of [`ClusterState::keys_in_use`] that does not depend on certificates.
-    #[must_use]
     pub fn keys_in_use(&self) -> BTreeSet<Sha256Hash> {
         let all = [&self.values, &self.previous, &self.staged].into_iter().flat_map(BTreeMap::values);
         let earlier = all.map(|secret| secret.earlier_key);
@@ -146,7 +144,6 @@ impl Secrets {
     }
 
     /// The value with which a generation of a VM starts.
-    #[must_use]
     pub fn value_for(&self, id: &SecretId, vm: &VmId, generation: &Generation) -> Option<&Secret> {
         let waits = |change: &SecretChange| change.vms.contains(vm) && generation.secrets_at < change.since;
         let previous = self.previous.get(id).filter(|_| self.changes.get(id).is_some_and(waits));
@@ -170,7 +167,6 @@ impl ClusterState {
     }
 
     /// The VMs that need a secret, including stopped ones.
-    #[must_use]
     pub fn secret_users(&self, id: &SecretId) -> Vec<VmId> {
         let uses = |(name, vm): &(&VmId, &Vm)| {
             name.tenant() == id.tenant() && self.startable_specs(vm).any(|spec| lists(spec, id))
@@ -179,7 +175,6 @@ impl ClusterState {
     }
 
     /// Whether the secret got a new value in this revision. It is assumed if that cannot be told from the events.
-    #[must_use]
     pub fn secret_changed_at(&self, id: &SecretId, revision: Revision) -> bool {
         let events = self.events_after(Revision(revision.0.saturating_sub(1))).ok();
         let is_change =
@@ -188,7 +183,6 @@ impl ClusterState {
     }
 
     /// The VMs that a change of a secret restarts. A task that has ended does not run again.
-    #[must_use]
     pub fn restarted_by_secret(&self, id: &SecretId) -> Vec<VmId> {
         let restarts = |(name, vm): &(&VmId, &Vm)| {
             name.tenant() == id.tenant()

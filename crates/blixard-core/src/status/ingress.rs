@@ -10,7 +10,6 @@ use crate::network::map::MapVm;
 use crate::time::UnixMillis;
 
 /// Why a domain has no valid certificate, or will not get its next one.
-#[must_use]
 pub fn certificate_problem(state: &ClusterState, domain: &Domain, now: UnixMillis) -> Option<String> {
     let ingress = &state.ingress;
     if ingress.policy.source_of(domain).is_none() {
@@ -32,7 +31,6 @@ pub fn certificate_problem(state: &ClusterState, domain: &Domain, now: UnixMilli
 }
 
 /// Why no user can sign in to a site. The text reveals nothing about another tenant.
-#[must_use]
 pub fn sign_in_problem(state: &ClusterState, site: Site<'_>) -> Option<String> {
     let ingress = &state.ingress;
     let tenant = site.workload.tenant();
@@ -62,7 +60,6 @@ pub fn sign_in_problem(state: &ClusterState, site: Site<'_>) -> Option<String> {
 }
 
 /// What keeps the ingress as a whole from working, each with its fix.
-#[must_use]
 pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
     let mut problems = Vec::new();
     for (id, proxy) in state.ingress_hosts() {
@@ -83,7 +80,6 @@ pub fn ingress_problems(state: &ClusterState) -> Vec<String> {
 }
 
 /// Describes a site's guards, unless they are just its `auth` and `allowClients` for the whole port.
-#[must_use]
 pub fn guard_notes(state: &ClusterState, site: Site<'_>) -> Vec<String> {
     let ingress = &state.ingress;
     let plain = Guard::of(&site.route.allow_clients, site.http.auth.as_ref());
@@ -109,7 +105,6 @@ pub fn guard_notes(state: &ClusterState, site: Site<'_>) -> Vec<String> {
 }
 
 /// The warning for a VM's port, if it has a sign-in and the guest has other interfaces.
-#[must_use]
 pub fn sign_in_bypass(state: &ClusterState, id: &VmId, port: &str) -> Option<String> {
     let spec = state.target_spec(state.vms.get(id)?)?;
     let number = spec.ports.get(port)?.port;

@@ -28,7 +28,6 @@ pub enum VmStatus {
 }
 
 /// Returns a VM's status and its reason. `waiting` is from the scheduler. It and `now` affect only the reason.
-#[must_use]
 pub fn vm_status(
     state: &ClusterState,
     id: &VmId,

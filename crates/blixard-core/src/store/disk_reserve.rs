@@ -19,26 +19,22 @@ pub struct Space {
 
 impl Space {
     /// The disk space that must stay free on this file system, in bytes.
-    #[must_use]
     pub fn reserve(self) -> u64 {
         RESERVE_BYTES.min(self.whole / 2)
     }
 
     /// The disk space that volumes must leave free on this file system, in bytes.
-    #[must_use]
     pub fn reserve_beside_volumes(self) -> u64 {
         self.reserve().max(self.whole / PART_BESIDE_VOLUMES)
     }
 
     /// Whether half of the disk space that must stay free is used up, so that a writer that does not check beforehand,
     /// such as a build, must be stopped.
-    #[must_use]
     pub fn runs_out(self) -> bool {
         self.free < self.reserve() / 2
     }
 
     /// Whether `bytes` can be written while leaving the reserved disk space free.
-    #[must_use]
     pub fn takes(self, bytes: u64) -> bool {
         bytes.saturating_add(self.reserve()) <= self.free
     }

@@ -14,39 +14,33 @@ const VMS: &str = "vms";
 const UPLOADS: &str = "uploads";
 
 /// The name of the GC root that keeps a deployment's build of a VM on the builder.
-#[must_use]
 pub fn build_root(deployment: DeploymentId, vm: &VmId) -> RootName {
     RootName(format!("{BUILDS}/{deployment}/{}/{}", vm.tenant(), vm.name()))
 }
 
 /// Parses the deployment and the VM from the name of a builder's GC root.
-#[must_use]
 pub fn build_of(root: &RootName) -> Option<(DeploymentId, VmId)> {
     let (deployment, vm) = root.0.strip_prefix(BUILDS)?.strip_prefix('/')?.split_once('/')?;
     Some((deployment.parse().ok()?, vm.parse().ok()?))
 }
 
 /// The name of the GC root that keeps a VM generation's closure on a host.
-#[must_use]
 pub fn generation_root(vm: &VmId, generation: GenerationNumber) -> RootName {
     RootName(format!("{VMS}/{}/{}/{generation}", vm.tenant(), vm.name()))
 }
 
 /// Parses the VM and the generation from the name of a host's GC root.
-#[must_use]
 pub fn generation_of(root: &RootName) -> Option<(VmId, GenerationNumber)> {
     let (vm, generation) = root.0.strip_prefix(VMS)?.strip_prefix('/')?.rsplit_once('/')?;
     Some((vm.parse().ok()?, GenerationNumber(generation.parse().ok()?)))
 }
 
 /// The name of the GC root that keeps an uploaded flake source.
-#[must_use]
 pub fn upload_root(upload: UploadId, path: &StorePath) -> RootName {
     RootName(format!("{UPLOADS}/{upload}/{}", path.basename()))
 }
 
 /// Parses the upload ID from the name of an uploaded source's GC root.
-#[must_use]
 pub fn upload_of(root: &RootName) -> Option<UploadId> {
     let (upload, _) = root.0.strip_prefix(UPLOADS)?.strip_prefix('/')?.split_once('/')?;
     upload.parse().ok()

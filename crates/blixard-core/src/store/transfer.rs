@@ -119,7 +119,6 @@ struct Peer {
 
 impl Transfer {
     /// Creates the state for fetching these store paths, each with its archive (NAR) size, from `peers` peers.
-    #[must_use]
     pub fn new(missing: impl IntoIterator<Item = (PathIndex, u64)>, peers: usize) -> Self {
         let sizes: BTreeMap<PathIndex, u64> = missing.into_iter().collect();
         let open = sizes.iter().map(|(&path, &size)| (Reverse(size), path)).collect();
@@ -260,7 +259,6 @@ pub fn check_capacity(paths: u64, missing: u64, store: Space) -> Result<(), Insu
 
 /// Whether a closure may be served to a peer. It must have a Blixard GC root, so that it belongs to a generation and
 /// cannot be garbage collected while it is sent.
-#[must_use]
 pub fn may_serve(roots: &[(RootName, StorePath)], closure: &StorePath) -> bool {
     roots.iter().any(|(_, path)| path == closure)
 }
@@ -275,7 +273,6 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
-    #[must_use]
     pub fn new(bytes_per_s: u64) -> Self {
         Self { bytes_per_s: bytes_per_s.max(1), through_us: 0 }
     }

@@ -101,7 +101,6 @@ pub enum TaskChange {
 
 impl TaskChange {
     /// The kind of the event in the API.
-    #[must_use]
     pub const fn event_name(self) -> &'static str {
         match self {
             Self::Started => "task-started",
@@ -117,7 +116,6 @@ impl TaskState {
         *self == Self::default()
     }
 
-    #[must_use]
     pub fn current(&self) -> Option<&TaskRun> {
         self.runs.last().filter(|run| run.end.is_none())
     }
@@ -127,7 +125,6 @@ impl TaskState {
     }
 
     /// The run with this number, if it is still kept.
-    #[must_use]
     pub fn run(&self, number: u64) -> Option<&TaskRun> {
         self.runs.iter().find(|run| run.number == number)
     }
@@ -135,7 +132,6 @@ impl TaskState {
 
 impl Vm {
     /// When the run in progress times out. `None` if it has no timeout, or is already being stopped.
-    #[must_use]
     pub fn run_deadline(&self) -> Option<UnixMillis> {
         self.task.current()?.deadline.filter(|_| self.wanted())
     }
@@ -144,7 +140,6 @@ impl Vm {
 impl ClusterState {
     /// A task's schedule, and the time after which its next due time lies. `None` if the VM has no schedule, is stopped
     /// or is being deleted.
-    #[must_use]
     pub fn active_schedule(&self, vm: &Vm) -> Option<(&Schedule, UnixMillis)> {
         let until = vm.task.scheduled_until?;
         let is_active = vm.desired == Desired::Running && vm.deletion == Deletion::Keep && !vm.rollout.held;
@@ -152,7 +147,6 @@ impl ClusterState {
     }
 
     /// The task's `timeoutMs`, if a clock that was ahead has dated the deadline of its run.
-    #[must_use]
     pub fn misdated_timeout_ms(&self, vm: &Vm, now: UnixMillis) -> Option<u64> {
         let timeout_ms = self.target_spec(vm)?.timeout_ms?;
         vm.run_deadline()?.is_future(self.present(now).plus(timeout_ms)).then_some(timeout_ms)

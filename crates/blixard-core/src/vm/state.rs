@@ -154,7 +154,6 @@ pub struct Rollback {
 }
 
 impl Vm {
-    #[must_use]
     pub fn is_switching(&self) -> bool {
         self.switch == Some(Switch::Begun)
     }
@@ -238,7 +237,6 @@ impl Vm {
 
 impl Rollback {
     /// Describes the rollback to generation `to` for users.
-    #[must_use]
     pub fn describe(&self, to: GenerationNumber) -> String {
         format!(
             "rolled back to generation {to}: generation {} did not become healthy: {}",
@@ -383,7 +381,6 @@ fn is_zero(revision: &Revision) -> bool {
 
 impl Generation {
     /// Whether a change of secrets added this generation, as a copy of another.
-    #[must_use]
     pub fn is_secret_change(&self) -> bool {
         self.secrets_at == self.revision && !is_zero(&self.revision)
     }
@@ -493,7 +490,6 @@ pub enum HealthStatus {
 pub const REASON_MAX_BYTES: usize = 4096;
 
 /// Truncates a failure reason to [`REASON_MAX_BYTES`].
-#[must_use]
 pub fn cut_reason(reason: &str) -> &str {
     reason.get(..reason.floor_char_boundary(REASON_MAX_BYTES)).unwrap_or_default()
 }

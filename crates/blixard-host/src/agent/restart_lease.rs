@@ -24,7 +24,6 @@ pub struct RestartLeaseRequests(pub(super) mpsc::Receiver<oneshot::Sender<()>>);
 
 impl RestartLease {
     /// Creates a handle, and the receiver to pass to [`crate::run`].
-    #[must_use]
     pub fn new() -> (Self, RestartLeaseRequests) {
         let (sender, receiver) = mpsc::channel(1);
         (Self(sender), RestartLeaseRequests(receiver))

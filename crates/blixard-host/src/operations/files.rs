@@ -26,7 +26,6 @@ impl Operations {
     }
 
     /// Creates the gRPC service, which only servers may call.
-    #[must_use]
     pub fn file_service(&self) -> HostFileServiceServer<Self> {
         HostFileServiceServer::new(self.clone())
     }

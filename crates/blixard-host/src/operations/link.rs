@@ -57,7 +57,6 @@ pub(super) struct Reception {
 }
 
 impl MoveLinks {
-    #[must_use]
     pub fn new(
         dial: Dial,
         caller: fn(&Extensions) -> Option<NodeId>,
@@ -221,7 +220,6 @@ pub struct MoveApi(Option<MoveLinks>);
 
 impl Operations {
     /// Creates the gRPC service, which every node may call.
-    #[must_use]
     pub fn move_service(&self) -> MoveTargetServiceServer<MoveApi> {
         MoveTargetServiceServer::new(MoveApi(self.mover.as_ref().map(|mover| mover.links.clone())))
     }

@@ -16,7 +16,6 @@ use super::Operations;
 
 impl Operations {
     /// Creates the gRPC service, which only servers may call.
-    #[must_use]
     pub fn service(&self) -> HostDataServiceServer<Self> {
         HostDataServiceServer::new(self.clone())
     }

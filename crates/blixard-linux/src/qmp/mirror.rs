@@ -54,7 +54,6 @@ pub struct QmpMirrors {
 
 impl QmpMirrors {
     /// `sandbox` runs the program that resumes a guest if the daemon dies.
-    #[must_use]
     pub fn new(qmp: Qmp, sandbox: Arc<dyn Sandbox>) -> Self {
         Self { qmp, sandbox, pauses: PauseTasks::default() }
     }

@@ -43,7 +43,6 @@ pub struct UserRecords {
 
 impl UserRecords {
     /// Creates the manager of the VMs' Unix accounts, without any I/O.
-    #[must_use]
     pub fn new(vms_dir: impl Into<PathBuf>) -> Self {
         let (vms_dir, records) = (vms_dir.into(), OwnNumber::RECORDS.into());
         Self { vms_dir, records, look_up, alone: Arc::default() }

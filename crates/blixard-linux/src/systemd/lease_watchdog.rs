@@ -48,7 +48,6 @@ pub struct SystemdWatchdog {
 
 impl SystemdWatchdog {
     /// Creates a client of the lease watchdog that shares the D-Bus connection of `systemd`.
-    #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         let daemon = u64::try_from(now.tv_sec * 1_000_000 + now.tv_nsec / 1000).unwrap_or_default();

@@ -20,7 +20,6 @@ pub struct Logind {
 
 impl Logind {
     /// Creates a logind client that shares the D-Bus connection of `systemd`.
-    #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }
     }

@@ -101,7 +101,6 @@ pub struct SystemdSandbox {
 impl SystemdSandbox {
     /// Creates a sandbox that shares the D-Bus connection of `systemd`. Units left by a previous daemon are stopped in
     /// the background.
-    #[must_use]
     pub fn new(systemd: &Systemd, options: SandboxOptions) -> Self {
         let bus = systemd.bus();
         let janitor = Janitor::start(Arc::clone(&bus));

@@ -9,7 +9,6 @@ pub const CONSOLE_TAIL: &str = "; last console output:\n";
 const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
 
 /// Splits a reason into its cause and the guest's last console lines, if it has any.
-#[must_use]
 pub fn split_console(reason: &str) -> (&str, Option<&str>) {
     let splits = [CONSOLE_TAIL, OLD_CONSOLE_TAIL].into_iter().filter_map(|tail| reason.split_once(tail));
     splits

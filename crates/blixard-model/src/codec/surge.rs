@@ -5,13 +5,11 @@ use crate::VmId;
 const SUFFIX: &str = "--surge";
 
 /// The name of a VM's second instance, unless that would be too long.
-#[must_use]
 pub fn second_name(id: &VmId) -> Option<VmId> {
     VmId::new(id.tenant().clone(), format!("{}{SUFFIX}", id.name()).parse().ok()?).ok()
 }
 
 /// The inverse of [`second_name`].
-#[must_use]
 pub fn first_name(id: &VmId) -> Option<VmId> {
     VmId::new(id.tenant().clone(), id.name().as_str().strip_suffix(SUFFIX)?.parse().ok()?).ok()
 }

@@ -85,7 +85,6 @@ impl OwnNumber {
     pub const RECORDS: &str = "/run/userdb";
 
     /// The dedicated VM account at the zero-based position `others` in the UID range, wrapping around at its end.
-    #[must_use]
     pub const fn after(others: u16) -> Self {
         Self(others % Self::COUNT + 1)
     }
@@ -97,14 +96,12 @@ impl OwnNumber {
     }
 
     /// The dedicated VM account with this UID, if the UID is in their range.
-    #[must_use]
     pub fn of_uid(uid: u32) -> Option<Self> {
         let number = u16::try_from(uid.checked_sub(Self::BLOCK)?).ok()?;
         (1..=Self::COUNT).contains(&number).then_some(Self(number))
     }
 
     /// The index of an account, if it is a dedicated VM account.
-    #[must_use]
     pub fn of(account: &Account) -> Option<Self> {
         let number = account.user.strip_prefix(Self::PREFIX)?.strip_prefix('-')?.parse().ok()?;
         let candidate = (1..=Self::COUNT).contains(&number).then_some(Self(number))?;
@@ -112,13 +109,11 @@ impl OwnNumber {
     }
 
     /// The account's UID, which is also its GID.
-    #[must_use]
     pub fn uid(self) -> u32 {
         Self::BLOCK + u32::from(self.0)
     }
 
     /// The user and group of this dedicated VM account, which have the same name.
-    #[must_use]
     pub fn account(self) -> Account {
         let name = format!("{}-{}", Self::PREFIX, self.0);
         Account { user: name.clone(), group: name }

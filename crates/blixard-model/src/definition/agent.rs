@@ -70,7 +70,6 @@ fn is_file_name(text: &str) -> bool {
 
 impl Definition {
     /// Whether the spec has a key that was added together with the guest agent, and that older nodes reject.
-    #[must_use]
     pub fn has_agent_keys(&self) -> bool {
         self.agent.is_some() || self.identity.is_some() || self.health.restart_after_ms.is_some()
     }

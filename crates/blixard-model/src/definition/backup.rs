@@ -50,7 +50,6 @@ impl Backup {
 
 impl Definition {
     /// Whether the VM's volumes can be copied without a user who stops it.
-    #[must_use]
     pub fn allows_scheduled_backups(&self) -> bool {
         let can_pause = matches!(self.hypervisor, Hypervisor::CloudHypervisor | Hypervisor::Firecracker);
         self.kind != VmKind::Service || self.copies_while_running() || can_pause

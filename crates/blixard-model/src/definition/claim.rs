@@ -32,7 +32,6 @@ impl fmt::Display for Claim {
 impl Claim {
     /// The description of this resource that a rejected deployment stores in the replicated state. The servers compare
     /// a hash of that state, so the text must not change, even where it is the `Display` text.
-    #[must_use]
     pub fn stored_text(&self) -> String {
         match self {
             Self::Mac(mac) => format!("the hardware address {mac}"),
@@ -44,7 +43,6 @@ impl Claim {
 impl Definition {
     /// The resources that only this VM may have, such as its MAC addresses. A user-mode interface claims nothing,
     /// because no other VM can see its name or address.
-    #[must_use]
     pub fn claims(&self) -> BTreeSet<Claim> {
         let outside = self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User);
         let of_interface = outside

@@ -57,7 +57,6 @@ pub enum MacvtapMode {
 
 impl MacvtapMode {
     /// The name that `ip` and the spec use.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Private => "private",
@@ -110,7 +109,6 @@ impl Definition {
     }
 
     /// Whether the spec has the key `interfaces.*.macvtap`, which older releases cannot read.
-    #[must_use]
     pub fn has_macvtap(&self) -> bool {
         self.interfaces.iter().any(|interface| interface.macvtap.is_some())
     }
@@ -129,7 +127,6 @@ pub enum InterfaceKind {
 }
 
 /// Whether `text` is a PCI address in the kernel's format (domain, bus, device and function), such as `0000:01:00.0`.
-#[must_use]
 pub fn is_pci_address(text: &str) -> bool {
     let shape = |letter| if matches!(letter, '0'..='9' | 'a'..='f') { '0' } else { letter };
     text.chars().map(shape).eq("0000:00:00.0".chars())

@@ -4,7 +4,6 @@
 const NAMED_MAX: usize = 3;
 
 /// Whether `text` is a valid systemd unit name, with its suffix.
-#[must_use]
 pub fn is_unit_name(text: &str) -> bool {
     const SUFFIXES: [&str; 11] = [
         "service",
@@ -26,7 +25,6 @@ pub fn is_unit_name(text: &str) -> bool {
 }
 
 /// Describes units, given as pairs of name and state: "unit nginx.service is failed".
-#[must_use]
 pub fn describe<N: AsRef<str>, S: AsRef<str>>(units: &[(N, S)]) -> String {
     let one = |(name, state): &(N, S)| format!("unit {} is {}", name.as_ref(), state.as_ref());
     let mut parts: Vec<String> = units.iter().take(NAMED_MAX).map(one).collect();
@@ -37,7 +35,6 @@ pub fn describe<N: AsRef<str>, S: AsRef<str>>(units: &[(N, S)]) -> String {
 }
 
 /// The units that [`describe`] has named anywhere in `reason`.
-#[must_use]
 pub fn named_in(reason: &str) -> Vec<String> {
     let words: Vec<&str> = reason.split_whitespace().collect();
     let mut units = Vec::new();

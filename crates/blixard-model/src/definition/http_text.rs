@@ -15,7 +15,6 @@ macro_rules! checked_text {
 
         impl $name {
             /// The checked text.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -60,7 +59,6 @@ checked_text!(
 
 impl PathPrefix {
     /// The path without a final slash, so that `/` is empty.
-    #[must_use]
     pub fn trimmed(&self) -> &str {
         self.0.trim_end_matches('/')
     }

@@ -33,13 +33,11 @@ pub struct Identity {
 
 impl Identity {
     /// The host name of `vm`.
-    #[must_use]
     pub fn host_name_of(&self, vm: &VmId) -> String {
         self.host_name.clone().unwrap_or_else(|| vm.name().to_string())
     }
 
     /// The machine ID of `vm`. Guests keep their DHCP leases and journals under it, so the default must never change.
-    #[must_use]
     pub fn machine_id_of(&self, vm: &VmId) -> String {
         self.machine_id.clone().unwrap_or_else(|| {
             let Sha256Hash(hash) = Sha256Hash::of(format!("blixard machine id {vm}").as_bytes());

@@ -104,7 +104,6 @@ impl Hypervisor {
     ];
 
     /// The hypervisor's name as written in a spec.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Qemu => "qemu",

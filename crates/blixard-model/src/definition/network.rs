@@ -171,13 +171,11 @@ impl Port {
 
 impl Definition {
     /// The VM's network mode, or `None` if the spec has no `network` key.
-    #[must_use]
     pub fn network_mode(&self) -> Option<NetworkMode> {
         self.network.as_ref().map(|network| network.mode)
     }
 
     /// Whether the VM gets an address while the cluster network is enabled.
-    #[must_use]
     pub fn uses_cluster_network(&self) -> bool {
         self.network_mode() == Some(NetworkMode::Cluster)
     }
@@ -194,31 +192,26 @@ impl Definition {
     }
 
     /// Whether Blixard puts the VM on one of its host's LANs.
-    #[must_use]
     pub fn is_on_lan(&self) -> bool {
         self.network_mode() == Some(NetworkMode::Lan) || self.lans().next().is_some()
     }
 
     /// Whether the hypervisor opens connections on behalf of the guest.
-    #[must_use]
     pub fn has_user_interface(&self) -> bool {
         self.interfaces.iter().any(|interface| interface.kind == InterfaceKind::User)
     }
 
     /// The VM's outbound limit. It does not apply where the guest is on a LAN with an address of its own.
-    #[must_use]
     pub fn egress(&self) -> Egress {
         self.network.as_ref().map_or(Egress::All, Network::limit)
     }
 
     /// Whether the spec has a key that was added together with the cluster network, and that older nodes reject.
-    #[must_use]
     pub fn has_network_keys(&self) -> bool {
         self.network.is_some() || !self.ports.is_empty()
     }
 
     /// Whether the VM has a published port or a health check that cannot work without an address from the cluster.
-    #[must_use]
     pub fn needs_address(&self) -> bool {
         self.ports.values().any(|port| port.publish.is_some())
             || self.health.targets().any(|check| check.own_port().is_some())

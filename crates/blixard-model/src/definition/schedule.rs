@@ -28,7 +28,6 @@ fn default_time_zone() -> String {
 
 impl Schedule {
     /// Every day at 03:00 UTC.
-    #[must_use]
     pub fn nightly() -> Self {
         Self { cron: "0 3 * * *".to_owned(), time_zone: default_time_zone() }
     }

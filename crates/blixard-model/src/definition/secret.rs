@@ -21,7 +21,6 @@ pub struct GeneratedSecret {
 
 impl Definition {
     /// Whether the VM receives credentials from the cluster, which needs state machine version 6.
-    #[must_use]
     pub fn has_secret_keys(&self) -> bool {
         self.host_key || !self.secrets.is_empty()
     }

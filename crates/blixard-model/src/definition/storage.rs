@@ -103,7 +103,6 @@ pub enum FileSystem {
 
 impl FileSystem {
     /// The file system's name as written in a spec and in `mkfs.<name>`.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ext2 => "ext2",
@@ -116,7 +115,6 @@ impl FileSystem {
     }
 
     /// Maximum length of a file system label in bytes (mkfs.fat(8), mkfs.xfs(8), mke2fs(8); btrfs allows more).
-    #[must_use]
     pub const fn label_max(self) -> usize {
         match self {
             Self::Vfat => 11,

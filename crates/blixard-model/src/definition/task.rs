@@ -32,7 +32,6 @@ pub(super) fn timeout<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>,
 }
 
 /// The rule that a task's arguments break, if any.
-#[must_use]
 pub fn arguments_problem(arguments: &[String]) -> Option<&'static str> {
     let is_invalid = |letter: char| letter.is_control() && !['\t', '\n'].contains(&letter);
     if arguments.iter().map(|argument| argument.len() + 1).sum::<usize>() > ARGUMENT_BYTES_MAX {
@@ -45,13 +44,11 @@ pub fn arguments_problem(arguments: &[String]) -> Option<&'static str> {
 }
 
 /// The value of [`ENV_ARGUMENTS`].
-#[must_use]
 pub fn encode_arguments(arguments: &[String]) -> String {
     serde_json::Value::from(arguments).to_string()
 }
 
 /// Converts a value of [`ENV_ARGUMENTS`] to the content of [`ARGUMENTS_CREDENTIAL`].
-#[must_use]
 pub fn arguments_credential(encoded: &str) -> Option<Vec<u8>> {
     let arguments: Vec<String> = serde_json::from_str(encoded).ok()?;
     Some(arguments.iter().flat_map(|argument| argument.bytes().chain([0])).collect())

@@ -25,7 +25,6 @@ pub enum Unit {
 impl Unit {
     /// Parses a duration or size, such as `4GiB`, into a number of this unit. It rounds up, so that a small limit never
     /// becomes 0.
-    #[must_use]
     pub fn parse(self, text: &str) -> Option<u64> {
         // Require a unit in the string, because "2048" alone would be read as bytes.
         let text = Some(text.trim()).filter(|text| text.ends_with(char::is_alphabetic))?;

@@ -89,7 +89,6 @@ impl Definition {
     }
 
     /// Why two instances of the VM cannot run at once, if they cannot.
-    #[must_use]
     pub fn surge_obstacle(&self) -> Option<&'static str> {
         let has_tap = self.claims().iter().any(|claim| matches!(claim, Claim::Interface(_)));
         let is_kept = |kind| kind != VolumeKind::Ephemeral;

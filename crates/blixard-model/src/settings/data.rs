@@ -46,7 +46,6 @@ pub struct DataSettings {
 
 impl DataSettings {
     /// Whether the flake uses none of these settings for the VM.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -78,7 +78,6 @@ fn default_port() -> String {
 
 impl Speaks {
     /// The value as a flake writes it.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -90,7 +89,6 @@ impl Speaks {
 
 impl Auth {
     /// The sign-in VM or group, for a port of `tenant`.
-    #[must_use]
     pub fn workload(&self, tenant: &TenantName) -> Option<VmId> {
         if self.vm.contains('/') { self.vm.parse() } else { format!("{tenant}/{}", self.vm).parse() }.ok()
     }

@@ -81,13 +81,11 @@ impl Keep {
 
 impl Protection {
     /// Whether the flake uses none of these settings for the VM.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
     /// Whether a new generation is tried on data that can be reverted.
-    #[must_use]
     pub const fn has_trials(&self) -> bool {
         self.rollback_data || self.auto_rollback_data
     }

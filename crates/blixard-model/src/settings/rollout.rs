@@ -59,13 +59,11 @@ impl Default for Rollout {
 
 impl Rollout {
     /// How long an updated VM must stay healthy before the rollout continues, in milliseconds.
-    #[must_use]
     pub fn min_healthy(&self) -> u64 {
         self.min_healthy_ms.unwrap_or(if self.replicas.is_some() { 10_000 } else { 0 })
     }
 
     /// Whether the flake uses none of these settings for the VM.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -84,7 +82,6 @@ pub enum UpdateStrategy {
 
 impl UpdateStrategy {
     /// Whether this is `restart`.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -114,7 +111,6 @@ pub enum OnFailure {
 
 impl OnFailure {
     /// Whether this is `revert-vm`.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -36,7 +36,6 @@ pub struct Route {
 
 impl Route {
     /// The `Host` header of an HTTP check that sets none.
-    #[must_use]
     pub fn host_name(&self) -> Option<&Domain> {
         self.domains.iter().find(|domain| !domain.is_wildcard())
     }

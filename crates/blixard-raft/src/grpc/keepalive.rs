@@ -39,13 +39,11 @@ impl Default for Keepalive {
 
 impl Keepalive {
     /// The keepalive timeouts for a cluster whose hosts hold leases of this duration.
-    #[must_use]
     pub fn for_lease(lease: Duration) -> Self {
         Self { control: (lease / 6).clamp(CONTROL_MIN, CONTROL_MAX), bulk: lease.clamp(BULK_MIN, BULK_MAX) }
     }
 
     /// Adapts a timeout that suits nodes in one data centre. It grows with the lease, by at most 4 s.
-    #[must_use]
     pub fn timeout(self, nearby: Duration) -> Duration {
         let scaled = nearby.mul_f64(self.control.div_duration_f64(CONTROL_MIN));
         scaled.min(nearby + self.control.saturating_sub(CONTROL_MIN))

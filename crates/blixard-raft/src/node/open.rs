@@ -90,7 +90,6 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether the data on disk is corrupt, so that a restart cannot help.
-    #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Database { source, .. } => source.is_damage(),
@@ -102,7 +101,6 @@ impl OpenError {
     }
 
     /// Whether a newer release wrote the data. It is intact, and that release can open it.
-    #[must_use]
     pub const fn is_newer(&self) -> bool {
         match self {
             Self::Database { source, .. } => matches!(source, DatabaseError::Newer { .. }),

@@ -89,7 +89,6 @@ pub struct LeaseRequests(mpsc::Receiver<GrantRequest>);
 
 impl LeaseManagerHandle {
     /// Creates a handle for sending heartbeats to the lease manager, and the receiver to pass to [`run`].
-    #[must_use]
     pub fn new() -> (Self, LeaseRequests) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         (Self { requests: sender, received: Arc::default() }, LeaseRequests(receiver))

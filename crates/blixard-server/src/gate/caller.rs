@@ -40,17 +40,14 @@ impl Caller {
     }
 
     /// An admin without a name. For tests.
-    #[must_use]
     pub fn unrestricted() -> Self {
         Self::unaudited(None, Grants::admin())
     }
 
-    #[must_use]
     pub fn principal(&self) -> Option<Principal> {
         self.0.principal
     }
 
-    #[must_use]
     pub fn grants(&self) -> &Grants {
         &self.0.grants
     }
@@ -65,7 +62,6 @@ impl Caller {
     }
 
     /// Whether the caller has any role in `tenant`.
-    #[must_use]
     pub fn has_role_in(&self, tenant: &TenantName) -> bool {
         self.grants().has(tenant, TenantRole::Viewer)
     }
@@ -136,13 +132,11 @@ impl Caller {
     }
 
     /// Replaces the names of other tenants' VMs, volumes and secrets in a text.
-    #[must_use]
     pub fn redact(&self, state: &ClusterState, text: &str) -> String {
         redact(state, self.grants(), text)
     }
 
     /// Like [`Self::redact`], for a text about a VM of `tenant`. Only those who may read its logs get the console lines.
-    #[must_use]
     pub fn redact_reason(&self, state: &ClusterState, tenant: &TenantName, reason: &str) -> String {
         let reads_console = self.grants().has(tenant, TenantRole::Operator);
         self.redact(state, if reads_console { reason } else { split_console(reason).0 })
@@ -151,7 +145,6 @@ impl Caller {
 
 /// Whether a request is from root on this server, or from an admin with a user name. The members of `api.group` are
 /// admins until a policy exists, but may not read or replace the CA key.
-#[must_use]
 pub fn is_root_or_declared_admin(extensions: &Extensions) -> bool {
     let is_declared_admin = |caller: &Caller| {
         caller.grants().admin && matches!(caller.principal(), Some(Principal::Named { .. }))

@@ -44,18 +44,15 @@ pub struct ApiClient {
 }
 
 impl ApiClient {
-    #[must_use]
     pub fn new(address: IpAddr) -> Self {
         Self { address: address.to_canonical(), authenticated: Arc::default() }
     }
 
-    #[must_use]
     pub const fn address(&self) -> IpAddr {
         self.address
     }
 
     /// Whether a call with a valid token has been admitted on this connection.
-    #[must_use]
     pub fn is_authenticated(&self) -> bool {
         self.authenticated.load(Ordering::Relaxed)
     }

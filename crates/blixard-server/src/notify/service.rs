@@ -21,7 +21,6 @@ use crate::service::Bounded;
 
 pub type NotificationService = Bounded<NotificationServiceServer<NotificationApi>>;
 
-#[must_use]
 pub fn notification_service(server: &Server, webhook: Arc<dyn Webhook>) -> NotificationService {
     Bounded(NotificationServiceServer::new(NotificationApi { server: server.clone(), webhook }))
 }

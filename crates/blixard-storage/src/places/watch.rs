@@ -141,7 +141,6 @@ impl DiskVolumes {
 
 impl DiskVolumes {
     /// The space that the shares in the state directory took when they were last measured.
-    #[must_use]
     pub fn shares_mib(&self) -> u64 {
         let shares =
             self.local_volumes().into_iter().filter(|(_, image)| image.backing().is_managed_directory());

@@ -6,7 +6,6 @@ use blixard_core::ports::sources::{ContentSource, TakeError, UploadSpool};
 use blixard_model::{Sha256Hash, StorePath};
 
 /// The NAR of one file with this content, as Nix writes it.
-#[must_use]
 pub fn nar_of_file(content: &[u8]) -> Vec<u8> {
     let mut nar = Vec::new();
     let words: [&[u8]; 7] = [b"nix-archive-1", b"(", b"type", b"regular", b"contents", content, b")"];

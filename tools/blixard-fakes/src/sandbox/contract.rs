@@ -12,7 +12,6 @@ use blixard_core::ports::sandbox::{
 use parking_lot::Mutex;
 
 /// Returns a shell program with limits that are high enough for every well-behaved script here.
-#[must_use]
 pub fn shell(script: &str) -> SandboxedProgram {
     SandboxedProgram {
         purpose: "contract",

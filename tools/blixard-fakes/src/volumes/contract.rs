@@ -23,7 +23,6 @@ pub trait Fixture {
 }
 
 /// An image of the volume `data`.
-#[must_use]
 pub fn local(size_mib: u64, instance: u64, made: Creation) -> VolumeImage {
     image("data", size_mib, ImageOrigin::Local { instance: Epoch(instance), made })
 }
@@ -45,7 +44,6 @@ fn image(name: &str, size_mib: u64, origin: ImageOrigin) -> VolumeImage {
 }
 
 /// An image of the ephemeral volume `scratch`.
-#[must_use]
 pub fn ephemeral(size_mib: u64, instance: u64) -> VolumeImage {
     image("scratch", size_mib, ImageOrigin::Ephemeral { instance: Epoch(instance) })
 }

@@ -40,7 +40,6 @@ pub struct Grants {
 }
 
 impl Grants {
-    #[must_use]
     pub fn admin() -> Self {
         Self { admin: true, roles: BTreeMap::new() }
     }

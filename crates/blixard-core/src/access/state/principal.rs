@@ -24,7 +24,6 @@ pub enum Principal {
 
 impl Principal {
     /// The node that the request came from.
-    #[must_use]
     pub const fn node(self) -> Option<NodeId> {
         match self {
             Self::User { node, .. } | Self::Node { node } => Some(node),
@@ -33,7 +32,6 @@ impl Principal {
     }
 
     /// Describes the caller for users, with the node's current name.
-    #[must_use]
     pub fn named(self, state: &ClusterState) -> String {
         match self {
             Self::User { node, uid: 0 } => format!("root on {}", state.name_of(node)),

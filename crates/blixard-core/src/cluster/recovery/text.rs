@@ -116,7 +116,6 @@ impl Recovery {
     }
 
     /// The commands that the operator runs after the recovery, one per line, with comments.
-    #[must_use]
     pub fn next_steps(&self) -> Vec<String> {
         let mut steps = vec!["systemctl start blixardd".to_owned()];
         steps.extend(self.tokens.next_step());

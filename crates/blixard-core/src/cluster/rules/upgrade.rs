@@ -55,7 +55,6 @@ impl NeedsUpgrade {
     }
 
     /// How to finish the upgrade.
-    #[must_use]
     pub fn hint(&self) -> String {
         let mut groups: BTreeMap<Obstacle, Vec<&str>> = BTreeMap::new();
         for (name, obstacle) in self.nodes.values() {

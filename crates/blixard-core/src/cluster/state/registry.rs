@@ -35,7 +35,6 @@ pub(crate) fn floor_of(incarnation: Incarnation) -> u64 {
 }
 
 /// The incarnation that has issued a certificate.
-#[must_use]
 pub const fn incarnation_of(serial: CertificateSerial) -> Incarnation {
     Incarnation(serial.0.saturating_sub(1) / NUMBERS_PER_INCARNATION + 1)
 }

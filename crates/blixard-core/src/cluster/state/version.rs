@@ -45,7 +45,6 @@ pub enum UnsupportedVersion {
 
 impl SupportedVersions {
     /// Whether this range includes the version, so that the program applies entries exactly as others do.
-    #[must_use]
     pub fn contain(self, machine_version: StateMachineVersion) -> bool {
         (self.oldest..=self.newest).contains(&machine_version)
     }
@@ -66,7 +65,6 @@ impl SupportedVersions {
 
 impl ClusterState {
     /// Whether a server has announced this as its newest state machine version.
-    #[must_use]
     pub fn has_announced(&self, server: NodeId, machine_version: StateMachineVersion) -> bool {
         self.nodes.get(&server).is_some_and(|node| node.machine_version == machine_version)
     }

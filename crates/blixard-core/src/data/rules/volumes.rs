@@ -219,7 +219,6 @@ impl ClusterState {
     }
 
     /// The placement on a lost host that ends if the VM's volumes are abandoned. The VM may still be running there.
-    #[must_use]
     pub fn placement_ended_by_forget(&self, id: &VmId) -> Option<(NodeId, Epoch)> {
         let vm = self.vms.get(id).filter(|_| self.has(Feature::ForgetOnLostHost))?;
         let Run::Placed { epoch, .. } = vm.run else { return None };

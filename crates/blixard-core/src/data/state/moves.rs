@@ -73,7 +73,6 @@ pub enum MoveMethod {
 
 impl MoveMethod {
     /// The phases that the source executes in one task, in order.
-    #[must_use]
     pub const fn transfer_phases(self) -> &'static [OperationPhase] {
         match self {
             Self::Live => &[OperationPhase::Copying, OperationPhase::Verifying, OperationPhase::Migrating],

@@ -62,7 +62,6 @@ pub enum NoShare {
 
 impl ShareRequirement {
     /// What a host must allow in order to share the directories that a VM's spec lists.
-    #[must_use]
     pub fn of(spec: &Definition) -> BTreeSet<Self> {
         let images = spec.host_images();
         let images = images
@@ -131,7 +130,6 @@ impl ClusterState {
 
 impl Sharing {
     /// Whether the host can share nothing with guests except the Nix store, over 9p.
-    #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }

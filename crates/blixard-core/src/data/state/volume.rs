@@ -80,7 +80,6 @@ impl HasBacking for Volume {
 
 impl Volume {
     /// The host whose disk has the image.
-    #[must_use]
     pub fn stored_on(&self) -> Option<NodeId> {
         self.rbd.is_none().then_some(self.node)
     }

@@ -88,7 +88,6 @@ impl<'a> From<&'a SourceId> for FlakeIdentity<'a> {
 impl FlakeIdentity<'_> {
     /// Whether both are the same flake. If both have a name, only the names count. Otherwise the locations count, so a
     /// flake that gains or loses its name keeps its VMs. See also [`ClusterState::other_machine`].
-    #[must_use]
     pub fn matches(self, other: FlakeIdentity<'_>) -> bool {
         match self.named.zip(other.named) {
             Some((ours, theirs)) => ours.name == theirs.name,
@@ -97,7 +96,6 @@ impl FlakeIdentity<'_> {
     }
 
     /// The flake's location with its name, for messages.
-    #[must_use]
     pub fn label(self) -> SourceId {
         let named =
             self.named.and_then(|named| format!("\"{}\" at {}", named.name, self.source).parse().ok());
@@ -107,7 +105,6 @@ impl FlakeIdentity<'_> {
 
 impl Vm {
     /// The flake that last deployed the VM.
-    #[must_use]
     pub fn flake(&self) -> FlakeIdentity<'_> {
         FlakeIdentity { source: &self.source, named: self.named.as_ref() }
     }
@@ -134,7 +131,6 @@ impl ClusterState {
     /// Returns the node that deployed a VM from a flake at this local path and the node that deploys now, if they
     /// differ and the flakes' names do not decide. A node that has left the cluster is ignored, because it may be the
     /// same machine after rejoining.
-    #[must_use]
     pub fn other_machine(
         &self,
         vm: &Vm,
@@ -149,7 +145,6 @@ impl ClusterState {
     }
 
     /// Whether the VM belongs to the flake that `by` deploys.
-    #[must_use]
     pub fn belongs_to(&self, vm: &Vm, flake: FlakeIdentity<'_>, by: Option<Principal>) -> bool {
         flake.matches(vm.flake()) && self.other_machine(vm, flake, by).is_none()
     }

@@ -42,7 +42,6 @@ fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<[u8; 64], D::Error>
 
 /// The bytes that a builder signs: the deployment ID, and each VM's name, closure reference and derivation. Strings are
 /// length-prefixed, and numbers are little-endian u64.
-#[must_use]
 pub fn statement(deployment: DeploymentId, vms: &[VmDefinition]) -> Vec<u8> {
     let mut out = DOMAIN.to_vec();
     out.extend(deployment.0);
@@ -69,7 +68,6 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
 }
 
 /// Whether `key` signed `statement`.
-#[must_use]
 pub fn verify(key: NodeKey, statement: &[u8], signature: &BuilderSignature) -> bool {
     let signature = Signature::from_bytes(&signature.signature);
     VerifyingKey::from_bytes(&key.0).is_ok_and(|key| key.verify_strict(statement, &signature).is_ok())

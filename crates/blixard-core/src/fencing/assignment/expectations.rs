@@ -23,7 +23,6 @@ pub struct Expectations {
 
 impl RunIntent {
     /// The key `health` as the flake has it.
-    #[must_use]
     pub fn health(&self) -> Health {
         let options = self.expectations.as_ref().map(|expected| expected.check_options.clone());
         self.spec.health.with_options(&options.unwrap_or_default())
@@ -33,7 +32,6 @@ impl RunIntent {
 impl Expectations {
     /// Those of the VM's target generation. `None` if its host must send no diagnosis, because the cluster cannot store
     /// one or there is nothing to observe.
-    #[must_use]
     pub fn of(state: &ClusterState, id: &VmId) -> Option<Self> {
         if !state.machine_version.is_supported() {
             return None;

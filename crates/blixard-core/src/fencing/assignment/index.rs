@@ -38,7 +38,6 @@ pub enum AffectedHosts {
 
 impl Index {
     /// Builds the index from the cluster state.
-    #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut index = Self::default();
         index.rebuild(state);

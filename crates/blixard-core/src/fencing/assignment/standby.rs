@@ -32,7 +32,6 @@ pub struct WantedClosure {
 
 impl RunIntent {
     /// The Nix closure that the host needs to run this VM.
-    #[must_use]
     pub fn wanted(&self) -> WantedClosure {
         let Self { generation, closure, sources, .. } = self;
         WantedClosure { generation: *generation, closure: closure.clone(), sources: sources.clone() }

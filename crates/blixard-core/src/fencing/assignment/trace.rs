@@ -17,7 +17,6 @@ const OTHER_STEPS_MAX: usize = 32;
 /// The deployment in progress that has begun to update the VM. `None` for a rollback.
 ///
 /// The result stays the same until the whole deployment ends, because every change resends a host's assignments.
-#[must_use]
 pub fn deployment_of(state: &ClusterState, vm: &VmId) -> Option<DeploymentId> {
     let (_, record, step) = state.latest_step(vm)?;
     let has_begun = !matches!(step.phase, StepPhase::Waiting | StepPhase::Skipped);

@@ -172,20 +172,17 @@ impl TimingsError {
 impl LeaseTimings {
     /// The longest time that a host's VMs may run after the host sent a heartbeat: the lease (L) plus the grace period
     /// (G), with the worst clock drift (ρ). That is (L + G)(1 + ρ)/(1 − ρ), rounded up.
-    #[must_use]
     pub const fn lasts_ms(&self) -> u64 {
         let most = self.lease_ms.saturating_add(self.grace_ms);
         most.saturating_mul(CLOCK_RATE_ERROR + 1).div_ceil(CLOCK_RATE_ERROR - 1)
     }
 
     /// The shortest heartbeat timeout after which a host's lease has certainly expired.
-    #[must_use]
     pub const fn min_heartbeat_timeout_ms(&self) -> u64 {
         self.lasts_ms().saturating_add(self.tick_ms)
     }
 
     /// The shortest lease duration (L) with which the lease of a healthy host does not expire.
-    #[must_use]
     pub const fn least_lease_ms(&self) -> u64 {
         let heartbeats = self.heartbeat_ms.saturating_mul(2);
         heartbeats.saturating_add(self.election_ms).saturating_add(RECONNECT_MS)
@@ -229,7 +226,6 @@ impl LeaseTimings {
 /// How long a host waits for the reply to a heartbeat before it drops its stream to the leader, in milliseconds. The
 /// leader may be powered off, which produces no error. The timeout allows two more heartbeats, but leaves time to
 /// reconnect within the lease, which runs from the previous heartbeat.
-#[must_use]
 pub fn timeout_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
     let left = lease_ms.unwrap_or(u64::MAX).saturating_sub(heartbeat_ms).saturating_sub(RECONNECT_MS);
     heartbeat_ms.saturating_mul(2).saturating_add(ANSWER_MS).min(left.max(heartbeat_ms))

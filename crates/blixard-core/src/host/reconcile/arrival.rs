@@ -11,7 +11,6 @@ use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
 
 /// Whether the unit's hypervisor may not be executing its guest yet. This daemon activates each of its processes once.
-#[must_use]
 pub fn awaits_activation(unit: &ObservedUnit, memory: &VmMemory) -> bool {
     unit.environment.contains_key(ENV_RESERVED) && !memory.is_activated
 }

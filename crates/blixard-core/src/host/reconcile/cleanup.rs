@@ -20,7 +20,6 @@ pub struct VmFiles {
 }
 
 impl VmFiles {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.generations.is_empty() && !self.state_dir
     }

@@ -46,25 +46,21 @@ impl Ended {
         Self { epoch, generation: STOPPED_ON_REQUEST, exit: Exit::Failed, reason: reason.to_owned() }
     }
 
-    #[must_use]
     pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::Failed, reason }
     }
 
     /// Creates the record of a VM run that could not start because of the host or another node.
-    #[must_use]
     pub fn host_failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::HostFailed, reason }
     }
 
     /// Creates the record of a VM run that a previous daemon ended. Its result is no longer known.
-    #[must_use]
     pub fn by_earlier_daemon(epoch: Epoch) -> Self {
         Self::stopped(epoch, "ended before the daemon started")
     }
 
     /// Whether the VM's run was stopped by the servers or by the expiry of the host's lease.
-    #[must_use]
     pub fn was_requested(&self) -> bool {
         self.generation == STOPPED_ON_REQUEST
     }

@@ -63,7 +63,6 @@ pub struct VmMemory {
 
 impl VmMemory {
     /// The health that the cluster has recorded for an adopted hypervisor. It holds until this daemon's checks disagree.
-    #[must_use]
     pub fn inherited_health(&self) -> Option<&HealthStatus> {
         let started = self.running.filter(|_| self.is_adopted)?;
         match self.recorded.as_ref()? {
@@ -94,7 +93,6 @@ impl VmMemory {
     }
 
     /// The state in which the VM's health checks begin.
-    #[must_use]
     pub fn first_monitor(&self, now: BootMillis) -> Monitor {
         if self.lacks_record() || self.checked.is_some() {
             Monitor::without_record()
@@ -119,7 +117,6 @@ impl VmMemory {
     }
 
     /// Whether the host is performing an operation on the VM, or prefetching a closure for it.
-    #[must_use]
     pub fn is_busy(&self) -> bool {
         self.work != Work::Idle || self.prefetch.as_ref().is_some_and(Prefetch::is_under_way)
     }

@@ -82,7 +82,6 @@ impl Default for Monitor {
 
 impl Monitor {
     /// Continues from the health that an earlier daemon reported.
-    #[must_use]
     pub fn after(health: Option<&HealthStatus>, now: BootMillis) -> Self {
         let verdict = match health {
             None | Some(HealthStatus::Pending) => return Self::default(),
@@ -95,18 +94,15 @@ impl Monitor {
     }
 
     /// For a guest that may have been healthy for long. Its first round can fail because its agent is not connected yet.
-    #[must_use]
     pub fn without_record() -> Self {
         Self { ignored_failures: FAILURE_THRESHOLD, ..Self::default() }
     }
 
-    #[must_use]
     pub fn verdict(&self) -> &Checks {
         &self.verdict
     }
 
     /// The pause before the next round, in milliseconds.
-    #[must_use]
     pub fn pause_ms(&self) -> u64 {
         match self.verdict {
             Checks::Started if self.age == 0 => 0,

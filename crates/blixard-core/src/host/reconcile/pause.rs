@@ -11,13 +11,11 @@ use crate::time::BootMillis;
 
 impl HealthStatus {
     /// The health of a paused guest.
-    #[must_use]
     pub fn paused(cause: Pause) -> Self {
         Self::Unhealthy { reason: encode_pause(cause) }
     }
 
     /// Why the guest is paused, if it is.
-    #[must_use]
     pub fn pause_cause(&self) -> Option<&str> {
         match self {
             Self::Unhealthy { reason } => decode_pause(reason),
@@ -28,7 +26,6 @@ impl HealthStatus {
 
 impl VmMemory {
     /// Whether the hypervisor must be asked. A guest that passes its checks runs, so an idle host asks few of them.
-    #[must_use]
     pub fn may_be_paused(&self) -> bool {
         let is_in_doubt = self.paused.is_some() || self.checks != Checks::Passed || self.checks_only_ports;
         self.active.is_some() && self.work == Work::Idle && is_in_doubt

@@ -41,7 +41,6 @@ impl Prefetch {
     }
 
     /// Whether the prefetch of the VM's next closure is still in progress.
-    #[must_use]
     pub fn is_under_way(&self) -> bool {
         self.outcome.is_none()
     }

@@ -11,7 +11,6 @@ pub(super) const RULES: &str = r#"  log stdout len 1024 format raw daemon
 "#;
 
 /// The first word of a line. A tenant that takes a domain over thus sees none of its earlier requests.
-#[must_use]
 pub fn owner(tenant: &TenantName, domain: &Domain) -> String {
     format!("{tenant}@{domain}")
 }
@@ -35,7 +34,6 @@ pub struct LoggedRequest {
 
 impl LoggedRequest {
     /// `None` unless the line is a request for `owner`.
-    #[must_use]
     pub fn parse(owner: &str, at: UnixMillis, line: &str) -> Option<Self> {
         let words: Vec<_> = line.strip_prefix(owner)?.strip_prefix(' ')?.splitn(10, ' ').collect();
         let [status, duration, bytes, end, note, server, client, method, host, path] = *words else {

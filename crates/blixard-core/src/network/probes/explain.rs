@@ -23,7 +23,6 @@ pub struct UplinkNames<'a> {
 }
 
 /// One problem for each fix.
-#[must_use]
 pub fn explain(blocked: &BTreeSet<Probe>, uplink: UplinkNames<'_>) -> Vec<String> {
     let mut problems = Vec::new();
     problems.extend(forwarded(blocked, uplink));
@@ -80,7 +79,6 @@ fn routed(blocked: &BTreeSet<Probe>) -> Option<String> {
 }
 
 /// The problem of a host whose own replies leave through the uplink, while those of its published ports do not.
-#[must_use]
 pub fn explain_diverted_replies(
     UplinkNames { inward, outward }: UplinkNames<'_>,
     range: AddressRange,

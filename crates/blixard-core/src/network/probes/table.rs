@@ -22,7 +22,6 @@ pub(in crate::network) fn signature() -> String {
 }
 
 /// Removes the table. Declaring it first makes that succeed if it does not exist.
-#[must_use]
 pub fn removal() -> String {
     format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
 }
@@ -30,7 +29,6 @@ pub fn removal() -> String {
 /// An `nft` script that replaces the table. `leaving` comes just before source NAT, which may change the port.
 ///
 /// With the index of the uplink, the table also fills [`SENDERS_SET`].
-#[must_use]
 pub fn table(uplink_index: Option<u32>) -> String {
     format!(
         r#"{removal}table ip {TABLE} {{

@@ -25,18 +25,15 @@ impl Tally {
         self.0.retain(|probe, _| probes.contains(probe));
     }
 
-    #[must_use]
     pub fn has_missed(&self, probe: &Probe) -> bool {
         self.0.contains_key(probe)
     }
 
     /// The probes that need another packet before they can be judged.
-    #[must_use]
     pub fn doubtful(&self) -> BTreeSet<Probe> {
         self.select(|misses| misses < BLOCKED_AFTER_MISSES)
     }
 
-    #[must_use]
     pub fn blocked(&self) -> BTreeSet<Probe> {
         self.select(|misses| misses >= BLOCKED_AFTER_MISSES)
     }

@@ -61,7 +61,6 @@ pub enum FlakeOutput {
 }
 
 impl FlakeOutput {
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Microvms => "microvms",

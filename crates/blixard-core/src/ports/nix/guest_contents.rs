@@ -38,7 +38,6 @@ impl ListedPath {
 impl GuestContents {
     /// Parses a runner's `share/blixard/contents`. `list-contents.nix` and `switch/list-gaps.nix` in `modules/guest`
     /// describe the lines. Others are ignored, so that the format can grow.
-    #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut contents = Self::default();
         for line in text.lines() {

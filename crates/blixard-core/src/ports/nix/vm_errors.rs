@@ -5,7 +5,6 @@ const NAMES_MAX: usize = 5;
 
 /// Takes pairs of flake attribute and message. Returns one `ATTRIBUTES: MESSAGE` entry for each distinct message,
 /// in the order of first occurrence.
-#[must_use]
 pub fn group_vm_errors(errors: impl IntoIterator<Item = (String, String)>) -> String {
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for (attribute, message) in errors {

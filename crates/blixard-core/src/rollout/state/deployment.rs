@@ -99,13 +99,11 @@ pub enum DeploymentKind {
 
 impl DeploymentKind {
     /// Whether the VMs return to something that has run before. They then have no canaries, and go in reverse order.
-    #[must_use]
     pub const fn is_rollback(self) -> bool {
         matches!(self, Self::Rollback { .. } | Self::VmRollback | Self::Secret { goes_back: true })
     }
 
     /// Whether the record changes the generations that a flake defines.
-    #[must_use]
     pub const fn is_of_flake(self) -> bool {
         matches!(self, Self::Deploy | Self::Rollback { .. } | Self::VmRollback)
     }
@@ -232,31 +230,26 @@ pub enum StepPhase {
 
 impl Step {
     /// Whether the VM existed before the step, under any name.
-    #[must_use]
     pub const fn is_update(&self) -> bool {
         self.before.is_some() || self.renamed.is_some()
     }
 
     /// The generation that the step leads to. `None` if it stops a new VM.
-    #[must_use]
     pub fn goal(&self) -> Option<GenerationNumber> {
         if self.reverts { self.before } else { Some(self.after) }
     }
 
     /// Whether the deployment has nothing more to do for this VM.
-    #[must_use]
     pub fn is_finished(&self) -> bool {
         !matches!(self.phase, StepPhase::Waiting | StepPhase::Started { .. } | StepPhase::Healthy { .. })
     }
 }
 
 impl Deployment {
-    #[must_use]
     pub fn flake(&self) -> FlakeIdentity<'_> {
         FlakeIdentity { source: &self.source, named: self.named.as_ref() }
     }
 
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.end.is_none()
     }

@@ -18,19 +18,16 @@ pub struct InstanceName(VmId);
 
 impl InstanceName {
     /// Wraps a name from a host's message, or from the network map.
-    #[must_use]
     pub const fn from_host(name: VmId) -> Self {
         Self(name)
     }
 
     /// The name for a message to a host, which treats each instance as a VM.
-    #[must_use]
     pub fn for_host(self) -> VmId {
         self.0
     }
 
     /// Whether the instance has the name of this VM.
-    #[must_use]
     pub fn is_named(&self, vm: &VmId) -> bool {
         self.0 == *vm
     }
@@ -63,32 +60,27 @@ pub enum Surge {
 
 impl ClusterState {
     /// Whether the VM's workload sets `update.strategy = "surge"`.
-    #[must_use]
     pub fn has_surge_strategy(&self, id: &VmId) -> bool {
         let settings = self.rollouts.settings.get(self.future_workload(id));
         settings.is_some_and(|settings| settings.strategy == UpdateStrategy::Surge)
     }
 
     /// The VM of which this is the second instance, or else the VM itself.
-    #[must_use]
     pub fn owner_of<'a>(&'a self, id: &'a VmId) -> &'a VmId {
         let owner = first_name(id).and_then(|first| self.rollouts.surges.get_key_value(&first));
         owner.map_or(id, |(owner, _)| owner)
     }
 
     /// The VM's current or last instance, if it has ever been placed.
-    #[must_use]
     pub fn last_instance(&self, id: &VmId) -> Option<Instance> {
         Some(Instance { host: self.vms.get(id)?.last_host?, name: self.instance_name(id) })
     }
 
-    #[must_use]
     pub fn instance_name(&self, id: &VmId) -> InstanceName {
         InstanceName(self.exchanged_name(id))
     }
 
     /// The inverse of [`Self::instance_name`].
-    #[must_use]
     pub fn vm_of(&self, instance: &InstanceName) -> VmId {
         self.exchanged_name(&instance.0)
     }
@@ -104,7 +96,6 @@ impl ClusterState {
     }
 
     /// The VM's second name, if one of its instances has it or may have had it.
-    #[must_use]
     pub fn spare_name(&self, id: &VmId) -> Option<VmId> {
         let is_paired = self.rollouts.surges.contains_key(id) || self.rollouts.swapped.contains(id);
         let second = (is_paired || self.has_surge_strategy(id)).then(|| second_name(id))??;
@@ -112,14 +103,12 @@ impl ClusterState {
     }
 
     /// The second instance that is about to take over from the VM.
-    #[must_use]
     pub fn successor(&self, id: &VmId) -> Option<(&VmId, &Vm)> {
         self.rollouts.surges.get(id).filter(|surge| **surge != Surge::Ending)?;
         self.vms.get_key_value(&second_name(id)?)
     }
 
     /// The second instance that boots the goal of the VM's step.
-    #[must_use]
     pub fn booting_goal(&self, id: &VmId) -> Option<(&VmId, &Vm)> {
         self.rollouts.surges.get(id).filter(|surge| **surge == Surge::Update)?;
         self.successor(id)

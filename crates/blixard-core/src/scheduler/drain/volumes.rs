@@ -20,7 +20,6 @@ use crate::time::UnixMillis;
 const RETRY_DELAY_MS: u64 = 30_000;
 
 /// The VMs that are placed on a host or have local volumes there, including stopped and deleted ones.
-#[must_use]
 pub fn residents(state: &ClusterState, node: NodeId) -> BTreeSet<&VmId> {
     let stored = state
         .volumes

@@ -30,7 +30,6 @@ pub enum RebalanceStep {
 }
 
 /// Returns the next step of the running rebalance.
-#[must_use]
 pub fn next(state: &ClusterState) -> RebalanceStep {
     let Some(rebalancing) = &state.rebalancing else { return RebalanceStep::Wait };
     let on_the_way = rebalancing.moved.iter().filter(|id| is_moving(state, id)).count();

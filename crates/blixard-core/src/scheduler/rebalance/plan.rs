@@ -88,7 +88,6 @@ pub enum MoveReason {
 
 /// Plans a small set of moves. It skips VMs that are moving, unhealthy or pinned by volumes, and hosts that are
 /// draining or cordoned. Moves beyond [`MOVES_MAX`] are left to the next plan.
-#[must_use]
 pub fn plan(state: &ClusterState) -> RebalancePlan {
     let mut rebalancer = Rebalancer::of(state);
     let before = rebalancer.planner.shares();

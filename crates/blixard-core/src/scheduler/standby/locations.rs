@@ -36,7 +36,6 @@ pub enum NoStandbyReason {
 }
 
 /// Finds the nodes that have a VM's closure.
-#[must_use]
 pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLocations {
     let nodes = holders(state, vm);
     let alone = (nodes.len() < 2).then(|| why(state, id, vm, nodes.is_empty()));

@@ -53,7 +53,6 @@ pub struct SoleCopy {
 
 /// The closures that only draining nodes have, among them `node`. The VMs that run on it, or can run only there, are
 /// left out.
-#[must_use]
 pub fn sole_copies(state: &ClusterState, node: NodeId) -> Vec<SoleCopy> {
     let has_keeper = state.nodes.keys().any(|other| can_keep(state, *other));
     let sole = |(id, vm): (&VmId, &Vm)| {

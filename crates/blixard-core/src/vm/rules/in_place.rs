@@ -78,7 +78,6 @@ impl ClusterState {
     }
 
     /// Whether the VM is healthy on its target generation, or on one that it is about to exchange for that in place.
-    #[must_use]
     pub fn is_up(&self, vm: &Vm) -> bool {
         let is_healthy =
             matches!(vm.run, Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. });

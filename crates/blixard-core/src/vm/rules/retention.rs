@@ -8,7 +8,6 @@ use blixard_model::{GenerationNumber, VmId};
 use crate::model::{ClusterState, Vm};
 
 /// The generations of each VM that can be pruned: the unused ones, except the VM's newest `keep` generations.
-#[must_use]
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
     let of = |(id, vm): (&VmId, &Vm)| {
         let deploying = state.open_step(id).map(|step| step.after);

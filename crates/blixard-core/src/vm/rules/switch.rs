@@ -98,7 +98,6 @@ impl ClusterState {
     }
 
     /// The number of uses of `deploy --restart`, for the next generation of a VM or group.
-    #[must_use]
     pub fn forced_restarts(&self, workload: &VmId, forces_another: bool) -> u64 {
         let specs = self.members_of(workload).into_iter().filter_map(|(_, vm)| self.target_spec(vm));
         specs

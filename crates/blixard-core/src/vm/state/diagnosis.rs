@@ -47,17 +47,14 @@ impl Diagnosis {
     }
 
     /// All problems in one line, if there are any.
-    #[must_use]
     pub fn summary(&self) -> Option<String> {
         Some(self.problems().collect::<Vec<_>>().join("; ")).filter(|line| !line.is_empty())
     }
 
-    #[must_use]
     pub fn port_problem(&self, port: u16) -> Option<String> {
         self.closed_ports.get(&port).map(|cause| format!("port {port} does not answer: {cause}"))
     }
 
-    #[must_use]
     pub fn has_checked(&self, port: u16) -> bool {
         self.open_ports.contains(&port) || self.closed_ports.contains_key(&port)
     }
@@ -90,7 +87,6 @@ pub struct RunDiagnosis {
 
 impl RunDiagnosis {
     /// The diagnosis, if it describes this run.
-    #[must_use]
     pub fn of(&self, epoch: Epoch, generation: GenerationNumber) -> Option<&Diagnosis> {
         ((self.epoch, self.generation) == (epoch, generation)).then_some(&self.diagnosis)
     }
@@ -98,7 +94,6 @@ impl RunDiagnosis {
 
 impl Vm {
     /// The diagnosis of the guest that runs now, once it has booted.
-    #[must_use]
     pub fn diagnosis(&self) -> Option<&Diagnosis> {
         match &self.run {
             Run::Placed { epoch, phase: Phase::Running { generation, health }, .. }

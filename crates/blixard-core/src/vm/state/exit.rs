@@ -25,7 +25,6 @@ pub(crate) fn without_console(reason: &str) -> String {
 
 impl Vm {
     /// The exit status of the VM's last run, if it has succeeded or failed and the status is known.
-    #[must_use]
     pub fn exit_status(&self) -> Option<i32> {
         match &self.run {
             Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
@@ -40,7 +39,6 @@ pub(crate) const STOPPED_ON_REQUEST: GenerationNumber = GenerationNumber(0);
 
 impl Vm {
     /// Why the guest was killed, if the VM has no host and its last stop was a kill.
-    #[must_use]
     pub fn kill_reason(&self) -> Option<&str> {
         match &self.run {
             Run::Unplaced { why: Unplaced::Failed { reason, generation: STOPPED_ON_REQUEST, .. } } => {
@@ -53,7 +51,6 @@ impl Vm {
 
 impl EventKind {
     /// Why the guest was killed, if this event records a stop that was a kill.
-    #[must_use]
     pub fn kill_reason(&self) -> Option<&str> {
         match self {
             Self::Failed { reason, .. } if is_kill_report(reason) => Some(reason),

@@ -17,7 +17,6 @@ pub enum Movement {
 }
 
 impl Movement {
-    #[must_use]
     pub const fn source(self) -> NodeId {
         let (Self::Restart { from } | Self::Surge { from } | Self::Transfer { from }) = self;
         from
@@ -26,7 +25,6 @@ impl Movement {
 
 impl ClusterState {
     /// How a VM is moving. A second instance is a part of its VM's move, and has none of its own.
-    #[must_use]
     pub fn movement(&self, id: &VmId) -> Option<Movement> {
         if let Some(moved) = self.data.operations.get(id).and_then(Operation::as_move) {
             return Some(Movement::Transfer { from: moved.from });
@@ -39,7 +37,6 @@ impl ClusterState {
     }
 
     /// Whether a VM is moving away from `host`.
-    #[must_use]
     pub fn is_moving_from(&self, id: &VmId, host: NodeId) -> bool {
         self.movement(id).is_some_and(|movement| movement.source() == host)
     }

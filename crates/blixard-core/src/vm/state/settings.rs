@@ -58,7 +58,6 @@ impl ClusterState {
     }
 
     /// The options of a generation's HTTP checks.
-    #[must_use]
     pub fn check_options(&self, vm: &Vm, number: GenerationNumber) -> &CheckOptions {
         let settings =
             vm.generations.get(&number).map_or(&*DEFAULT, |generation| self.settings_of(generation));

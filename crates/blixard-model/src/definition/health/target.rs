@@ -33,7 +33,6 @@ pub enum CheckTarget {
 
 impl CheckTarget {
     /// Whether this is an HTTP check that sets its `Host` header.
-    #[must_use]
     pub const fn has_host(&self) -> bool {
         matches!(self, Self::Http { host: Some(_), .. })
     }
@@ -46,7 +45,6 @@ impl CheckTarget {
     }
 
     /// The port of a check that has no IP address, and so applies to the VM's address in the cluster network.
-    #[must_use]
     pub fn own_port(&self) -> Option<u16> {
         let (Self::Tcp { address } | Self::Http { address, .. }) = self else { return None };
         address.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)

@@ -18,7 +18,6 @@ const LANS_MAX: u64 = 8;
 pub const LAN_NAME_RULE: &str = "a LAN's name has 1 to 11 lower-case letters, digits or `-`";
 
 /// Whether `lan-NAME` is a valid name for an interface.
-#[must_use]
 pub fn is_lan_name(name: &str) -> bool {
     (1..=11).contains(&name.len())
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))

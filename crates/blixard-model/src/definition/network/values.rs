@@ -36,13 +36,11 @@ impl Egress {
     ];
 
     /// Whether there is no limit.
-    #[must_use]
     pub fn is_all(&self) -> bool {
         *self == Self::All
     }
 
     /// Whether a VM may reach every address of the range.
-    #[must_use]
     pub fn covers(self, subnet: Subnet) -> bool {
         let mut private = Self::PRIVATE.iter().filter_map(|text| text.parse::<Subnet>().ok());
         self.is_all()

@@ -14,14 +14,12 @@ const TAG_MAX: usize = 36;
 const SOCKET_MAX: usize = 100;
 
 /// Whether a path is absolute and normalised: no `.`, `..`, redundant slashes or control characters.
-#[must_use]
 pub fn is_plain_directory(path: &str) -> bool {
     let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(char::is_control);
     path.len() <= 1024 && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(plain))
 }
 
 /// Whether two paths are equal, or one contains the other.
-#[must_use]
 pub fn paths_overlap(one: &str, other: &str) -> bool {
     Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }

@@ -55,7 +55,6 @@ struct ClusterStores {
     store: OwnStore,
 }
 
-#[must_use]
 pub fn store_service<T: NixStore + GarbageCollector>(
     server: &Server,
     store: Arc<T>,
@@ -66,7 +65,6 @@ pub fn store_service<T: NixStore + GarbageCollector>(
 }
 
 /// Creates the store service of a host that is not a server. It can collect garbage, but cannot delete generations.
-#[must_use]
 pub fn host_store_service<T: NixStore + GarbageCollector>(
     store: Arc<T>,
     is_server: impl Fn(NodeId) -> bool + Send + Sync + 'static,
