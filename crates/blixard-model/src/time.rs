@@ -1,5 +1,8 @@
 //! Points in time, each on the clock that it was read from.
 
+use std::time::Duration;
+
+use humantime::DurationError;
 use serde::{Deserialize, Serialize};
 
 /// Maximum difference between the clocks of two nodes, unless one of them is wrong.
@@ -47,3 +50,11 @@ impl BootMillis {
 /// check the boot clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct RawMillis(pub u64);
+
+/// Parses a duration such as `1h30m`. The input is limited first, because humantime 2.4 panics if the terms add up to
+/// exactly 2^64 seconds.
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
+    let mut numbers = text.split(char::is_alphabetic);
+    let is_short = text.len() <= 64 && numbers.all(|number| number.matches(char::is_numeric).count() <= 10);
+    if is_short { humantime::parse_duration(text) } else { Err(DurationError::NumberOverflow) }
+}

@@ -3,13 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    // Reject huge numbers first, because humantime 2.4 panics if the parts of a duration add up to exactly 2^64
-    // seconds.
-    let is_huge = |number: &str| number.matches(char::is_numeric).count() > 10;
-    if text.len() > 64 || text.split(char::is_alphabetic).any(is_huge) {
-        return Err("the duration is too long".to_owned());
-    }
-    match humantime::parse_duration(text.trim_prefix('+')) {
+    match blixard_model::time::parse_duration(text.trim_prefix('+')) {
         // Reject durations below 1 ms: the daemon takes milliseconds, and zero often means "no limit" or "do not wait".
         Ok(duration) if duration.as_millis() == 0 => Err("the duration must be at least 1ms".to_owned()),
         Ok(duration) => Ok(duration),

@@ -28,8 +28,9 @@ impl Unit {
     pub fn parse(self, text: &str) -> Option<u64> {
         // Require a unit in the string, because "2048" alone would be read as bytes.
         let text = Some(text.trim()).filter(|text| text.ends_with(char::is_alphabetic))?;
-        let duration =
-            |unit: Duration| parse_duration(text)?.as_nanos().div_ceil(unit.as_nanos()).try_into().ok();
+        let duration = |unit: Duration| {
+            crate::time::parse_duration(text).ok()?.as_nanos().div_ceil(unit.as_nanos()).try_into().ok()
+        };
         let size = |unit: u64| Some(text.parse::<ByteSize>().ok()?.as_u64().div_ceil(unit));
         match self {
             Self::Milliseconds => duration(Duration::from_millis(1)),
@@ -38,14 +39,6 @@ impl Unit {
             Self::Bytes => size(1),
         }
     }
-}
-
-/// Parses a duration such as `1h30m`. The input is limited first, because humantime 2.4 panics if the terms add up to
-/// exactly 2^64 seconds.
-fn parse_duration(text: &str) -> Option<Duration> {
-    let mut numbers = text.split(char::is_alphabetic);
-    let is_short = text.len() <= 64 && numbers.all(|number| number.matches(char::is_numeric).count() <= 10);
-    is_short.then(|| humantime::parse_duration(text).ok())?
 }
 
 /// The values that a duration or size setting accepts: a plain number, or a string with a unit.
