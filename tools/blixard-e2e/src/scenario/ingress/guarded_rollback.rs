@@ -24,7 +24,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(4)?.hosts();
     let site = Site::install(hosts, &binaries)?;
-    let [first, ..] = site.nodes;
+    let [first, second, _] = site.nodes;
     let addresses = site.nodes.map(Host::address).join(" ");
     let step = |host: &Host, name: &str| steps::run(host, STEPS, &format!("{name} {addresses}"));
     for node in site.nodes {
@@ -33,6 +33,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
 
     step(first, "start")?;
+    step(first, "open_site")?;
+    step(second, "serve_without_daemon")?;
+    step(first, "close_site")?;
+    step(second, "is_cut_off")?;
+    step(first, "delete_site")?;
     step(site.outside, "start_client")?;
     for name in ["failed_update", "aborted_canary", "rename", "roll_back", "canary"] {
         step(first, name)?;

@@ -40,6 +40,39 @@ start() {
     soon is private signed_in
 }
 
+# site PORT_KEYS: deploys another flake, with one VM on this host.
+site() {
+    install -Dt site vms/runner.nix
+    cat >site/flake.nix <<NIX
+{ outputs = _: { microvms.site = import ./runner.nix "site" "" "exec perl /usr/local/lib/page.pl salaries" {
+  identity = { }; network = { }; ports.http = { port = 8000; domains = [ "site.test" ]; $1 };
+  resources = { vcpus = 1; memoryMib = 128; };
+  health = { activeForMs = 0; checks = [ { kind = "tcp"; port = 8000; } ]; };
+  placement.constraints = [ { label = "blixard/node"; operator = "in"; values = [ "$(hostname)" ]; } ];
+}; }; }
+NIX
+    blixard deploy ./site
+}
+site_at() { curl -sS --max-time 2 -H 'Host: site.test' "127.0.0.1:$1"; }
+open_site() { site 'publish = 8080;'; }
+serve_without_daemon() {
+    for port in 80 8080; do soon is salaries site_at $port; done
+    systemctl stop blixardd
+    for port in 80 8080; do is salaries site_at $port; done
+}
+close_site() { site 'allowClients = [ "192.0.2.0/24" ];'; }
+# This host still has the rules and the proxy of the open site.
+is_cut_off() {
+    for port in 80 8080; do soon lacks salaries site_at $port; done
+    systemctl is-active blixard-ingress
+    systemctl start blixardd
+    soon has 403 site_at 80
+}
+delete_site() {
+    blixard vm delete --yes site
+    soon has 3/3 blixard ingress list
+}
+
 # Each connection carries several requests, so that some outlast a reload of the proxy.
 start_client() {
     for proxy in "${proxies[@]}"; do
@@ -78,8 +111,8 @@ rename() {
     blixard deployment wait
     soon is public get /
     has 10.213. dig +short -p 7453 @127.0.0.1 wiki.default.internal
-    has 'renamed back from default/docs-0' blixard rollback --dry-run
-    blixard rollback --yes
+    has 'renamed back from default/docs-0' blixard rollback guarded --dry-run
+    blixard rollback guarded --yes
     soon is private signed_in
     soon lacks docs blixard vm list
 }
@@ -89,7 +122,7 @@ roll_back() {
     blixard deployment promote
     blixard deployment wait
     soon is public get /
-    blixard rollback --yes
+    blixard rollback guarded --yes
     is private signed_in
 }
 
@@ -137,7 +170,7 @@ guarded_paths() {
     is private signed_in /admin
     has 403 signed_in /metrics
     # The earlier generation guards every path itself, so nothing is kept.
-    lacks keeps blixard rollback --yes
+    lacks keeps blixard rollback guarded --yes
     soon has "$refusal" get /
 }
 
@@ -154,7 +187,7 @@ exemptions() {
     has "$refusal" get / -X OPTIONS "${origin[@]}"
     has "$refusal" get / -X OPTIONS "${origin[@]}" "${asks[@]}" --data body
     exception_covers_file_names
-    blixard rollback --yes
+    blixard rollback guarded --yes
     soon has "$refusal" get / -X OPTIONS "${origin[@]}" "${asks[@]}"
 }
 
