@@ -1,6 +1,6 @@
-//! `failover` and `fence-delay`: a VM's downtime when its host dies, and how late a host fences itself.
+//! `failover`: a VM's downtime when its host dies.
 //!
-//! They use test hosts that share one clock, and release binaries. The worst round is judged against the specified
+//! It uses test hosts that share one clock, and release binaries. The worst round is judged against the specified
 //! limits. There is no peer: other orchestrators document failover times of minutes.
 
 use std::time::Duration;
@@ -17,13 +17,7 @@ use super::{Bench, Outcome};
 pub(crate) const BENCH: Bench = Bench {
     name: "failover",
     measures: "time from a host's death until its VM is active elsewhere, with default and fast lease timings",
-    run: deaths,
-};
-
-pub(crate) const FENCE: Bench = Bench {
-    name: "fence-delay",
-    measures: "time from lease expiry until all of a host's VMs are gone, under each load of fence_under_load",
-    run: delays,
+    run,
 };
 
 const ROUNDS: u32 = 4;
@@ -31,11 +25,7 @@ const ROUNDS: u32 = 4;
 /// Lease profile, required time and goal, in seconds.
 const PROFILES: [(&str, f64, f64); 2] = [("default", 12.0, 9.5), ("fast", 5.0, 4.4)];
 
-/// The grace period G of the default lease timings, in milliseconds. Fencing must finish within it.
-const GRACE_MS: f64 = 1000.0;
-const AIM_MS: f64 = 200.0;
-
-fn deaths(workspace: &Workspace) -> anyhow::Result<Outcome> {
+fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release(workspace)?;
     let image = Image::ready(workspace, &mut step::say)?;
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
@@ -48,20 +38,6 @@ fn deaths(workspace: &Workspace) -> anyhow::Result<Outcome> {
         let metric = format!("active elsewhere, {profile}, worst");
         let limit = Limit { metric: &metric, unit: "s", ours: worst, must };
         outcome.add_aim(&limit, goal, Better::Lower);
-    }
-    Ok(outcome)
-}
-
-fn delays(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    step::build_release(workspace)?;
-    let image = Image::ready(workspace, &mut step::say)?;
-    let mut context = Context::released(workspace, &image);
-    let delays = figures::fence_delays(&mut context)?;
-    context.end_clusters()?;
-    let mut outcome = Outcome::new(FENCE.name, 1);
-    for (name, delay) in delays {
-        let limit = Limit { metric: name, unit: "ms", ours: delay.as_secs_f64() * 1000.0, must: GRACE_MS };
-        outcome.add_aim(&limit, AIM_MS, Better::Lower);
     }
     Ok(outcome)
 }

@@ -12,7 +12,6 @@ use blixard_e2e::Workspace;
 use blixard_e2e::step;
 use serde::Deserialize;
 
-use super::grants::{GrantLatencies, HostResults};
 use super::outcome::{Better, Limit, median};
 use super::{Bench, Outcome};
 
@@ -117,4 +116,32 @@ fn measure(workspace: &Workspace, program: &Path) -> anyhow::Result<[f64; 5]> {
         step::say(&format!("grant latency {when}: p50 {half:.1}, p99 {most:.1}, max {longest:.1} ms"));
     }
     Ok([of_leader.cpu_ms, of_leader.memory_mib, all.percentile(99), busy.percentile(99), all.percentile(100)])
+}
+
+/// The output of `blixard-bench attend`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct HostResults {
+    whole: usize,
+    /// When each heartbeat was sent, in milliseconds, and the wait for its grant, in microseconds.
+    waits: Vec<(u64, u64)>,
+}
+
+/// Grant latencies in milliseconds, sorted in ascending order.
+struct GrantLatencies(Vec<f64>);
+
+impl GrantLatencies {
+    /// Selects heartbeats by the Unix time of their sending, in milliseconds.
+    fn select(hosts: &HostResults, includes: impl Fn(u64) -> bool) -> anyhow::Result<Self> {
+        let waits = hosts.waits.iter().filter(|(at, _)| includes(*at));
+        let in_ms = waits.map(|(_, micros)| Ok(f64::from(u32::try_from(*micros)?) / 1000.0));
+        let mut waits = in_ms.collect::<anyhow::Result<Vec<_>>>()?;
+        waits.sort_by(f64::total_cmp);
+        Ok(Self(waits))
+    }
+
+    fn percentile(&self, percent: usize) -> f64 {
+        let last = self.0.len().saturating_sub(1);
+        self.0.get((self.0.len() * percent / 100).min(last)).copied().unwrap_or(f64::NAN)
+    }
 }

@@ -9,33 +9,23 @@
     reason = "a command-line tool that runs programs and measures real time"
 )]
 
-mod api;
 mod backup;
 mod boot;
-mod closure;
 mod deploy_overhead;
 mod dev;
 mod edit_loop;
 mod edit_to_live;
-mod evaluation;
 mod failover;
 mod fleet;
-mod gitops;
-mod grants;
-mod guest_access;
-mod helper;
 mod idle_cost;
 mod ingress;
 mod moves;
 mod network;
-mod observability;
 mod on_host;
 mod outcome;
 mod rollout;
 mod safe_update;
-mod schedule;
-mod servers;
-mod start_storm;
+mod update;
 mod vs_nomad;
 mod writes;
 
@@ -57,33 +47,20 @@ pub(crate) struct Bench {
 const ALL: &[Bench] = &[
     deploy_overhead::BENCH,
     vs_nomad::BENCH,
-    closure::COPY,
-    closure::SMALL,
-    closure::RTT,
-    closure::update::BENCH,
-    closure::update::LARGE,
+    update::BENCH,
     edit_loop::BENCH,
     edit_to_live::BENCH,
     dev::BENCH,
     boot::BENCH,
-    evaluation::BENCH,
-    evaluation::LARGE,
-    schedule::BENCH,
-    start_storm::BENCH,
     failover::BENCH,
-    failover::FENCE,
     idle_cost::BENCH,
     fleet::BENCH,
-    guest_access::BENCH,
     network::BENCH,
-    api::BENCH,
     rollout::BENCH,
-    observability::BENCH,
     backup::BENCH,
     safe_update::BENCH,
     moves::BENCH,
     ingress::BENCH,
-    gitops::BENCH,
 ];
 
 /// Run a benchmark; the last line of the output is a JSON object

@@ -1,8 +1,7 @@
-//! `network`: throughput between guests, the removal of an unhealthy VM, and the cost of distributing the network map.
+//! `network`: throughput between guests, and the removal of an unhealthy VM.
 //!
 //! Network namespaces stand in for guests. docs/dev/benchmarks.md describes the method.
 
-mod map;
 mod setup;
 mod throughput;
 mod unhealthy;
@@ -17,7 +16,7 @@ use super::{Bench, Outcome};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "network",
-    measures: "guest throughput compared with a bridge and a bare tunnel; DNS and port removal; map updates for 1,000 hosts",
+    measures: "guest throughput compared with a bridge and a bare tunnel; DNS and port removal",
     run,
 };
 
@@ -29,20 +28,16 @@ struct Size {
     rounds: u32,
     /// The number of VMs that become unhealthy, one after the other.
     failures: u16,
-    /// The size of the simulated cluster.
-    hosts: usize,
-    vms: usize,
 }
 
-const FULL: Size = Size { rounds: 12, failures: 4, hosts: 1000, vms: 10_000 };
-const SMOKE: Size = Size { rounds: 2, failures: 2, hosts: 20, vms: 200 };
+const FULL: Size = Size { rounds: 12, failures: 4 };
+const SMOKE: Size = Size { rounds: 2, failures: 2 };
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let (size, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
         (SMOKE, Binaries::built(workspace)?, "network, smoke test of debug builds")
     } else {
         step::build_release(workspace)?;
-        step::build_release_programs(workspace, &["blixard-bench"])?;
         (FULL, Binaries::released(workspace)?, BENCH.name)
     };
     let image = Image::ready(workspace, &mut step::say)?;
@@ -56,8 +51,5 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::step("failing health checks", || unhealthy::measure(&ours, &mut outcome))?;
     test_cluster.end()?;
 
-    step::step("moving VMs of a simulated cluster", || {
-        map::measure(workspace, &binaries.writers, &size, &mut outcome)
-    })?;
     Ok(outcome)
 }

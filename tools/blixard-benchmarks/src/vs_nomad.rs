@@ -18,7 +18,6 @@ use blixard_e2e::step;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
 use super::outcome::{Better, Limit, NO_LIMIT, Rounds, alternate};
-use super::servers::form_cluster;
 use super::{Bench, Outcome};
 use processes::{Product, Services};
 
@@ -225,4 +224,25 @@ fn partition(test_cluster: &TestCluster) -> anyhow::Result<[f64; 2]> {
         ensure!(begun.elapsed() < PARTITION + WAIT_LIMIT, "the services did not settle after the partition");
     }
     Ok(twice)
+}
+
+fn form_cluster(servers: &[Host], binaries: &Binaries) -> anyhow::Result<()> {
+    let (first, others) = servers.split_first().context("no servers")?;
+    let config = |host: &Host| {
+        format!(
+            "[node]\nname = \"{name}\"\n[api]\nlisten = \"{address}:7443\"\n\
+             [cluster]\nlisten = \"{address}:7440\"\nadvertise = \"{address}:7440\"\n",
+            name = host.name(),
+            address = host.address(),
+        )
+    };
+    first.install_blixard_with(binaries, &config(first))?;
+    first.run_ok(&["blixard", "cluster", "init"])?;
+    for host in others {
+        let token = first.run_ok(&["blixard", "cluster", "token", "create"])?;
+        host.write("/etc/blixard/join", token.trim(), 0o600)?;
+        host.install_blixard_with(binaries, &(config(host) + "join_file = \"/etc/blixard/join\"\n"))?;
+    }
+    first.await_success(&format!("[ $(blixard node list | grep -cw ready) = {} ]", servers.len()))?;
+    Ok(())
 }

@@ -52,8 +52,6 @@ pub enum Fixture {
     GuestUnits,
     /// Three real guests of two tenants on the cluster network.
     Network,
-    /// Runners that are expensive to evaluate, and cannot be built.
-    Heavy,
     /// Guests of the guest module for an emulated host with KVM.
     Kvm,
     /// A flake without VMs.
@@ -81,7 +79,6 @@ impl Fixture {
             Self::RealGuest => "real-guest",
             Self::GuestUnits => "guest-units",
             Self::Network => "network",
-            Self::Heavy => "heavy",
             Self::Kvm => "kvm",
             Self::Empty => "empty",
         }
@@ -124,7 +121,6 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         | Fixture::Profiles
         | Fixture::RealGuest
         | Fixture::GuestUnits
-        | Fixture::Heavy
         | Fixture::Kvm
         | Fixture::Empty => {}
     }

@@ -3,9 +3,6 @@
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 
-/// The address of a guest on the bridge of [`prepare_with_bridge`].
-pub const ADDRESS: &str = "10.78.0.2";
-
 /// The command that prints the response headers and the page of the guest's nginx.
 ///
 /// It retries, because the host opens the published port only after the guest has become healthy.
@@ -15,21 +12,6 @@ pub const FETCH_PAGE: [&str; 8] =
 /// Installs Blixard, and returns the path of a git repository that holds the guest's flake.
 pub fn prepare(host: &Host, binaries: &Binaries) -> anyhow::Result<String> {
     host.install_blixard(binaries)?;
-    create_repository(host)
-}
-
-/// Like [`prepare`], with a bridge for a guest that has [`ADDRESS`].
-pub fn prepare_with_bridge(host: &Host, binaries: &Binaries) -> anyhow::Result<String> {
-    host.shell(
-        "ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up; \
-         chmod 666 /dev/net/tun",
-    )?;
-    let config = format!("[node]\nname = \"{}\"\n[host]\nbridge = \"br0\"\n", host.name());
-    host.install_blixard_with(binaries, &config)?;
-    create_repository(host)
-}
-
-fn create_repository(host: &Host) -> anyhow::Result<String> {
     let flake = fixture::prepare(host, Fixture::RealGuest)?;
     host.run_ok(&["git", "init", "--quiet", "--initial-branch=main", &flake])?;
     commit(host, &flake)?;
@@ -51,7 +33,7 @@ Subsystem sftp internal-sftp
 
 /// Starts `sshd` in the running guest `web`, and lets root on `host` log in with a new Ed25519 key.
 ///
-/// The guest's host key is trusted for its address, and for the alias that `vm ssh` uses.
+/// The guest's host key is trusted for the alias that `vm ssh` uses.
 pub fn start_sshd(host: &Host) -> anyhow::Result<()> {
     host.write("/root/sshd_config", SSHD_CONFIG, 0o644)?;
     host.shell(&format!(
@@ -64,7 +46,7 @@ pub fn start_sshd(host: &Host) -> anyhow::Result<()> {
             systemd-run --quiet --unit=test-sshd -p Type=notify -p RuntimeDirectory=sshd \
                 /usr/sbin/sshd -D -f /run/sshd_config
             cat /etc/ssh/ssh_host_ed25519_key.pub' < {SSH_KEY}.pub)
-        echo "{ADDRESS},web.default.blixard $key" > /root/.ssh/known_hosts"#
+        echo "web.default.blixard $key" > /root/.ssh/known_hosts"#
     ))
     .map(drop)
 }

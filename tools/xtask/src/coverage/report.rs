@@ -8,7 +8,7 @@ const PERCENT_MIN: f64 = 90.0;
 /// The rows that must reach the minimum without scenarios.
 const REQUIRED: [&str; 4] = ["blixard-core", "blixard-convert", "blixard-model", TOTAL];
 /// Names of files and directories that only tests compile.
-const TEST_MODULES: [&str; 11] = [
+const TEST_MODULES: [&str; 10] = [
     "tests",
     "operator_tests",
     "released_data",
@@ -19,7 +19,6 @@ const TEST_MODULES: [&str; 11] = [
     "testing",
     "fixture",
     "test_hosts",
-    "examples",
 ];
 const TOTAL: &str = "total";
 

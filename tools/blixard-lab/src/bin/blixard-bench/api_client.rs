@@ -1,4 +1,4 @@
-//! TLS clients of the API listener and of etcd.
+//! A TLS client of the API listener.
 
 use anyhow::Context as _;
 use blixard_pki::{AccessToken, api_client};

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::{HostMessage, host_message, server_message};
-use blixard_convert::{Hello, HostReport, decode_grant, encode_heartbeat, encode_hello, encode_host_report};
+use blixard_convert::{Hello, decode_grant, encode_heartbeat, encode_hello};
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::fencing::assignment::{AssignmentSet, Intent};
 use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
-use blixard_core::model::{HealthStatus, HostPolicy, NodeFacts, VmReport};
+use blixard_core::model::{HostPolicy, NodeFacts};
 use blixard_model::{DaemonId, NodeId};
 use clap::Args;
 use futures_util::future::join_all;
@@ -35,9 +35,6 @@ pub(crate) struct Arguments {
     /// Number of hosts
     #[arg(long)]
     hosts: u32,
-    /// Also report each assigned VM as healthy or stopped
-    #[arg(long)]
-    report: bool,
 }
 
 /// Results for all hosts together.
@@ -93,7 +90,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             let (node, hosts_of_all) = (NodeId(FIRST_HOST + u64::from(number)), arguments.hosts);
             // Spread the heartbeats over the interval.
             let phase = HEARTBEAT * number / hosts_of_all;
-            hosts.push(tokio::spawn(host(channel, node, phase, arguments.report)));
+            hosts.push(tokio::spawn(host(channel, node, phase)));
         }
     }
     let (mut waits, mut whole) = (Vec::new(), 0);
@@ -128,7 +125,7 @@ fn hello(node: NodeId) -> Hello {
     Hello { node, daemon, boot: "11111111-2222-3333-4444-555555555555".to_owned(), facts }
 }
 
-async fn host(channel: Channel, node: NodeId, phase: Duration, sends_reports: bool) -> anyhow::Result<Seen> {
+async fn host(channel: Channel, node: NodeId, phase: Duration) -> anyhow::Result<Seen> {
     let hello = hello(node);
     let (messages, outgoing) = mpsc::channel(16);
     let say = |message| HostMessage { message: Some(message) };
@@ -141,7 +138,7 @@ async fn host(channel: Channel, node: NodeId, phase: Duration, sends_reports: bo
     let mut answers = HostServiceClient::new(channel).attend(request).await?.into_inner();
     tokio::time::sleep(phase).await;
     let mut pace = tokio::time::interval(HEARTBEAT);
-    let (mut n, mut sequence, mut seen) = (0, 0, Seen::default());
+    let (mut n, mut seen) = (0, Seen::default());
     let (mut held, mut holds) = (AssignmentSet::default(), None);
     loop {
         tokio::select! {
@@ -173,33 +170,10 @@ async fn host(channel: Channel, node: NodeId, phase: Duration, sends_reports: bo
                 holds = Some((grant.incarnation, grant.revision));
                 let GrantContent::Whole(set) = grant.content else { continue };
                 seen.whole += 1;
-                if sends_reports {
-                    for report in reports(&held, &set, &mut sequence) {
-                        messages.send(say(host_message::Message::Report(encode_host_report(&report)))).await?;
-                    }
-                }
                 held = set;
             }
         }
     }
-}
-
-/// The reports of a host that carries out each new assignment at once.
-fn reports(held: &AssignmentSet, new: &AssignmentSet, sequence: &mut u64) -> Vec<HostReport> {
-    let changed =
-        new.assignments.iter().filter(|(vm, assignment)| held.assignments.get(*vm) != Some(*assignment));
-    let mut reports = Vec::new();
-    for (vm, assignment) in changed {
-        let report = match &assignment.intent {
-            Intent::Run(run) => {
-                VmReport::Running { generation: run.generation, health: HealthStatus::Healthy }
-            }
-            _ => VmReport::Stopped,
-        };
-        *sequence += 1;
-        reports.push(HostReport { sequence: *sequence, vm: vm.clone(), epoch: assignment.epoch, report });
-    }
-    reports
 }
 
 fn running(held: &AssignmentSet) -> Vec<RunningVm> {

@@ -48,7 +48,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
 /// The simulated cluster.
 #[derive(Args)]
-pub(crate) struct Cluster {
+struct Cluster {
     /// Directory for the log
     #[arg(long)]
     dir: PathBuf,
@@ -57,17 +57,10 @@ pub(crate) struct Cluster {
     listen: SocketAddr,
     /// Number of hosts
     #[arg(long)]
-    pub(crate) hosts: u64,
+    hosts: u64,
     /// Number of VMs
     #[arg(long)]
-    pub(crate) vms: u64,
-}
-
-impl Cluster {
-    /// A cluster of only the leader, which listens on a free loopback port.
-    pub(crate) fn without_hosts(dir: PathBuf) -> Self {
-        Self { dir, listen: ([127, 0, 0, 1], 0).into(), hosts: 0, vms: 0 }
-    }
+    vms: u64,
 }
 
 #[derive(Args)]
@@ -101,7 +94,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// Runs the leader until `work` has finished.
-pub(crate) async fn lead<T>(
+async fn lead<T>(
     cluster: &Cluster,
     work: impl AsyncFnOnce(&Server) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -187,13 +180,13 @@ async fn prepare(server: &Server, hosts: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(crate) async fn propose(server: &Server, command: Command) -> anyhow::Result<()> {
+async fn propose(server: &Server, command: Command) -> anyhow::Result<()> {
     let proposer = server.proposer();
     proposer.propose(proposer.fresh_request(), command).await.map(drop).context("a command was rejected")
 }
 
 /// Waits until all hosts have a session and a lease.
-pub(crate) async fn await_hosts(server: &Server, hosts: u64) {
+async fn await_hosts(server: &Server, hosts: u64) {
     let attend = |state: &ClusterState| {
         let attending = state.nodes.values().filter(|node| node.session.is_some()).count() as u64;
         attending == hosts && state.unfenced().next().is_none()
@@ -202,14 +195,14 @@ pub(crate) async fn await_hosts(server: &Server, hosts: u64) {
 }
 
 /// Deploys `count` VMs, and waits until they are placed.
-pub(crate) async fn deploy(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
+async fn deploy(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
     define(server, count, spec).await?;
     until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
     Ok(())
 }
 
 /// Defines `count` VMs, named `app-0` and so on.
-pub(crate) async fn define(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
+async fn define(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
     for first in (0..count).step_by(usize::try_from(PER_COMMAND)?) {
         let last = (first + PER_COMMAND).min(count);
         let vms =
@@ -250,7 +243,7 @@ async fn measure_idle(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64
     Ok(((cpu_ms()? - before) / f64::from(seconds), last() - entries))
 }
 
-pub(crate) async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
+async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
     while !server.state.read(&holds) {
         tokio::time::sleep(PAUSE).await;
     }
@@ -281,7 +274,7 @@ fn memory_mib() -> anyhow::Result<f64> {
 }
 
 /// The real clock, with stubs for the server's other ports.
-pub(crate) struct Outside;
+struct Outside;
 
 fn millis_since_boot() -> u64 {
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Creates closures for tests and benchmarks: real, registered store paths with meaningless contents.
+//! Creates closures for scenarios: real, registered store paths with meaningless contents.
 //!
 //! A few paths are large and many are small, as in a real closure. The root refers to all others.
 
@@ -15,6 +15,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use nix_archive::nar::{CaseHack, hash_path};
 
+const FILES_PER_PATH: u32 = 4;
 const DIGITS: &[u8; 32] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
 #[derive(Debug, Args)]
@@ -27,9 +28,6 @@ pub(crate) struct MakeArguments {
     /// Total size of all files, in bytes.
     #[arg(long, default_value_t = 1 << 20)]
     bytes: u64,
-    /// Files per path.
-    #[arg(long, default_value_t = 4)]
-    files: u32,
     /// Create a GC root at this path.
     #[arg(long)]
     root: Option<PathBuf>,
@@ -70,7 +68,7 @@ pub(crate) fn run(arguments: &MakeArguments) -> anyhow::Result<()> {
     let mut records = String::new();
     for number in 1..arguments.paths {
         let path = store_path(&format!("{}-{number}", arguments.name));
-        make(&path, arguments, size_of(number, arguments))?;
+        make(&path, size_of(number, arguments))?;
         record(&mut records, &path, &BTreeSet::new())?;
         made.insert(path);
     }
@@ -109,7 +107,7 @@ fn store_path(name: &str) -> PathBuf {
     PathBuf::from(format!("/nix/store/{}-{name}", digits.collect::<String>()))
 }
 
-fn make(path: &Path, arguments: &MakeArguments, size: u64) -> anyhow::Result<()> {
+fn make(path: &Path, size: u64) -> anyhow::Result<()> {
     if fs::symlink_metadata(path).is_ok() {
         return Ok(());
     }
@@ -119,9 +117,9 @@ fn make(path: &Path, arguments: &MakeArguments, size: u64) -> anyhow::Result<()>
     fs::create_dir(path.join("empty"))?;
     symlink("lib/näme with spaces/0", path.join("link"))?;
     symlink("/nowhere", path.join("lib/dangling"))?;
-    for file in 0..arguments.files {
+    for file in 0..FILES_PER_PATH {
         let at = dir.join(file.to_string());
-        fs::write(&at, noise.bytes(size / u64::from(arguments.files.max(1))))?;
+        fs::write(&at, noise.bytes(size / u64::from(FILES_PER_PATH)))?;
         let mode = if file % 4 == 1 { 0o555 } else { 0o444 };
         fs::set_permissions(&at, Permissions::from_mode(mode))?;
     }

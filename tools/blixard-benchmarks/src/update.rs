@@ -1,6 +1,6 @@
 //! `update`: sends a guest's store image to a host that has its previous generation, compared with `nix copy`.
 
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -9,8 +9,8 @@ use blixard_e2e::host::Host;
 use blixard_e2e::image::Image;
 use blixard_e2e::step;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
+use blixard_e2e::wait::{self, Seen};
 
-use super::{LAB, MEMORY_MIB, OURS, ROOT, Setup, THEIRS, WebServer};
 use crate::outcome::{Better, Limit, Rounds, alternate};
 use crate::{Bench, Outcome};
 
@@ -20,12 +20,12 @@ pub(crate) const BENCH: Bench = Bench {
     run,
 };
 
-pub(crate) const LARGE: Bench = Bench {
-    name: "update-large",
-    measures: "time and memory to send a changed image of 6 GiB, compared with one of 0.6 GiB",
-    run: run_large,
-};
-
+const LAB: &str = "/usr/local/bin/blixard-closure-lab";
+const ROOT: &str = "/nix/var/nix/gcroots/blixard/vms/default/lab/1";
+const OURS: u16 = 7000;
+const THEIRS: u16 = 7100;
+/// Memory limit for each end, in MiB: 32 for the transfer, plus the baseline of a tokio process.
+const MEMORY_MIB: f64 = 96.0;
 const ROUNDS: u32 = 3;
 const IMAGE_MB_MIN: f64 = 500.0 * 1.048_576;
 
@@ -54,8 +54,9 @@ fn prepare<'a>(workspace: &Workspace, test_cluster: &'a TestCluster) -> anyhow::
             .args(["-r", "bin", "lib"])
             .arg(source.see("/scratch/extra")?),
     )?;
-    let images =
-        source.run_within(Duration::from_mins(30), &["bash", "-c", include_str!("update.sh")], &[])?.ok()?;
+    let images = source
+        .run_within(Duration::from_mins(30), &["bash", "-c", include_str!("update/images.sh")], &[])?
+        .ok()?;
     let (old, new) = images.trim().split_once('\n').context("expected two images")?;
     let address = source.address();
     source.shell(&format!(
@@ -153,54 +154,92 @@ fn first_transfers(setup: &Setup<'_>, hosts: &[Host]) -> anyhow::Result<Vec<(f64
     alternate(ROUNDS, || transfer(true), || transfer(false))
 }
 
-/// Needs 30 GiB of disk space.
-fn run_large(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    step::build_release_programs(workspace, &["blixard-closure-lab"])?;
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
-    let usual = prepare_random(workspace, test_cluster.host(0)?, test_cluster.host(1)?, 615)?;
-    let large = prepare_random(workspace, test_cluster.host(2)?, test_cluster.host(3)?, 6150)?;
-    let fetch = |setup: &Setup<'_>| {
-        let Setup { source, target, root, .. } = setup;
-        target.await_success(&format!("nix-store --delete {root}; sync"))?;
-        // Both sizes start with their images in the page cache.
-        for host in [source, target] {
-            host.shell(&format!("cat {ROOT} > /dev/null"))?;
-        }
-        setup.fetch()
-    };
-    let rounds = alternate(ROUNDS, || fetch(&large), || fetch(&usual))?;
-    let pairs = rounds.iter().map(|(large, usual)| (large.seconds, usual.seconds)).collect();
-    step::say(&format!("seconds: {pairs:.1?}"));
-    let mut outcome = Outcome::new(LARGE.name, ROUNDS);
-    outcome.add_rounds(&Rounds { metric: "6 GiB / 0.6 GiB", unit: "s", pairs, must: 10.0, goal: 10.0 });
-    let memory = rounds.iter().map(|(large, _)| large.memory_mib).fold(0.0, f64::max);
-    for (metric, ours) in
-        [("peak memory of the fetcher", memory), ("peak memory of the server", large.serving_memory()?)]
-    {
-        outcome.add_limit(&Limit { metric, unit: "MiB", ours, must: MEMORY_MIB }, Better::Lower);
-    }
-    test_cluster.end().map(|()| outcome)
-}
-
-/// Gives the target an image of random data. The source serves the same data with 1 % more in front.
-fn prepare_random<'a>(
-    workspace: &Workspace,
+/// The two hosts and the closure to copy.
+struct Setup<'a> {
     source: &'a Host,
     target: &'a Host,
-    mib: u32,
-) -> anyhow::Result<Setup<'a>> {
-    let add_image = |host: &Host, new_mib: u32| {
-        host.copy_in(&workspace.target().join("release/blixard-closure-lab"), LAB, 0o755)?;
-        host.shell(&format!(
-            "head -c {new_mib}M /dev/urandom > image
-             head -c {mib}M /dev/zero | openssl aes-128-ctr -K 00 -iv 00 >> image
-             mkdir -p $(dirname {ROOT}); ln -s $(nix-store --add image) {ROOT}; rm image; sync; readlink -n {ROOT}"
-        ))
-    };
-    let (root, address) = (add_image(source, mib / 100)?, source.address());
-    source.shell(&format!("systemd-run --quiet --unit=ours {LAB} serve --listen {address}:{OURS}"))?;
-    add_image(target, 0)?;
-    let reference = source.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
-    Ok(Setup { source, target, address, root, reference })
+    /// The source's address.
+    address: &'a str,
+    root: String,
+    reference: String,
+}
+
+struct Ours {
+    seconds: f64,
+    memory_mib: f64,
+}
+
+/// Prints a command's duration in microseconds. The command's output goes to standard error.
+const TIMED: &str = r#"begun=$EPOCHREALTIME
+eval "$1" >/tmp/timed.log 2>&1 || { tail -n 20 /tmp/timed.log >&2; exit 1; }
+echo $(( ${EPOCHREALTIME/./} - ${begun/./} )); cat /tmp/timed.log >&2"#;
+
+impl Setup<'_> {
+    fn fetch(&self) -> anyhow::Result<Ours> {
+        let address = format!("{}:{OURS}", self.address);
+        let command = format!("{LAB} fetch --closure '{}' --peer {address}", self.reference);
+        let (seconds, printed) = self.timed(&command)?;
+        let peak = printed.lines().find_map(|line| line.strip_circumfix("fetched; peak ", " KiB"));
+        let memory_mib = peak.context("the output has no peak memory")?.parse::<f64>()? / 1024.0;
+        Ok(Ours { seconds, memory_mib })
+    }
+
+    fn timed(&self, command: &str) -> anyhow::Result<(f64, String)> {
+        let output = self.target.run(&["bash", "-c", TIMED, "timed", command])?;
+        ensure!(output.status.success(), "{}", output.unexpected("failed"));
+        let seconds = output.stdout.trim().parse::<f64>()? / 1e6;
+        // Both tools must produce the same closure.
+        let reference = self.target.run_ok(&[LAB, "reference", &self.root])?;
+        ensure!(reference.trim() == self.reference, "a different closure arrived: {reference}");
+        Ok((seconds, output.stderr))
+    }
+
+    /// Stops the server, which then prints its peak memory.
+    fn serving_memory(&self) -> anyhow::Result<f64> {
+        self.source.run_ok(&["systemctl", "stop", "ours"])?;
+        let printed = self.source.run_ok(&["journalctl", "--unit=ours", "--output=cat", "--no-pager"])?;
+        let peak = printed.lines().find_map(|line| line.strip_circumfix("peak ", " KiB"));
+        Ok(peak.with_context(|| format!("the output has no peak memory: {printed}"))?.parse::<f64>()?
+            / 1024.0)
+    }
+}
+
+/// Serves the binary cache over HTTP with this machine's Python, in the host's network namespace.
+struct WebServer(Child);
+
+impl WebServer {
+    fn start(source: &Host, address: &str) -> anyhow::Result<Self> {
+        let dir = source.see("/scratch/cache")?;
+        let init = dir.components().nth(2).context("the host's path contains no PID")?;
+        // Uses keep-alive and serves requests concurrently, as nginx would.
+        let program = "import sys, functools as f, http.server as h\n\
+            class K(h.SimpleHTTPRequestHandler):\n protocol_version = 'HTTP/1.1'\n log_message = lambda *a: None\n\
+            h.ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), f.partial(K, directory=sys.argv[3])).serve_forever()";
+        let child = Command::new("nsenter")
+            .args(["--net", "--target"])
+            .arg(init)
+            .args(["--", "python3", "-c", program, address, &THEIRS.to_string()])
+            .arg(&dir)
+            .stdin(Stdio::null())
+            .spawn()
+            .context("cannot start python3 as the web server")?;
+        let server = Self(child);
+        wait::until("the web server to respond", Duration::from_secs(20), || {
+            let response =
+                source.run(&["curl", "-sf", &format!("http://{address}:{THEIRS}/nix-cache-info")])?;
+            Ok(if response.status.success() {
+                Seen::Done(())
+            } else {
+                Seen::Instead(response.unexpected("did not respond").to_string())
+            })
+        })?;
+        Ok(server)
+    }
+}
+
+impl Drop for WebServer {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
