@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
-use blixard_e2e::scenario::Context;
-use blixard_e2e::scenario::failover::figures;
+use blixard_e2e::scenario::{Context, time_host_deaths};
 use blixard_e2e::step;
 
 use super::outcome::{Better, Limit};
@@ -31,7 +30,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     for (profile, must, goal) in PROFILES {
         let mut context = Context::released(workspace, &image);
-        let times = figures::host_deaths(&mut context, profile, ROUNDS)?;
+        let times = time_host_deaths(&mut context, profile, ROUNDS)?;
         context.end_clusters()?;
         step::say(&format!("{profile}: {times:.2?}"));
         let worst = times.iter().max().map_or(f64::NAN, Duration::as_secs_f64);

@@ -1,6 +1,6 @@
 //! End-to-end scenarios: user workflows on real test hosts.
 //!
-//! Each has a file under `scenario/` and is listed in [`all`]. A scenario gets its hosts from its [`Context`], and
+//! Each is a function in `scenario/`, and has an entry in `table.rs`. A scenario gets its hosts from its [`Context`], and
 //! fails by returning an error or panicking. It needs no cleanup, because the context owns its test clusters.
 
 mod accounts;
@@ -18,7 +18,7 @@ mod dashboard;
 mod data;
 mod eval_cache;
 mod every_rpc;
-pub mod failover;
+mod failover;
 mod flake_app_deploys;
 mod flakes;
 mod garbage;
@@ -70,6 +70,7 @@ mod shares;
 mod single_host_deploy;
 mod stock_nix_client;
 mod systemd_adapter;
+mod table;
 mod tenant_isolation;
 mod testhost_boots;
 mod true_answers;
@@ -88,8 +89,10 @@ use crate::{Workspace, artifacts, checkouts};
 
 pub use cluster::grow;
 pub use data::rbd::time_failovers;
+pub use failover::figures::time_host_deaths;
 pub use runner::{Skipped, Tally, Verdict, run};
 pub use selection::{Area, Shard, Tier};
+pub use table::all;
 
 /// A named scenario.
 #[derive(Debug, Clone, Copy)]
@@ -101,7 +104,27 @@ pub struct Scenario {
     pub tier: Tier,
     pub area: Area,
     pub needs: Needs,
-    pub run: fn(&mut Context) -> anyhow::Result<()>,
+    pub run: Run,
+}
+
+type Run = fn(&mut Context) -> anyhow::Result<()>;
+
+impl Area {
+    /// A scenario of this area that CI runs.
+    const fn ci(self, name: &'static str, run: Run, shows: &'static str) -> Scenario {
+        Scenario { name, shows, tier: Tier::Ci, area: self, needs: Needs::Blixard, run }
+    }
+
+    /// A scenario of this area that only the long suite runs.
+    const fn long(self, name: &'static str, run: Run, shows: &'static str) -> Scenario {
+        Scenario { tier: Tier::Long, ..self.ci(name, run, shows) }
+    }
+}
+
+impl Scenario {
+    const fn needing(self, needs: Needs) -> Self {
+        Self { needs, ..self }
+    }
 }
 
 /// What must be built before a scenario can run. Each variant includes the previous ones.
@@ -113,112 +136,6 @@ pub enum Needs {
     Blixard,
     /// The programs of the releases.
     Release,
-}
-
-/// Scenarios that belong to no group, cheapest first.
-const UNGROUPED: &[Scenario] = &[
-    testhost_boots::SCENARIO,
-    single_host_deploy::SCENARIO,
-    second_deploy_is_free::SCENARIO,
-    plan::SCENARIO,
-    manual_rollback::SCENARIO,
-    rolling_update::SCENARIO,
-    rolling_update::surge::SCENARIO,
-    rolling_update::secret::SCENARIO,
-    rolling_update::scale::SCENARIO,
-    canary_revert::SCENARIO,
-    scale_down_last::SCENARIO,
-    large_deployment::SCENARIO,
-    daemon_restart_adopts::SCENARIO,
-    vm_lifecycle::SCENARIO,
-    real_guest::SCENARIO,
-    real_guest::UNITS,
-    guest_access::SCENARIO,
-    guest_console::SCENARIO,
-    remote_access::SCENARIO,
-    guest_health::SCENARIO,
-    app_health::PORTS,
-    app_health::UNITS,
-    guest_shutdown::SCENARIO,
-    guest_identity::SCENARIO,
-    network_repair::SCENARIO,
-    ingress::SCENARIO,
-    ingress::routes::SCENARIO,
-    ingress::guarded_rollback::SCENARIO,
-    ingress::single::SCENARIO,
-    ingress::egress::SCENARIO,
-    no_leaks::SCENARIO,
-    true_answers::SCENARIO,
-    cluster_network::SCENARIO,
-    cluster_network::lan::SCENARIO,
-    generic_client::SCENARIO,
-    observability::SCENARIO,
-    guest_monitoring::SCENARIO,
-    dashboard::SCENARIO,
-    cluster_health::SCENARIO,
-    quotas::SCENARIO,
-    every_rpc::SCENARIO,
-    tenant_isolation::SCENARIO,
-    no_capacity::SCENARIO,
-    orphan_cleanup::SCENARIO,
-    hostile_evaluation::SCENARIO,
-    parallel_evaluation::SCENARIO,
-    eval_cache::SCENARIO,
-    bad_input::SCENARIO,
-    nix_builds::SCENARIO,
-    nix_evaluates::SCENARIO,
-    plain_microvm_nix::SCENARIO,
-    flake_app_deploys::SCENARIO,
-    profiles_boot::SCENARIO,
-    nixos_tests::SCENARIO,
-    nixos_tests::ON_REAL_NIXOS,
-    nixos_tests::SELFTEST,
-    real_nixos::SCENARIO,
-    real_apps::SCENARIO,
-    tutorial::SCENARIO,
-    own_app::DEV,
-    own_app::DEV_ISOLATION,
-    own_app::DEV_KVM,
-    own_app::USER_TEST,
-    own_app::GENERATED_SECRETS,
-    nix_package::BUILDS,
-    nix_package::TESTS,
-    garbage::SCENARIO,
-    local_flake_upload::SCENARIO,
-    services_gone::SCENARIO,
-    shares::SCENARIO,
-    churn::SCENARIO,
-    gc::SCENARIO,
-    gc_all_nodes::SCENARIO,
-    stock_nix_client::SCENARIO,
-    systemd_adapter::SCENARIO,
-    nix_adapter::SCENARIO,
-    closures::remote_host_fetches::SCENARIO,
-    closures::corrupt_peer::SCENARIO,
-    closures::delta_transfer::SCENARIO,
-    closures::relay_transfer::SCENARIO,
-    closures::disk_use::SCENARIO,
-    closures::daemon_killed_mid_import::SCENARIO,
-    closures::gc_during_fetch::SCENARIO,
-    closures::peer_dies_mid_transfer::SCENARIO,
-    closures::store_full::SCENARIO,
-    closures::transfer_limits::SCENARIO,
-];
-
-/// Returns all scenarios. The compiler reports an unlisted one as dead code.
-pub fn all() -> impl Iterator<Item = Scenario> {
-    let groups = [
-        UNGROUPED,
-        flakes::SCENARIOS,
-        migration::SCENARIOS,
-        installation::SCENARIOS,
-        cluster::SCENARIOS,
-        failover::SCENARIOS,
-        data::SCENARIOS,
-        automation::SCENARIOS,
-        real_hosts::SCENARIOS,
-    ];
-    groups.into_iter().flatten().copied()
 }
 
 /// Returns the named scenarios, or all of them if `names` is empty.

@@ -5,28 +5,10 @@
 
 use anyhow::ensure;
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::host::Host;
 use crate::ingress;
 use crate::runners::{self, Runner};
-
-pub(super) const PORTS: Scenario = Scenario {
-    name: "app_ports",
-    shows: "a closed port is a warning, or a rollback if it answered before; a failed job takes no traffic; a check gets past a redirect",
-    tier: Tier::Ci,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run: ports,
-};
-
-pub(super) const UNITS: Scenario = Scenario {
-    name: "app_crashes",
-    shows: "a crash loop fails a new generation and is only reported later; a late database, clean exits and a unit that its timer retries pass",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run: units,
-};
 
 const ON_LOOPBACK: &str = "socat TCP6-LISTEN:8000,bind=[::1],fork /dev/null";
 const PUBLIC: &str = r#"ports.http = { port = 8000; publish = 8080; domains = [ "app.localhost" ]; };"#;
@@ -87,7 +69,7 @@ fn expect(output: &str, texts: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn ports(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn ports(context: &mut Context) -> anyhow::Result<()> {
     let app = App::install(context)?;
     let cause = "port 8000 does not answer: the guest listens only on ::1";
     expect(&app.deploy(ON_LOOPBACK, PUBLIC, 0)?, &[&format!("warning: default/app: {cause}")])?;
@@ -137,7 +119,7 @@ fn check_behind_a_redirect(app: &App) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn units(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn units(context: &mut Context) -> anyhow::Result<()> {
     let app = App::install(context)?;
     let keys = format!("{PUBLIC} health.deadlineMs = 20000;");
     app.start_worker("sleep 1")?;

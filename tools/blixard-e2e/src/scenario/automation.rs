@@ -2,27 +2,18 @@
 
 #![allow(clippy::print_stdout, reason = "the scenarios log the commands' output and the messages")]
 
-mod data_lifecycle;
-mod gitops;
-mod gitops_sources;
-mod node_update;
-mod notifications;
-mod recipes;
+pub(super) mod data_lifecycle;
+pub(super) mod gitops;
+pub(super) mod gitops_sources;
+pub(super) mod node_update;
+pub(super) mod notifications;
+pub(super) mod recipes;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
-use super::{Context, Scenario};
 use crate::host::Host;
-
-pub(super) const SCENARIOS: &[Scenario] = &[
-    gitops::SCENARIO,
-    gitops_sources::SCENARIO,
-    notifications::SCENARIO,
-    node_update::SCENARIO,
-    recipes::SCENARIO,
-    data_lifecycle::SCENARIO,
-];
 
 /// Starts three servers of these kinds, and a fourth machine. With a kind, that is a node too.
 fn start(context: &mut Context, servers: [Kind; 3], fourth: Option<Kind>) -> anyhow::Result<[Host; 4]> {

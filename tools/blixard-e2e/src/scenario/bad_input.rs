@@ -10,21 +10,12 @@ mod surroundings;
 
 use anyhow::ensure;
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process::Output;
 
 pub(super) use baseline::Baseline;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "bad_input",
-    shows: "invalid flakes, specs, names, configurations and callers get clear errors and change nothing",
-    tier: Tier::Ci,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// The expected response to a user error.
 pub(super) struct Expected<'a> {
@@ -35,7 +26,7 @@ pub(super) struct Expected<'a> {
     pub(in crate::scenario) hint: &'a str,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;

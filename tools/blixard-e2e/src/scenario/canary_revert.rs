@@ -4,19 +4,10 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "canary_revert",
-    shows: "a version that fails after it was healthy reaches only the canary; revert-all also restores the database",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const POLICY: &str = "{ outputs = _: { blixard.cluster.tenants.default.quota.vms = 5; }; }";
 
@@ -76,7 +67,7 @@ impl Release<'_> {
     }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     // Each VM requests a core.
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 16\n", host.name());

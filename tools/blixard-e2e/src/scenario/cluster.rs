@@ -1,42 +1,27 @@
 //! Shared helpers for multi-node scenarios: creating a cluster and querying its servers.
 
-mod all_killed_under_load;
-mod ca_rotation;
-mod cluster_join;
-mod key_rotation;
-mod leader_kill;
-mod leaderless_sessions;
-mod minority_partition;
-mod removed_node_certificate;
-mod server_disk_full;
-mod stalled_sessions;
-mod three_node_cluster;
+pub(super) mod all_killed_under_load;
+pub(super) mod ca_rotation;
+pub(super) mod cluster_join;
+pub(super) mod key_rotation;
+pub(super) mod leader_kill;
+pub(super) mod leaderless_sessions;
+pub(super) mod minority_partition;
+pub(super) mod removed_node_certificate;
+pub(super) mod server_disk_full;
+pub(super) mod stalled_sessions;
+pub(super) mod three_node_cluster;
 mod writers;
-mod wrong_token;
+pub(super) mod wrong_token;
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Context, Scenario};
+use super::Context;
 use crate::host::{Binaries, Host};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIOS: &[Scenario] = &[
-    three_node_cluster::SCENARIO,
-    wrong_token::SCENARIO,
-    cluster_join::SCENARIO,
-    removed_node_certificate::SCENARIO,
-    ca_rotation::SCENARIO,
-    key_rotation::SCENARIO,
-    leaderless_sessions::SCENARIO,
-    stalled_sessions::SCENARIO,
-    leader_kill::SCENARIO,
-    all_killed_under_load::SCENARIO,
-    minority_partition::SCENARIO,
-    server_disk_full::SCENARIO,
-];
 
 /// A generous timeout for a busy machine.
 pub(super) const LIMIT: Duration = Duration::from_mins(2);

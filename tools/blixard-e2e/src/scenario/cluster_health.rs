@@ -2,21 +2,12 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, config, token};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "cluster_health",
-    shows: "top names dead hosts and servers while failover is paused and without a quorum",
-    tier: Tier::Long,
-    area: Area::Monitoring,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [first, second, third, worker] = context.test_cluster(4)?.hosts() else {
         anyhow::bail!("expected four hosts")

@@ -7,22 +7,13 @@ mod services;
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, LIMIT, bootstrap_config, config, text, token};
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "cluster_network",
-    shows: "guests get an address, a name and a port that survive a failover; tenants are isolated; the underlay is encrypted",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const WEB: &str = "shop/web";
 const DB: &str = "shop/db";
@@ -51,7 +42,7 @@ impl<'a> Shell<'a> {
     }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let test_cluster = context.test_cluster(3)?;
     let [n1, n2, n3] = test_cluster.hosts() else { anyhow::bail!("expected three hosts") };

@@ -4,20 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::guest::{Guest, GuestRun, await_new_run};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "daemon_restart_adopts",
-    shows: "guests survive a restart, a kill, a stop and an upgrade of the daemon, which adopts them",
-    tier: Tier::Ci,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
 
 const LIMIT: Duration = Duration::from_mins(3);
 
@@ -32,7 +23,7 @@ const DISTURBANCES: [(&str, &str); 4] = [
     ("a restart by systemd after a crash", "systemctl kill --signal=KILL blixardd"),
 ];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let guests = fixture::prepare(host, Fixture::Guests)?;

@@ -6,21 +6,12 @@ use std::path::PathBuf;
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::browser::{Browser, ENTER, TAB};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "dashboard",
-    shows: "in a browser: a killed host turns red, the terminal runs a command, a viewer is refused, and logs stay text",
-    tier: Tier::Long,
-    area: Area::Monitoring,
-    needs: Needs::Blixard,
-    run,
-};
 
 const HOSTILE: &str = "<script>window.injected = 1</script>";
 const SECRET: &str = "hunter2";
@@ -37,7 +28,7 @@ struct Test<'a> {
     screenshots: PathBuf,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, screenshots) = (context.binaries()?, context.workspace.target().join("e2e/dashboard"));
     std::fs::create_dir_all(&screenshots)?;

@@ -1,49 +1,26 @@
 //! Snapshots, backups, and what is built on them. A real guest keeps writing to two volumes in each scenario.
 
-mod backup_chain;
-mod backups;
-mod data_rollback;
-mod disaster_recovery;
-mod file_restore;
-mod moves;
+pub(super) mod backup_chain;
+pub(super) mod backups;
+pub(super) mod data_rollback;
+pub(super) mod disaster_recovery;
+pub(super) mod file_restore;
+pub(super) mod moves;
 pub(super) mod rbd;
-mod rehearsal;
-mod reinstalled_host;
-mod restic_locks;
-mod safe_defaults;
-mod safe_updates;
+pub(super) mod rehearsal;
+pub(super) mod reinstalled_host;
+pub(super) mod restic_locks;
+pub(super) mod safe_defaults;
+pub(super) mod safe_updates;
 pub(super) mod servers;
-mod snapshots;
-mod volume_copy;
+pub(super) mod snapshots;
+pub(super) mod volume_copy;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::Scenario;
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
-
-pub(super) const SCENARIOS: &[Scenario] = &[
-    snapshots::SCENARIO,
-    snapshots::WITH_REFLINKS,
-    backups::SCENARIO,
-    safe_defaults::SCENARIO,
-    safe_updates::SCENARIO,
-    backup_chain::SCENARIO,
-    file_restore::SCENARIO,
-    volume_copy::SCENARIO,
-    restic_locks::SCENARIO,
-    data_rollback::SCENARIO,
-    rehearsal::SCENARIO,
-    disaster_recovery::SCENARIO,
-    moves::RESTART,
-    moves::LIVE,
-    moves::DRAIN,
-    moves::DIFFICULT,
-    rbd::SCENARIO,
-    rbd::RECOVERY,
-    reinstalled_host::SCENARIO,
-];
 
 fn deploy(host: &Host, settings: &Value) -> anyhow::Result<String> {
     host.run_ok(&["blixard", "deploy", "--start-empty", ledger::write(host, settings)?])

@@ -2,18 +2,9 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "eval_cache",
-    shows: "an edit evaluates only the VMs that it affects, and a wrong reuse is reported and ends",
-    tier: Tier::Ci,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// A label that two store paths agree on half of the time.
 const ONE_BIT: &str = r#"{ bit = toString (builtins.substring 0 1 (builtins.hashString "sha256" (toString ./.)) < "8") + "x"; }"#;
@@ -23,7 +14,7 @@ struct Flake<'a> {
     path: &'a str,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let vms = [

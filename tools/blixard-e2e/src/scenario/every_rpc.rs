@@ -3,17 +3,8 @@
 use anyhow::Context as _;
 use serde_json::Value;
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "every_rpc",
-    shows: "every RPC refuses a missing, expired or revoked token, a lesser role and another tenant",
-    tier: Tier::Ci,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 const CHECKOUT: Runner<'_> = Runner::agent("checkout").with_spec(
     r#"tenant = "shop"; agent.transport = "serial"; volumes = [ { name = "data"; image = "data.img"; sizeMib = 1; } ];"#,
@@ -22,7 +13,7 @@ const CHECKOUT: Runner<'_> = Runner::agent("checkout").with_spec(
 const REPORT: Runner<'_> =
     Runner::sleeper("report").with_spec(r#"tenant = "shop"; kind = "task"; schedule.cron = "0 0 29 2 *";"#);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let host = &context.host()?;
     host.install_blixard_with(&binaries, "[node]\nname = \"n1\"\n[api]\nlisten = \"127.0.0.1:7443\"\n")?;

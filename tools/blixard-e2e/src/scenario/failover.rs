@@ -4,88 +4,54 @@
 
 #![allow(clippy::print_stdout, reason = "failover scenarios print their measurements")]
 
-mod backup_restore;
-mod builder_killed;
-mod cluster_secrets;
-mod crash_loop;
-mod credentials;
-mod daemon_hung;
-mod daemon_restart_short;
-mod drain;
-mod failover_paused;
-mod fast_rollback;
-mod fence_under_load;
-pub mod figures;
-mod full_disk;
-mod host_killed;
-mod host_only_node;
-mod host_partitioned;
-mod host_reboot;
-mod host_shutdown;
-mod leader_and_host_die_together;
-mod lose_founder;
-mod node_names;
-mod one_becomes_three;
-mod quorum_lost;
-mod rebalance;
-mod recover_keeps_volumes;
+pub(super) mod backup_restore;
+pub(super) mod builder_killed;
+pub(super) mod cluster_secrets;
+pub(super) mod crash_loop;
+pub(super) mod credentials;
+pub(super) mod daemon_hung;
+pub(super) mod daemon_restart_short;
+pub(super) mod drain;
+pub(super) mod failover_paused;
+pub(super) mod fast_rollback;
+pub(super) mod fence_under_load;
+pub(super) mod figures;
+pub(super) mod full_disk;
+pub(super) mod host_killed;
+pub(super) mod host_only_node;
+pub(super) mod host_partitioned;
+pub(super) mod host_reboot;
+pub(super) mod host_shutdown;
+pub(super) mod leader_and_host_die_together;
+pub(super) mod lose_founder;
+pub(super) mod node_names;
+pub(super) mod one_becomes_three;
+pub(super) mod quorum_lost;
+pub(super) mod rebalance;
+pub(super) mod recover_keeps_volumes;
 mod runners;
-mod scheduled_task;
-mod server_new_address;
+pub(super) mod scheduled_task;
+pub(super) mod server_new_address;
 pub(super) mod status;
 mod story;
-mod switch_reboot;
-mod task;
-mod two_machines;
-mod upgrade_from_released;
-mod volume_sticks;
+pub(super) mod switch_reboot;
+pub(super) mod task;
+pub(super) mod two_machines;
+pub(super) mod upgrade_from_released;
+pub(super) mod volume_sticks;
 mod watch;
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::cluster::{Kind, await_voters, bootstrap_config, config, token};
 use super::guest::Guest;
-use super::{Context, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 use watch::{Span, Watch};
-
-pub(super) const SCENARIOS: &[Scenario] = &[
-    daemon_restart_short::SCENARIO,
-    host_killed::SCENARIO,
-    builder_killed::SCENARIO,
-    leader_and_host_die_together::SCENARIO,
-    host_partitioned::SCENARIO,
-    daemon_hung::SCENARIO,
-    host_reboot::SCENARIO,
-    drain::SCENARIO,
-    fence_under_load::SCENARIO,
-    host_shutdown::SCENARIO,
-    volume_sticks::SCENARIO,
-    full_disk::SCENARIO,
-    crash_loop::SCENARIO,
-    fast_rollback::SCENARIO,
-    switch_reboot::SCENARIO,
-    two_machines::SCENARIO,
-    failover_paused::SCENARIO,
-    rebalance::SCENARIO,
-    credentials::SCENARIO,
-    cluster_secrets::SCENARIO,
-    host_only_node::SCENARIO,
-    node_names::SCENARIO,
-    server_new_address::SCENARIO,
-    lose_founder::SCENARIO,
-    quorum_lost::SCENARIO,
-    backup_restore::SCENARIO,
-    recover_keeps_volumes::SCENARIO,
-    one_becomes_three::SCENARIO,
-    task::SCENARIO,
-    scheduled_task::SCENARIO,
-    upgrade_from_released::SCENARIO,
-];
 
 /// A generous timeout. On a busy machine an emulated guest takes a minute to boot, and some steps wait for two boots.
 const LIMIT: Duration = Duration::from_mins(10);
@@ -279,8 +245,8 @@ fn build_everywhere(host: &Host, fixture: Fixture, vms: &[&str]) -> anyhow::Resu
 }
 
 /// Prints the time between two instants of the monitor.
-fn figure(scenario: &str, what: &str, from: Duration, to: Duration) {
-    println!("     {scenario}: {what}: {:.2} s", to.saturating_sub(from).as_secs_f64());
+fn figure(what: &str, from: Duration, to: Duration) {
+    println!("     {what}: {:.2} s", to.saturating_sub(from).as_secs_f64());
 }
 
 /// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.

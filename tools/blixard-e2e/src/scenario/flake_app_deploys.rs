@@ -2,25 +2,16 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "flake_app_deploys",
-    shows: "`nix run .#deploy` reaches a daemon in the module's unit, and the flake's VM boots",
-    tier: Tier::Ci,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
-
 const CONFIGURATION: &str = "checks/offline/snapshots/blixardd.toml";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.microvm_nix()?;
     let host = &context.host()?;

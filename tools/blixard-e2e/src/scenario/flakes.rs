@@ -2,30 +2,11 @@
 //!
 //! The cases are commands that a user types, so they are a shell script.
 
-use super::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIOS: &[Scenario] = &[
-    Scenario {
-        name: "real_flakes",
-        shows: "a flake evaluates to the same derivation as with Nix, or fails with the cause and a hint",
-        tier: Tier::Ci,
-        area: Area::Deploy,
-        needs: Needs::Blixard,
-        run,
-    },
-    Scenario {
-        name: "named_flake",
-        shows: "clones of a flake with `blixard.name` deploy and prune the same VMs, and an older commit is refused",
-        tier: Tier::Ci,
-        area: Area::Deploy,
-        needs: Needs::Blixard,
-        run: named_flake,
-    },
-];
+use super::Context;
 
 const SCRIPT: &str = include_str!("flakes/real_flakes.sh");
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     host.write("/root/real_flakes.sh", SCRIPT, 0o755)?;
@@ -33,7 +14,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_within(limit, &["/root/real_flakes.sh"], &[])?.ok().map(drop)
 }
 
-fn named_flake(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn named_flake(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     host.write("/root/named_flake.sh", include_str!("flakes/named_flake.sh"), 0o755)?;

@@ -7,20 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::bad_input::Baseline;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "garbage",
-    shows: "random bytes, idle connections and a client that never reads neither crash nor block the daemon",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SOCKET: &str = "/run/blixard/blixardd.sock";
 /// The daemon's idle timeout, plus a margin for a busy machine.
@@ -43,7 +34,7 @@ const CHATTY: &str = r#"{
 }
 "#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;

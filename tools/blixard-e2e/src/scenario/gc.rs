@@ -2,23 +2,13 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "gc",
-    shows: "gc removes unneeded paths, drops old generations on request, previews sizes, and respects users' \
-         roots",
-    tier: Tier::Ci,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
-
 const GENERATIONS: usize = 4;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     for generation in 1..=GENERATIONS {

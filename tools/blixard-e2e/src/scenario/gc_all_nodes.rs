@@ -3,27 +3,18 @@
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::Context;
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process::Output;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "gc_all_nodes",
-    shows: "gc collects the stores of all nodes or of one; an unreachable node is reported and blocks no other",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
 
 const GENERATIONS: usize = 3;
 /// Counts a host's GC roots for VMs and builds.
 const KEPT: &str = "{ find /nix/var/nix/gcroots/blixard/vms /nix/var/nix/gcroots/blixard/builds -type l \
     2>/dev/null || true; } | wc -l";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, runner, witness] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

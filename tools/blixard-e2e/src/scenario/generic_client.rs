@@ -2,20 +2,11 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "generic_client",
-    shows: "servers and hosts answer reflection and health calls, and a change needs no request ID",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// A script that sends one protobuf message, and prints the bytes of the response in hexadecimal.
 fn call(method: &str, message: &[u8]) -> String {
@@ -37,7 +28,7 @@ fn await_health(host: &Host, status: u8) -> anyhow::Result<()> {
     host.await_success(&format!("{check} | grep -x 000000000208{status:02x}")).map(drop)
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let test_cluster = context.test_cluster(4)?;
     let [n1, n2, n3, host] = test_cluster.hosts() else { anyhow::bail!("expected four hosts") };

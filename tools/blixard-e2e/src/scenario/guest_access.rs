@@ -5,21 +5,12 @@
 use anyhow::{Context as _, ensure};
 use blixard_model::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
 
+use super::Context;
 use super::cluster::{Kind, LIMIT, bootstrap_config, join, text};
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_access",
-    shows: "exec, cp and forward work from another node; a lost daemon leaves no partial copy; a hung agent harms no other VM",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Runs the agent and an echo server on port 7001.
 const BOX: Runner<'_> = Runner {
@@ -45,7 +36,7 @@ const CHECKED: Runner<'_> = Runner {
 
 const HUNG: &str = "hung-agent";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [caller, host, spare] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

@@ -2,21 +2,12 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, LIMIT, bootstrap_config, join};
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture;
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_console",
-    shows: "the console takes input from another node, and survives restarts of the daemons and the VM",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// `echo` is a script that answers each line. `real` is a QEMU guest with a shell on its serial console.
 const FLAKE: &str = r#"{
@@ -59,7 +50,7 @@ const FLAKE: &str = r#"{
 
 const SOCKET: &str = "/run/blixard-vms/default/echo/console.sock";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [caller, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     caller.install_blixard_with(&binaries, &bootstrap_config(caller, Kind::Builds))?;

@@ -2,27 +2,18 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{self, Kind, LIMIT};
 use super::guest::{Guest, field};
 use super::guest_access::killed_daemon_leaves_no_partial_copy;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 use crate::web_guest;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_health",
-    shows: "a guest is unhealthy while nginx is dead, and a generation whose unit fails at boot is rolled back",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
-
 const FAILURE_LINE: &str = "the database schema is too old";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [client, runner] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

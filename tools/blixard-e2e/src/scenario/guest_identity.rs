@@ -5,20 +5,11 @@
 use anyhow::ensure;
 use blixard_model::definition::Identity;
 
+use super::Context;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_identity",
-    shows: "a guest gets its host name, machine ID and a secret from its identity disk, which is only in the host's memory",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "nameless";
 const SECRET_FILE: &str = "/etc/blixard/credentials/default/nameless/key";
@@ -27,7 +18,7 @@ const RUNTIME_DIR: &str = "/run/blixard-vms/default/nameless";
 const SECRET: &str = "41d7-identity-first-9be0";
 const NEXT_SECRET: &str = "c6a2-identity-second-3f18";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.microvm_nix()?;
     let host = &context.host()?;

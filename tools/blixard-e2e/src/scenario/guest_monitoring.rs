@@ -2,24 +2,15 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_monitoring",
-    shows: "journals are filtered, merged and sent to a log store; top, volume list and the metrics agree with df in the guest",
-    tier: Tier::Long,
-    area: Area::Monitoring,
-    needs: Needs::Blixard,
-    run,
-};
-
 const STORE: &str = "/var/log/journal/remote";
 const METRICS: &str = "127.0.0.1:9440";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     let config = format!(
         "[node]\nname = \"{}\"\n[metrics]\nlisten = \"{METRICS}\"\nvm_labels = [\"team\"]\n",

@@ -2,21 +2,11 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::text;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::web_guest;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_shutdown",
-    shows: "the agent shuts down a guest that ignores its hypervisor, also while blixardd is down, and a failed check \
-            names the failed units",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// `resets` has the kernel parameter of a Firecracker guest.
 const FLAKE: &str = r#"{
@@ -28,7 +18,7 @@ const FLAKE: &str = r#"{
 const REBOOTED: &str = "reboot: Restarting system";
 const POWERED_OFF: &str = "reboot: Power down";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     let flake = web_guest::prepare(host, &context.binaries()?)?;
     host.write(&format!("{flake}/flake.nix"), FLAKE, 0o644)?;

@@ -6,20 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "hostile_evaluation",
-    shows: "flakes that loop, exhaust memory, print a gigabyte or read host files are stopped; the daemon is \
-         unaffected",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Short enough for a scenario, long enough for a good flake on a busy machine.
 const LIMITS: &str = "
@@ -64,7 +54,7 @@ const REFUSAL_LIMIT: Duration = Duration::from_secs(200);
 /// Allowed memory growth of the daemon, which handles a few megabytes of messages at a time.
 const GROWTH_MAX_KIB: u64 = 32 * 1024;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     // Small enough for a build to fill quickly.
     host.shell("mkdir -p /nix/store; mount -t tmpfs -o size=1g,mode=1775,gid=nixbld tmpfs /nix/store")?;

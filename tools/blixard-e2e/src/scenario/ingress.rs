@@ -9,20 +9,11 @@ pub(super) mod single;
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::leader;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::browser::Browser;
 use crate::host::Host;
 use crate::ingress::{self, Client, Guest, Site, curl};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "ingress",
-    shows: "domains get verified certificates once, and no request fails in a rollout, a drain, a renewal or a restart",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const FLOATING: &str = "10.77.0.50";
 const DOMAINS: &str = r#""wiki.example.test" "BÜCHER.example.test" "*.home.example.test" "nas.home.example.test" "own.example.test""#;
@@ -41,7 +32,7 @@ fn web(domains: &str) -> Guest {
     Guest::new("web", &format!("domains = [ {domains} ];")).with("replicas = 2; update.minHealthyMs = 500;")
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(4)?.hosts();

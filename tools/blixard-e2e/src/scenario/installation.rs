@@ -1,14 +1,10 @@
 //! Scenarios for the ways of installing Blixard and Nix.
 
-mod installed_package;
-mod nix_from_installer;
-mod upgrade_held;
+pub(super) mod installed_package;
+pub(super) mod nix_from_installer;
+pub(super) mod upgrade_held;
 
-use super::Scenario;
 use crate::host::Host;
-
-pub(super) const SCENARIOS: &[Scenario] =
-    &[nix_from_installer::SCENARIO, installed_package::SCENARIO, upgrade_held::SCENARIO];
 
 /// Where Nix's own installer puts its programs.
 const PROFILE: &str = "/nix/var/nix/profiles/default/bin";

@@ -2,20 +2,11 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, await_equal_states, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::runners::{self, Runner};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "large_deployment",
-    shows: "a deployment of 5,000 VMs reaches every server, and one of 5,001 is refused",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts();
     let [leader, builder] = hosts else { anyhow::bail!("expected two hosts") };

@@ -11,19 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::host::Host;
 use crate::process::Output;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "local_flake_upload",
-    shows: "flakes that only the caller has are uploaded, verified and evaluated unchanged; inputs are fetched",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const LIMIT: Duration = Duration::from_mins(10);
 /// The caller, her home directory, and the private store that `blixard` falls back to.
@@ -52,7 +43,7 @@ const RUNNER: &str = r#"derivation {
         resources = { vcpus = 1; memoryMib = 16; overheadMib = 16; };
       }; }"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     host.shell(&format!("useradd --create-home --groups blixard {OWNER}"))?;

@@ -3,21 +3,12 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
+use super::Context;
 use super::cluster::{Kind, await_voters, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "manual_rollback",
-    shows: "`rollback` and `vm rollback` restore earlier generations after the builder and the flake are gone",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, first, second] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

@@ -4,28 +4,18 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
+use super::Context;
 use super::bad_input::{Expected, check, refused};
 use super::guest::{Guest, field};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 use crate::{Workspace, checkouts};
-
-pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "microvm_nix_migration",
-    shows: "guests of a microvm.nix host deploy with their old disks; errors name microvm options; a kill is \
-         reported",
-    tier: Tier::Ci,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-}];
 
 const LIMIT: Duration = Duration::from_mins(1);
 const FLAKE: &str = "/root/migration";
 const OLD_DISK: &str = "/root/old.img";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     checkouts::make_account(host)?;
     host.install_blixard(&context.binaries()?)?;

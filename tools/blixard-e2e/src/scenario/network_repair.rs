@@ -11,20 +11,11 @@ pub(super) mod traffic;
 use anyhow::ensure;
 
 use self::traffic::{Pings, address_of, on_node};
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::tap_guest;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "network_repair",
-    shows: "UDP flows follow their VM; guests reach no node; rules, routes and DNS withstand the hosts' other software",
-    tier: Tier::Ci,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Runs a command with the address of the VM `shell`, behind its link to the host.
 const IN_GUEST: &str = "ip netns exec blixard-default.shell";
@@ -37,7 +28,7 @@ struct Nodes<'a> {
     server: &'a Host,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [home, other, server] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

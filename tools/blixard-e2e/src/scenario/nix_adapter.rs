@@ -1,19 +1,10 @@
 //! Runs the tests in `crates/blixard-nix/tests/real_nix` on a test host.
 
-use super::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "nix_adapter",
-    shows: "the store, the evaluator and the upload spool pass their contracts with a real Nix",
-    tier: Tier::Ci,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
+use super::Context;
 
 const PROGRAM: &str = "/usr/local/bin/real-nix";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let tests = context.tests("real_nix")?;
     let host = &context.host()?;
     host.copy_in(&tests, PROGRAM, 0o755)?;

@@ -6,21 +6,12 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Area, Context, Needs, Scenario, Skipped, Tier};
+use super::{Context, Skipped};
 use crate::Output;
 use crate::checkouts::{self, DIR};
 use crate::host::Host;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "nix_builds",
-    shows: "every Nix file parses, and the build of a node's system checks its settings",
-    tier: Tier::Ci,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib");
     let microvm = context.microvm_nix();
     let host = &context.host()?;

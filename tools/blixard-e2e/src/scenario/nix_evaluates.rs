@@ -11,19 +11,10 @@ use anyhow::{Context as _, ensure};
 
 use self::cases::{Case, Group};
 use self::repl::Evaluation;
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::Host;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "nix_evaluates",
-    shows: "flake outputs, templates, profiles, the manual's code and the module cases evaluate with real nixpkgs",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::TestHosts,
-    run,
-};
 
 /// If this variable is set, only the checks that it names run. Names are separated by commas.
 const SELECTION: &str = "BLIXARD_NIX_CHECKS";
@@ -39,7 +30,7 @@ const TIME_LIMIT: Duration = Duration::from_hours(1);
 /// Makes a Nix process that retains too many systems fail before it exhausts the machine's memory.
 const HEAP_LIMIT: &str = "GC_MAXIMUM_HEAP_SIZE=8G";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let nixpkgs = context.beside("BLIXARD_NIXPKGS", "NixOS/nixpkgs")?;
     let microvm = context.microvm_nix()?;
     let selection = select(std::env::var(SELECTION).ok().as_deref())?;

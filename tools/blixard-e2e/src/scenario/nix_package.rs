@@ -9,28 +9,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::artifacts::{self, Program};
 use crate::host::Host;
 use crate::{Workspace, checkouts, process};
-
-pub(super) const BUILDS: Scenario = Scenario {
-    name: "nix_package_builds",
-    shows: "the package and the guest agent build offline from their filtered sources, and their install steps work",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::TestHosts,
-    run: builds,
-};
-
-pub(super) const TESTS: Scenario = Scenario {
-    name: "nix_package_tests",
-    shows: "the tests of the package and the guest agent pass in Nix's sandbox, without root, a network or /usr/bin",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::TestHosts,
-    run: tests,
-};
 
 const EXPRESSION: &str = "/root/sandbox.nix";
 /// Holds the host's copies of this machine's files, below their absolute paths.
@@ -51,7 +33,7 @@ struct Derivation {
     cargo_check_type: String,
 }
 
-fn builds(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn builds(context: &mut Context) -> anyhow::Result<()> {
     let host = &prepare(context)?;
     scenario_edit_keeps_derivation(host)?;
     let package_files = "bin/blixard bin/blixardd bin/blixard-dev bin/blixard-lease share/man/man1/blixard.1 \
@@ -72,7 +54,7 @@ fn builds(context: &mut Context) -> anyhow::Result<()> {
 }
 
 #[expect(clippy::print_stdout, reason = "prints the numbers of tests")]
-fn tests(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn tests(context: &mut Context) -> anyhow::Result<()> {
     let host = &prepare(context)?;
     let workspace = &context.workspace;
     let (agent, check) = (evaluate(host, "agent")?, evaluate(host, "check")?);

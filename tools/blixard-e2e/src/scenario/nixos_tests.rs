@@ -11,39 +11,12 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
-use super::{Area, Context, Needs, Scenario, Skipped, Tier};
+use super::{Context, Skipped};
 use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
 use crate::process;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "nixos_tests",
-    shows: "the Python scripts in checks/nixos pass against the current commands, output and units",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
-
-pub(super) const ON_REAL_NIXOS: Scenario = Scenario {
-    name: "real_nixos_tests",
-    shows: "the tests `single-host`, `network`, `data`, `moves`, `ingress`, `gitops`, `apps` and `dev` pass on machines and guests that real NixOS generated",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run: run_on_real_nixos,
-};
-
-pub(super) const SELFTEST: Scenario = Scenario {
-    name: "selftest",
-    shows: "the self-test passes on two hosts, names a blocked tunnel port and a wrong MTU, and leaves nothing behind",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run: |context| run_real(context, &SELFTEST_MACHINES),
-};
 
 /// The test of the scenario `selftest`.
 const SELFTEST_MACHINES: Test = Test { name: "selftest", machines: &["alpha", "beta"] };
@@ -84,7 +57,7 @@ const SELECTION: &str = "BLIXARD_NIXOS_TESTS";
 const SSHD: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/host_key
     systemd-run --quiet --unit=test-sshd -p Type=notify -p RuntimeDirectory=sshd /usr/sbin/sshd -D -h /root/host_key";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.microvm_nix()?;
     if process::run(&["python3", "--version"]).is_err() {
@@ -110,8 +83,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 /// The machines have no route to the outside, and only their own closures are valid in their stores. A test that would
 /// download or compile anything therefore fails.
-fn run_on_real_nixos(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run_on_real_nixos(context: &mut Context) -> anyhow::Result<()> {
     selected(true)?.into_iter().try_for_each(|test| run_real(context, test))
+}
+
+pub(crate) fn selftest(context: &mut Context) -> anyhow::Result<()> {
+    run_real(context, &SELFTEST_MACHINES)
 }
 
 fn run_real(context: &mut Context, test: &Test) -> anyhow::Result<()> {

@@ -5,20 +5,11 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::Context;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture;
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "no_capacity",
-    shows: "a VM without an eligible node waits with a reason, and runs as soon as one becomes eligible",
-    tier: Tier::Long,
-    area: Area::Scheduling,
-    needs: Needs::Blixard,
-    run,
-};
 
 const LIMIT: Duration = Duration::from_mins(2);
 
@@ -34,7 +25,7 @@ const FLAKE: &str = r#"{
 }
 "#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let total = memory_mib(host)?;

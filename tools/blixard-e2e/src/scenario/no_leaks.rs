@@ -1,19 +1,10 @@
 //! Default settings leak nothing. The steps are in `checks/fixtures/no-leaks`.
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::host::{Binaries, Host};
 use crate::{ingress, steps};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "no_leaks",
-    shows: "no guest reaches another tenant, its host or a private network, also after a flush; no token or console line is stored",
-    tier: Tier::Ci,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     run_steps(&context.host()?, &context.binaries()?, "all")
 }
 

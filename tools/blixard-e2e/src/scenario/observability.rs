@@ -6,21 +6,12 @@ mod traces;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, config, text, token};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::tap_guest::{self, PORT, SERVER};
 use prometheus::Prometheus;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "observability",
-    shows: "Prometheus discovers and scrapes all nodes, a killed host fires its alert, and one trace spans two nodes",
-    tier: Tier::Long,
-    area: Area::Monitoring,
-    needs: Needs::Blixard,
-    run,
-};
 
 const METRICS_PORT: u16 = 9440;
 const TOKEN_FILE: &str = "/etc/blixard/metrics-token";
@@ -47,7 +38,7 @@ struct Nodes<'a> {
     worker: &'a Host,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, programs) = (context.binaries()?, prometheus::download()?);
     let [builder, witness, worker] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

@@ -4,27 +4,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::bad_input::Baseline;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "orphan_cleanup",
-    shows: "units, taps and GC roots of unassigned VMs are removed, also while the daemon runs; foreign ones \
-         are kept",
-    tier: Tier::Long,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
-
 const LIMIT: Duration = Duration::from_mins(2);
 const ROOTS: &str = "/nix/var/nix/gcroots";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let flake = fixture::prepare(host, Fixture::Guests)?;

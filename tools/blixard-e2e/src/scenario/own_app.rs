@@ -2,52 +2,10 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier, nixos_tests};
+use super::{Context, nixos_tests};
 use crate::emulated::{EmulatedHost, LOAD_KVM};
 use crate::host::Host;
 use crate::steps;
-
-const fn long(
-    name: &'static str,
-    shows: &'static str,
-    run: fn(&mut Context) -> anyhow::Result<()>,
-) -> Scenario {
-    Scenario { name, shows, tier: Tier::Long, area: Area::Nix, needs: Needs::Blixard, run }
-}
-
-pub(super) const DEV: Scenario = long(
-    "dev",
-    "an ordinary user follows the README from the template `app` to a changed page, and runs a command in a fresh guest",
-    |context| run_steps(context, &["from_template", "sandbox", "readme"]),
-);
-
-pub(super) const DEV_ISOLATION: Scenario = long(
-    "dev_isolation",
-    "`nix run .#dev` leaves an installed node, the policy and the machine's files alone, survives a garbage collection, and leaves no process",
-    |context| run_steps(context, &["isolation"]),
-);
-
-pub(super) const DEV_KVM: Scenario = long(
-    "dev_kvm",
-    "on an emulated Debian machine, a guest of `nix run .#dev` has KVM through its user's group",
-    dev_kvm,
-);
-
-pub(super) const USER_TEST: Scenario = long(
-    "user_test",
-    "`mkTest` passes for the template `app`, and fails for a service that never starts, a port on loopback and a crash loop",
-    user_test,
-);
-
-pub(super) const GENERATED_SECRETS: Scenario = long(
-    "generated_secrets",
-    "a secret is generated once, never by a plan, and not for data that was written with another value",
-    |context| {
-        let host = &context.host()?;
-        host.install_blixard_with(&context.binaries()?, "")?;
-        steps::run(host, "checks/fixtures/generated-secrets", "all")
-    },
-);
 
 /// Each variant of the template, with the words of its failure.
 const MISTAKES: [(&str, &str); 2] =
@@ -70,7 +28,21 @@ fn run_steps(context: &mut Context, names: &[&str]) -> anyhow::Result<()> {
     names.iter().try_for_each(|name| steps::run(&host, "checks/harness/app", name))
 }
 
-fn dev_kvm(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn dev(context: &mut Context) -> anyhow::Result<()> {
+    run_steps(context, &["from_template", "sandbox", "readme"])
+}
+
+pub(crate) fn dev_isolation(context: &mut Context) -> anyhow::Result<()> {
+    run_steps(context, &["isolation"])
+}
+
+pub(crate) fn generated_secrets(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    host.install_blixard_with(&context.binaries()?, "")?;
+    steps::run(host, "checks/fixtures/generated-secrets", "all")
+}
+
+pub(crate) fn dev_kvm(context: &mut Context) -> anyhow::Result<()> {
     let systems = context.build_nixos(&["devKvm"])?;
     let binaries = context.binaries()?;
     context.image = context.image.with_user_sessions()?;
@@ -94,7 +66,7 @@ fn dev_kvm(context: &mut Context) -> anyhow::Result<()> {
     run().with_context(|| machine.shell("cat /root/dev.log").unwrap_or_else(|_| machine.console()))
 }
 
-fn user_test(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn user_test(context: &mut Context) -> anyhow::Result<()> {
     let systems = context.build_nixos(&["userTest"])?;
     let refusal = std::fs::read_to_string(systems.file("userTest.neverStarts")?)?;
     ensure!(refusal == "refused", "a service that never starts was {refusal}");

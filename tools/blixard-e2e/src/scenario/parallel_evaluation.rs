@@ -2,25 +2,16 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "parallel_evaluation",
-    shows: "VMs are evaluated in parallel and built meanwhile, and the time limit applies to each batch",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Builds can read /usr.
 const WAITS: &str = "until [ -e /usr/share/go ]; do sleep 0.2; done";
 const TWO_EVALUATORS: &str =
     "[ $(systemctl list-units --no-legend 'blixard-confined-*evaluate*' | wc -l) = 2 ]";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     let config = format!("[node]\nname = \"{}\"\n[evaluation]\njobs = 2\n", host.name());
     host.install_blixard_with(&context.binaries()?, &config)?;

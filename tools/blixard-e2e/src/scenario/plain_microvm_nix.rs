@@ -3,28 +3,18 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
+use super::Context;
 use super::bad_input::{Baseline, Expected, refused};
 use super::guest::{Guest, field};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "plain_microvm_nix",
-    shows: "unmodified microvm.nix guests deploy with their spec, taps, macvtaps, bridge, virtiofs, account, \
-         shutdown and claims",
-    tier: Tier::Ci,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
-
 const ANSWER_LIMIT: std::time::Duration = std::time::Duration::from_mins(2);
 const FLAKE: &str = "/root/fixtures/plain-microvm-nix";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.microvm_nix()?;
     let host = &context.host()?;

@@ -3,18 +3,9 @@
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "plan",
-    shows: "a plan shows specs, packages and units, changes nothing, and is applied only while it is current",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const FLAKE: &str = "/root/plan";
 const ROOTS: &str = "/nix/var/nix/gcroots/blixard";
@@ -50,7 +41,7 @@ in {
 
 const SECOND: &str = "resources = { vcpus = 1; memoryMib = 32; }; update.rollback = false;";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [host, server] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;

@@ -3,27 +3,17 @@
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::guest::{Guest, field};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "profiles_boot",
-    shows: "each profile boots with its volume, address and health check; the worker reports success and \
-         failure",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
-
 const FLAKE: &str = "/root/fixtures/profiles";
 const LIMIT: std::time::Duration = std::time::Duration::from_mins(10);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.microvm_nix()?;
     let host = &context.host()?;

@@ -4,26 +4,17 @@
 
 use anyhow::Context as _;
 
+use super::Context;
 use super::cluster::{Kind, await_equal_states, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "quotas",
-    shows: "a deployment above a quota is refused before it is built, and of two racing ones exactly one succeeds",
-    tier: Tier::Long,
-    area: Area::Scheduling,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SCRIPT: &str = include_str!("quotas.sh");
 
 /// The script copies the flake of this VM, and replaces the words in capitals.
 const TEMPLATE: Runner<'_> = Runner { build: "BUILD", spec: "SPEC", ..Runner::sleeper("NAME") };
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts();
     let [builder, witness] = hosts else { anyhow::bail!("expected two hosts") };

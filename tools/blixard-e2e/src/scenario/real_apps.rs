@@ -2,17 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::{conda, harness};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "real_apps",
-    shows: "with no storage setting, Gitea and ntfy keep their data through a full volume, a failed migration, an update, a restart and a restore on a new cluster",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// The functions of the script.
 const STEPS: [&str; 10] = [
@@ -31,7 +22,7 @@ const SCRIPT: &str = "/root/steps.sh";
 /// A step boots emulated NixOS guests up to twice.
 const STEP_LIMIT: Duration = Duration::from_mins(30);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let mut sources = context.nixos_sources()?;
     sources.inputs.push(("agenix", context.beside("BLIXARD_AGENIX", "ryantm/agenix")?));
     for (name, version) in [("gitea", "=1.25.5"), ("ntfy", "=2.21.0")] {

@@ -2,31 +2,13 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::text;
 use super::guest::{Guest, field};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::{checkouts, web_guest};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "real_guest",
-    shows: "a guest with systemd and nginx deploys from a git flake, serves its page, shuts down cleanly and is updated",
-    tier: Tier::Ci,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run: web_server,
-};
-
-pub(super) const UNITS: Scenario = Scenario {
-    name: "real_guest_units",
-    shows: "the worker profile's unit runs under real systemd in a microvm.nix runner, and reports success or failure",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run: generated_units,
-};
-
-fn web_server(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn web_server(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     let flake = web_guest::prepare(host, &context.binaries()?)?;
     let guest = Guest { host, name: "web" };
@@ -56,7 +38,7 @@ fn fetch_page(guest: Guest<'_>) -> anyhow::Result<String> {
     Ok(page)
 }
 
-fn generated_units(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.microvm_nix()?;
     let host = &context.host()?;

@@ -1,48 +1,29 @@
 //! What containers on one bridge lack: a kernel with KVM, a power supply, distance, LANs, ZFS and `nixos-rebuild`.
 
-mod adopt;
-mod distant_host;
-mod guest_switch;
-mod hypervisors;
-mod kvm;
-mod lans;
-mod nixos_machine;
-mod nixos_switch;
-mod podman;
-mod power_cut;
-mod real_kernel;
-mod share_data;
-mod storage_contract;
+pub(super) mod adopt;
+pub(super) mod distant_host;
+pub(super) mod guest_switch;
+pub(super) mod hypervisors;
+pub(super) mod kvm;
+pub(super) mod lans;
+pub(super) mod nixos_machine;
+pub(super) mod nixos_switch;
+pub(super) mod podman;
+pub(super) mod power_cut;
+pub(super) mod real_kernel;
+pub(super) mod share_data;
+pub(super) mod storage_contract;
 
 use std::time::Duration;
 
 use anyhow::ensure;
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, config, token};
-use super::{Context, Scenario};
 use crate::checkouts;
 use crate::emulated::EmulatedHost;
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
-
-pub(super) const SCENARIOS: &[Scenario] = &[
-    distant_host::SCENARIO,
-    real_kernel::SCENARIO,
-    kvm::SCENARIO,
-    kvm::MOVE,
-    hypervisors::SCENARIO,
-    power_cut::SCENARIO,
-    nixos_machine::SCENARIO,
-    nixos_switch::SCENARIO,
-    adopt::SCENARIO,
-    guest_switch::SCENARIO,
-    guest_switch::FAULTS,
-    podman::SCENARIO,
-    lans::SCENARIO,
-    share_data::SCENARIO,
-    share_data::ON_ZFS,
-    storage_contract::SCENARIO,
-];
 
 const FLAKE: &str = "/root/fixtures/kvm";
 /// An emulated host on a busy machine cannot renew a short lease in time.

@@ -4,22 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::cluster::text;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::Output;
 use crate::harness::Systems;
 use crate::host::Host;
 use crate::test_cluster::TestCluster;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "real_nixos",
-    shows: "the README's example, the profiles and the three firewalls work on systems that real NixOS generated",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// An emulated NixOS guest boots in about two minutes, if it has a core to itself.
 const BOOT_LIMIT: Duration = Duration::from_mins(30);
@@ -28,7 +19,7 @@ const OUTSIDE: &str = "10.77.0.254";
 /// Each web server's name, published port, and a text on its page.
 const PAGES: [(&str, u16, &str); 2] = [("site", 8080, "Welcome to nginx"), ("web", 8081, "It works")];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let systems = context.build_nixos(&["firstHour"])?;
     let test_cluster =
         context.nixos_cluster(&systems, &["firstHour.alpha", "firstHour.beta", "firstHour.gamma"])?;

@@ -3,19 +3,10 @@
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::cluster::{self, Kind};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "remote_access",
-    shows: "a machine without a daemon deploys and reaches a VM by token and over SSH; clients and the audit log survive a server",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SCRIPT: &str = include_str!("remote_access.sh");
 
@@ -47,7 +38,7 @@ const OUTPUTS: &str = r#"blixard.name = "infra";
   };
   microvms.box ="#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     with_tokens(context)?;
     context.end_clusters()?;
     over_ssh(context)

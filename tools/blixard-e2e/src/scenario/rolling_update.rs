@@ -11,20 +11,11 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::Context;
 use super::cluster::{Kind, await_spreading, await_voters, bootstrap_config, join, leader, text};
 use super::guest::{Guest, field};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::tap_guest::{self, Client, PORT, Web};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "rolling_update",
-    shows: "replicas share a name and a port; a rolling update fails no request, although the CLI and the leader die",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const REPLICAS: [&str; 3] = ["web-0", "web-1", "web-2"];
 const FIRST: Web<'_> = Web { version: "one", replicas: 3, boot_seconds: 1, update: "minHealthyMs = 3000;" };
@@ -103,7 +94,7 @@ impl<'a> Rig<'a> {
     }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let rig = Rig::start(context)?;
     let Rig { builder, hosts, .. } = rig;
     builder.run_ok(&["blixard", "deploy", FIRST.write(builder)?])?;

@@ -2,24 +2,15 @@
 
 use anyhow::ensure;
 
+use super::Context;
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "scale_down_last",
-    shows: "a failed change of `replicas` keeps the old VMs running, and a good one deletes them last",
-    tier: Tier::Ci,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const GOOD: &str = "exec sleep infinity";
 const BAD: &str = "exit 1";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 16\n", host.name());
     host.install_blixard_with(&context.binaries()?, &config)?;

@@ -5,20 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "second_deploy_is_free",
-    shows: "an unchanged deployment evaluates and builds nothing, also after a restart and garbage collection",
-    tier: Tier::Ci,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SETTLE_LIMIT: std::time::Duration = std::time::Duration::from_mins(2);
 const VMS: u32 = 3;
@@ -81,7 +72,7 @@ impl Deployed {
     }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.write("/usr/local/bin/recorded-nix", recording("nix"), 0o755)?;
     host.write("/usr/local/bin/recorded-nix-store", recording("nix-store"), 0o755)?;

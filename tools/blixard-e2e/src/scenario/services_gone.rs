@@ -4,26 +4,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::bad_input::{Baseline, Expected, check};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "services_gone",
-    shows: "a full disk, no D-Bus or no Nix daemon gives one clear error, loses nothing and is recoverable",
-    tier: Tier::Long,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
 
 const LIMIT: Duration = Duration::from_mins(3);
 const EVALUATIONS: &str = "blixard-confined-evaluate-*.service";
 const DATA: &str = "/var/lib/blixard";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.shell(&format!("mkdir -p {DATA}; mount -t tmpfs -o size=12M,mode=755 tmpfs {DATA}"))?;
     host.install_blixard(&context.binaries()?)?;

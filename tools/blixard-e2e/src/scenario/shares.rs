@@ -4,22 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, config, token};
 use super::guest::{Guest, GuestRun, await_new_run};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "shares",
-    shows: "a guest reads the store and writes only to a directory that its host shares; virtiofsd starts and \
-         stops with it",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 const LIMIT: Duration = Duration::from_mins(10);
 const VM: &str = "clerk";
@@ -28,7 +18,7 @@ const SHARING: &str = "[host]\nshared_directories = { \"/srv/work\" = { writable
 /// The host is partitioned soon after a restart of its daemon, and an extended lease would delay its fencing.
 const FENCING: &str = "[fencing]\nrestart_lease_ms = 0\n";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [server, sharing @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };

@@ -7,19 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::guest::Guest;
-use super::{Area, Context, Needs, Scenario, Tier, accounts};
+use super::{Context, accounts};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "single_host_deploy",
-    shows: "one host deploys a flake with two VMs; stop, start, delete and --prune work as documented",
-    tier: Tier::Ci,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const GUEST_LIMIT: Duration = Duration::from_mins(5);
 const SETTLE_LIMIT: Duration = Duration::from_mins(2);
@@ -28,7 +19,7 @@ const HELLO_UNIT: &str = "blixard-vm-default-hello-run.service";
 const EXPOSURE: &str = "--threshold=40";
 const ROOTS: &str = "/nix/var/nix/gcroots/blixard";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     host.run_ok(&["blixard", "status"])?;

@@ -4,19 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "stock_nix_client",
-    shows: "nix copy, path-info and build work with a node's binary cache, and require its key",
-    tier: Tier::Ci,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
 
 const OPEN: &str = "[cache]\nlisten = \"0.0.0.0:5000\"\n";
 const LIMIT: Duration = Duration::from_mins(2);
@@ -33,7 +24,7 @@ struct Setup {
     path: String,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [node, client] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let (node, client) = (node.clone(), client.clone());

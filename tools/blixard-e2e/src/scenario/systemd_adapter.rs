@@ -4,21 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "systemd_adapter",
-    shows: "units, the sandbox, the journal and the lease watchdog pass their contracts with a real systemd",
-    tier: Tier::Ci,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
+use super::Context;
 
 const PROGRAM: &str = "/usr/local/bin/real-systemd";
 const LIMIT: Duration = Duration::from_mins(10);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, tests) = (context.binaries()?, context.tests("real_systemd")?);
     let host = &context.host()?;
     host.install_blixard(&binaries)?;

@@ -5,19 +5,10 @@
 
 use anyhow::Context as _;
 
+use super::Context;
 use super::cluster::{Kind, bootstrap_config, join};
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::host::Host;
 use crate::runners::{self, Runner};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "tenant_isolation",
-    shows: "each role can do only what it allows and sees only its tenants, with a token or a login on any node",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SCRIPT: &str = include_str!("tenant_isolation.sh");
 
@@ -54,7 +45,7 @@ const FLAKES: [(&str, &[Runner<'_>]); 7] = [
     ("modest", &[INDEX]),
 ];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, host, alone] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

@@ -4,21 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "testhost_boots",
-    shows: "hosts boot, reach each other, build in Nix's sandbox, run units, crash, reboot and are destroyed",
-    tier: Tier::Ci,
-    area: Area::Host,
-    needs: Needs::TestHosts,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let test_cluster = context.test_cluster(2)?;
     let (first, second) = (test_cluster.host(0)?, test_cluster.host(1)?);
     systemd_works(first)?;

@@ -1,20 +1,10 @@
 //! Commands do what they announce, and rest on true facts. The steps are in `checks/fixtures/true-answers`.
 
+use super::Context;
 use super::data::servers;
-use super::{Area, Context, Needs, Scenario, Tier};
 use crate::steps;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "true_answers",
-    shows: "`rollback` stays in its flake; a backup beside its volume is no protection; a backup and a restore survive a \
-         restart of the daemon and a dropped connection",
-    tier: Tier::Ci,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     // Each VM requests a core.
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 16\n", host.name());

@@ -11,17 +11,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use self::page::Step;
-use super::{Area, Context, Needs, Scenario, Tier};
+use super::Context;
 use crate::host::Host;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "tutorial",
-    shows: "the tutorial's files and commands work, and print what its page shows",
-    tier: Tier::Long,
-    area: Area::Nix,
-    needs: Needs::Blixard,
-    run,
-};
 
 const PAGE: &str = "docs/manual/tutorial.md";
 /// A deployment boots three emulated guests.
@@ -29,7 +20,7 @@ const COMMAND_LIMIT: Duration = Duration::from_mins(30);
 /// Each command has its own shell. This file carries the working directory to the next one.
 const DIRECTORY_FILE: &str = "/run/tutorial-directory";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let path = context.workspace.root().join(PAGE);
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let steps = page::steps(&text)?;

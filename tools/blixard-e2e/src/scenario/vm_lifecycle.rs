@@ -5,24 +5,14 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::guest::{Guest, GuestRun, await_new_run, field};
-use super::{Area, Context, Needs, Scenario, Tier, accounts};
+use super::{Context, accounts};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "vm_lifecycle",
-    shows: "guests get a shutdown request before a kill, restart after any exit, and leave nothing when \
-         deleted",
-    tier: Tier::Ci,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
-
 const LIMIT: Duration = Duration::from_mins(3);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     let flake = &fixture::prepare(host, Fixture::Lifecycle)?;

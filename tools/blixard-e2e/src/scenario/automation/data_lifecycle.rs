@@ -8,22 +8,13 @@ use crate::forge::{Forge, set_secret};
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
 use crate::scenario::data::servers;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "data_lifecycle",
-    shows: "a VM is renamed through Git, loses its disk, and gets its data back by the printed hints",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SYNC: &str = "blixard gitops sync infra --timeout 110s";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [admin, host, git, store] = context.test_cluster(4)?.hosts() else {
         anyhow::bail!("expected four hosts")

@@ -7,18 +7,9 @@ use crate::forge::{self, Forge, set_secret};
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::runners::Runner;
+use crate::scenario::Context;
 use crate::scenario::cluster::Kind;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "gitops",
-    shows: "signed commits are deployed; a bad one is reverted and reported; a force push, wrong keys and a dead builder harm no VM",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SYNC: &str = "blixard gitops sync infra --timeout 90s";
 
@@ -58,7 +49,7 @@ impl Rig<'_> {
     }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let [admin, second, third, forge] = &start(context, [Kind::Runs, Kind::Builds, Kind::Builds], None)?;
     let rig = Rig { admin, builders: [second, third], forge: Forge::start(forge)? };
     let (forge, key) = (rig.forge, rig.forge.key("deploy_key")?);

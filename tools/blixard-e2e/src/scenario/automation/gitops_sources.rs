@@ -4,16 +4,7 @@ use super::expect;
 use crate::forge::{Forge, set_secret};
 use crate::ingress::apply;
 use crate::runners::Runner;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "gitops_sources",
-    shows: "LFS, submodules and SHA-256 are named; a private input gets the key on request; a README keeps `vm scale`",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const INCOMPLETE: &str = r"printf 'version https://git-lfs.github.com/spec/v1\noid sha256:%064d\nsize 8\n' 0 >logo.png
 git init -q theme; git -C theme commit -q --allow-empty -m theme";
@@ -23,7 +14,7 @@ echo "{ inputs.vms.url = \"git+$url?ref=main\"; outputs = { vms, ... }: { inheri
 GIT_SSH_COMMAND='ssh -i /root/deploy_key -o StrictHostKeyChecking=accept-new' \
   nix --extra-experimental-features 'nix-command flakes' --option flake-registry '' flake lock"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [host, other] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

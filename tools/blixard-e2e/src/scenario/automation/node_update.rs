@@ -7,26 +7,17 @@ use anyhow::ensure;
 use super::{expect, start};
 use crate::host::Host;
 use crate::runners::{self, Runner};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, leader};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::tap_guest::{self, Client, PORT, Web};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "node_update",
-    shows: "three hosts are drained and rebooted in turn, the leader last, and replicas serve every request",
-    tier: Tier::Long,
-    area: Area::Scheduling,
-    needs: Needs::Blixard,
-    run,
-};
 
 const WEB: Web<'_> = Web { version: "one", replicas: 3, boot_seconds: 1, update: "" };
 const PINNED: Runner<'_> =
     Runner::sleeper("db").with_spec(r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ];"#);
 const UPDATE: &str = "blixard node update --min-healthy 2s";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = start(context, [Kind::AllRoles; 3], Some(Kind::Host))?;
     let [servers @ .., desk] = &hosts;
     let [first, _, third] = servers;

@@ -7,18 +7,9 @@ use crate::forge::{Forge, HOOK_TOKEN};
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::runners::{self, Runner};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, leader};
 use crate::scenario::failover::status::await_armed;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "notifications",
-    shows: "failures and recoveries reach webhooks in three formats, once, despite a failing receiver and a new leader",
-    tier: Tier::Long,
-    area: Area::Monitoring,
-    needs: Needs::Blixard,
-    run,
-};
 
 const POLICY: &str = r#"notifications = {
     text = { urlSecret = "admin/text"; heartbeatUrlSecret = "admin/beat"; };
@@ -49,7 +40,7 @@ fn web(script: &str) -> Runner<'_> {
     Runner { name: "web", build: "", script, spec }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = start(context, [Kind::Witness, Kind::Builds, Kind::Witness], Some(Kind::Host))?;
     let [_, admin, _, worker] = &hosts;
     let forge = Forge::start(admin)?;

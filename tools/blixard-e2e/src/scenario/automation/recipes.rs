@@ -7,17 +7,8 @@ use anyhow::{Context as _, ensure};
 use super::expect;
 use crate::host::Host;
 use crate::ingress::apply;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::{Workspace, runners};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "ci_recipes",
-    shows: "the manual's commands deploy from a CI runner, use closures from a binary cache, and preview two branches",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const STAND_IN: &str = r#"{
   outputs = _: {
@@ -52,7 +43,7 @@ fn workflow(heading: &str, event: &str) -> anyhow::Result<String> {
     Ok(scripts.map(|script| script.trim_start_matches('|').trim()).collect::<Vec<_>>().join("\n"))
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, runner] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let config = format!("[node]\nname = \"n1\"\n[api]\nlisten = \"{}:7443\"\n", server.address());

@@ -3,16 +3,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "corrupt_peer",
-    shows: "corrupt data is rejected and its peer is named; nothing is registered, and another peer is used",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 /// Each `--lie` mode, and a word that its error must contain.
 const LIES: [(&str, &str); 14] = [
@@ -32,7 +23,7 @@ const LIES: [(&str, &str); 14] = [
     ("unasked", "out of order"),
 ];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lab = Lab::start(context, 2, &ClosureSize { paths: 12, bytes: 4 << 20 })?;
     let (source, target) = (lab.source(0)?, lab.target()?);
     let honest = Lab::serve(source, 7000, "")?;

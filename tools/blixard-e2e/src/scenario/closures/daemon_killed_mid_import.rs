@@ -3,20 +3,11 @@
 use anyhow::{Context as _, ensure};
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "daemon_killed_mid_import",
-    shows: "SIGKILL during an import registers nothing, and the next import resumes",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const PATHS: u32 = 60;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lab = Lab::start(context, 2, &ClosureSize { paths: PATHS, bytes: 24 << 20 })?;
     let target = lab.target()?;
     let peer = Lab::serve(lab.source(0)?, 7000, "--rate 2000000")?;

@@ -6,22 +6,13 @@ use anyhow::{Context as _, ensure};
 use super::{LAB, Lab, ROOT};
 use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "delta_transfer",
-    shows: "a host fetches only an image's new blocks, and survives a corrupt base and a lying, older or dying peer",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
 
 pub(super) const IMAGE_BYTES: u64 = 24 << 20;
 const RECEIVED: &str = "/sys/class/net/host0/statistics/rx_bytes";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [builder, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

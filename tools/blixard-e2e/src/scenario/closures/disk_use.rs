@@ -4,19 +4,10 @@ use anyhow::{Context as _, ensure};
 
 use super::delta_transfer::{IMAGE_BYTES, deploy, form_cluster};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Skipped, Tier};
+use crate::scenario::{Context, Skipped};
 use crate::{image, process};
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "disk_use",
-    shows: "generations share blocks, old ones are deleted when space is low, and `gc` shows what is kept",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [builder, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

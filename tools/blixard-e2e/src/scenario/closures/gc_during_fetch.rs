@@ -3,18 +3,9 @@
 use anyhow::ensure;
 
 use super::{ClosureSize, Lab, ROOT};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "gc_during_fetch",
-    shows: "garbage collection during a fetch removes none of its paths; afterwards its root protects them",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lab = Lab::start(context, 2, &ClosureSize { paths: 60, bytes: 32 << 20 })?;
     let target = lab.target()?;
     let peer = Lab::serve(lab.source(0)?, 7000, "--rate 1500000")?;

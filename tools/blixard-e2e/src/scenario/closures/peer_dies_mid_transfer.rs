@@ -3,20 +3,11 @@
 use anyhow::ensure;
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "peer_dies_mid_transfer",
-    shows: "a fetch continues from other peers when one dies, and from a peer that restarts",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const SLOWLY: &str = "--rate 2000000";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lab = Lab::start(context, 3, &ClosureSize { paths: 60, bytes: 24 << 20 })?;
     let first = Lab::serve(lab.source(0)?, 7000, SLOWLY)?;
     let second = Lab::serve(lab.source(1)?, 7000, SLOWLY)?;

@@ -6,19 +6,10 @@ use super::Lab;
 use super::delta_transfer::{IMAGE_BYTES, form_cluster, into_lab, script_with_image};
 use crate::host::Host;
 use crate::runners::{self, Runner};
+use crate::scenario::Context;
 use crate::scenario::cluster::await_spreading;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "relay_transfer",
-    shows: "hosts that fetch one image relay it to each other, and bypass a slow host",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(4)?.hosts().to_vec();
     form_cluster(&hosts, &binaries, "[transfer]\nsend_bytes_per_s = 1000000\n")?;

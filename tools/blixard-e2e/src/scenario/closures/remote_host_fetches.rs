@@ -4,22 +4,13 @@ use anyhow::ensure;
 
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "remote_host_fetches",
-    shows: "a VM is built on one node and runs on another, which fetches it and neither evaluates nor builds",
-    tier: Tier::Ci,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Counts derivations, which evaluations and builds leave in the store.
 const DERIVATIONS: &str = "find /nix/store -maxdepth 1 -name '*.drv' | wc -l";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let (builder, host) = (builder.clone(), host.clone());

@@ -3,18 +3,9 @@
 use anyhow::ensure;
 
 use super::{ClosureSize, Lab};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "store_full",
-    shows: "a closure that does not fit is rejected with its size; a disk that fills up registers nothing",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let lab = Lab::start(context, 2, &ClosureSize { paths: 12, bytes: 40 << 20 })?;
     let target = lab.target()?;
     target.shell("mkdir -p /nix/store; mount -t tmpfs -o size=80m,mode=1775,gid=nixbld tmpfs /nix/store")?;

@@ -4,19 +4,10 @@ use anyhow::{Context as _, ensure};
 
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "transfer_limits",
-    shows: "transfers obey the sender's and the receiver's rate limit, and continue after a stall of 3 s",
-    tier: Tier::Long,
-    area: Area::Store,
-    needs: Needs::Blixard,
-    run,
-};
 
 const BYTES: u64 = 8 << 20;
 const BYTES_PER_S: u64 = 1_000_000;
@@ -24,7 +15,7 @@ const BYTES_PER_S: u64 = 1_000_000;
 const PIECE: u64 = 256 << 10;
 const CONFIG: &str = "/etc/blixard/blixardd.toml";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let (builder, host) = (builder.clone(), host.clone());

@@ -7,18 +7,8 @@ use anyhow::{Context as _, ensure};
 use super::writers::{self, WriteKind};
 use super::{await_equal_states, three};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "all_killed_under_load",
-    shows: "kill -9 of all three daemons under 64 writers, 30 rounds: no write is lost or duplicated; states \
-         and logs match",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 const ROUNDS: usize = 30;
 const WRITERS: u32 = 64;
@@ -29,7 +19,7 @@ const COMPARED_EVERY: usize = 10;
 /// Entries that each log keeps before its newest checkpoint. Each is compared with the two other logs.
 const KEPT: usize = 1000;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let binaries = context.binaries()?;
     let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };

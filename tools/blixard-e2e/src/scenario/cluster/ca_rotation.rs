@@ -8,18 +8,9 @@ use super::{
 };
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "ca_rotation",
-    shows: "a CA rotation survives stopped servers and killed leaders, keeps VMs, and locks out a removed server",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 const CA_CERTIFICATE: &str = "/var/lib/blixard/pki/ca.crt";
 /// Leaves out the keys that a server's removal has rotated too.
@@ -30,7 +21,7 @@ const AFTER_START: &str = "true";
 /// In step 2 of a rotation, some nodes have a certificate from the new CA and others do not.
 const AFTER_NEW_CERTIFICATE: &str = r#"[ "$(cksum node.pem)" != "$old" ]"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(4)?.hosts().to_vec();
     let [first, second, removed, host] = hosts.as_slice() else { anyhow::bail!("expected four hosts") };

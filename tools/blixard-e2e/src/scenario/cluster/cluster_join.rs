@@ -3,18 +3,9 @@
 use anyhow::ensure;
 
 use super::{Kind, await_equal_states, bootstrap_config, token};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "cluster_join",
-    shows: "a running node joins with one command, and a revoked token is rejected",
-    tier: Tier::Ci,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [first, second] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

@@ -9,17 +9,8 @@ use super::{
 };
 use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "key_rotation",
-    shows: "key rotations survive a killed leader, keep VMs and host keys, lock out a removed server, and restore",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Copies its credentials to its runtime directory. It keeps running while the cluster has no quorum.
 const VAULT: Runner<'_> = Runner {
@@ -34,7 +25,7 @@ const SET_PASSWORD: &str = "printf swordfish | blixard secret set password";
 const LARGE_SECRETS: u32 = 150;
 const FINISHED: &str = "re-encrypted the remaining secrets";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [first, second, third, fresh] = context.test_cluster(4)?.hosts() else {
         anyhow::bail!("expected four hosts")

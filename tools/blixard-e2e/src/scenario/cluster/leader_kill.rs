@@ -4,22 +4,12 @@ use anyhow::ensure;
 
 use super::writers::{self, WriteKind};
 use super::{await_equal_states, kill_leader, three};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "leader_kill",
-    shows: "kill -9 of the leader's daemon under writes, 20 rounds: no acknowledged write is lost or applied \
-         twice",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const ROUNDS: usize = 20;
 const WRITERS: u32 = 2;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let binaries = context.binaries()?;
     let [first, second, _] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

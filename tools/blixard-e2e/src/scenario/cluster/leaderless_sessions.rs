@@ -6,22 +6,13 @@ use anyhow::ensure;
 
 use super::three_with_api;
 use crate::runners::{self, Runner};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "leaderless_sessions",
-    shows: "a server without a leader ends a token's guest session, but not root's session or the token's reads",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// About a minute, and a margin for a busy machine.
 const SESSION_LIMIT: Duration = Duration::from_secs(90);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, second, third] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

@@ -7,19 +7,10 @@ use super::{
     writers,
 };
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "minority_partition",
-    shows: "a partitioned leader rejects writes and linearizable reads with one error, and rejoins afterwards",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     writers::deploy_sleepers(first, 1)?;

@@ -4,20 +4,10 @@ use anyhow::{Context as _, ensure};
 
 use super::{await_voters, kill_leader, leader, three};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "removed_node_certificate",
-    shows: "a removed leader transfers leadership first, even with two servers; its old certificate is \
-         rejected",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     // Node 1 is the only host, so make another server the leader and remove that.

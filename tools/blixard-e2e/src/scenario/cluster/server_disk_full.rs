@@ -4,18 +4,8 @@ use anyhow::{Context as _, ensure};
 
 use super::writers::{self, WriteKind};
 use super::{await_equal_states, await_voters, leader, three};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "server_disk_full",
-    shows: "a server with a full disk stops with an error, can reopen its log and loses nothing; the others \
-         continue",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Enough to use up the log's preallocated space within the timeout.
 const WRITERS: u32 = 16;
@@ -34,7 +24,7 @@ systemctl start blixardd
 const RESTART: &str =
     "systemctl stop blixardd; systemctl reset-failed blixardd || true; systemctl start --no-block blixardd";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let [first, .., last] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     let binaries = context.binaries()?;

@@ -4,16 +4,7 @@ use anyhow::ensure;
 
 use super::{Kind, LIMIT, bootstrap_config, join};
 use crate::runners::{self, Runner};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "stalled_sessions",
-    shows: "`vm exec` keeps its connections while many small messages wait for a stalled reader",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 /// Fills the pipes, and then writes short lines with pauses, so that each becomes a message of its own. Creates the file
 /// in its argument at the end.
@@ -30,7 +21,7 @@ const SESSIONS: &str = r#"set -o pipefail
     $writer $dir/input | blixard vm exec web -- /bin/sh -c "$(reader input)"
     wait $!"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::Builds))?;

@@ -4,19 +4,10 @@ use anyhow::{Context as _, ensure};
 
 use super::{Kind, await_equal_states, await_voters, bootstrap_config, join};
 use crate::fixture::{self, Fixture};
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "three_node_cluster",
-    shows: "a single node grows into a cluster of three without disturbing its guests; any server can deploy",
-    tier: Tier::Ci,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

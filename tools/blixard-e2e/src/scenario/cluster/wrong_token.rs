@@ -4,20 +4,10 @@ use anyhow::ensure;
 
 use super::{Kind, bootstrap_config, config, token};
 use crate::host::{Binaries, Host};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "wrong_token",
-    shows: "a token that is wrong, used, expired, for other roles or for another cluster is rejected with a \
-         reason",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

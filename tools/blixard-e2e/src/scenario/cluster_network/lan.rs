@@ -2,19 +2,10 @@
 
 use anyhow::ensure;
 
+use super::super::Context;
 use super::super::guest::Guest;
-use super::super::{Area, Context, Needs, Scenario, Tier};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "lan_guest",
-    shows: "a guest on the LAN gets its address by DHCP, and keeps its MAC address through a restart",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const DHCP: &str =
     "interface wire\nstart 10.82.0.50\nend 10.82.0.50\nlease_file /run/leases\noption subnet 255.255.255.0\n";
@@ -28,7 +19,7 @@ pub(in crate::scenario) fn add_lan(host: &Host) -> anyhow::Result<()> {
     .map(drop)
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     add_lan(host)?;
     host.write("/run/dhcp.conf", DHCP, 0o644)?;

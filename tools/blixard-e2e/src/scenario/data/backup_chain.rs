@@ -8,17 +8,8 @@ use serde_json::{Value, json};
 use super::{IS_UPLOADING, KILL_DAEMON, await_operation, deploy, disturb, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "backup_chain",
-    shows: "30 backups with restarts, growth, moves, failures and a foreign prune all restore the right bytes",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
 
 const RESTIC: &str =
     "RESTIC_PASSWORD=password runuser -u blixard-backup -- restic --no-cache -r /srv/backups";
@@ -50,7 +41,7 @@ fn change(ledger: Ledger<'_>, round: u32) -> anyhow::Result<String> {
     ))
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [host, other] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;

@@ -7,24 +7,15 @@ use super::servers::{self, BUCKETS, S3_LOGIN};
 use super::{IS_UPLOADING, KILL_DAEMON, await_operation, await_tidy, deploy, disturb, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "backups",
-    shows: "backups to a directory, S3 and SFTP restore every acknowledged record, and each fault gives one clear error",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
 
 const PASSWORD: &str = "correct-horse-battery";
 const FILL: &str = "dd if=/dev/urandom of=/dev/vda bs=1M seek=1 count=60 oflag=direct";
 const DIRECTORY: &str = "/srv/backups/ledger";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [host, other, store] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

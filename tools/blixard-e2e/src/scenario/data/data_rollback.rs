@@ -5,17 +5,8 @@ use serde_json::{Value, json};
 
 use super::{KILL_DAEMON, await_tidy, deploy, expect_failure, is_copying};
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "data_rollback",
-    shows: "a failed update is reverted with its volumes, and `vm rollback --with-data` does the same by hand",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// A migration that overwrites the first records of both volumes, and then crashes.
 pub(super) const BAD_MIGRATION: &str = "for disk in vda vdb; do yes migrated | dd of=/dev/$disk bs=4k count=1 conv=fsync; done; echo 'bad migration'; sleep 1; poweroff -f";
@@ -24,7 +15,7 @@ fn settings(version: &str, on_start: &str) -> Value {
     json!({ "version": version, "onStart": on_start, "spec": { "update": { "rollbackData": true } } })
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     deploy(host, &settings("1", ":"))?;

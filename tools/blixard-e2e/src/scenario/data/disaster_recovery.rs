@@ -6,20 +6,11 @@ use serde_json::json;
 
 use super::servers::{self, S3_LOGIN};
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "disaster_recovery",
-    shows: "after the loss of every machine, a new cluster serves the old data, with or without the cluster's own backup",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [old, store, new, recovered] = context.test_cluster(4)?.hosts() else {
         anyhow::bail!("expected four hosts")

@@ -7,16 +7,7 @@ use super::expect_failure;
 use crate::browser::Browser;
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "file_restore",
-    shows: "single files come back from snapshots and backups of a mounted ext4, and the dashboard restores both",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 /// The many commits wrap the journal, and the last file is only there.
 const WRITE: &str = r#"mkdir -p /srv/private/app/many; ln -s private/app /srv/app; cd /srv/app
@@ -26,7 +17,7 @@ dd if=/dev/urandom of=large bs=1M count=3; dd if=/dev/urandom of=sparse bs=4k se
 echo odd >"$(printf 'a b\033[31m')"; echo old >note; chmod 640 note; sync"#;
 const SUM: &str = "find . -type f -exec md5sum {} + | cut -c -32 | sort | md5sum";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, screenshots) = (context.binaries()?, context.workspace.target().join("e2e/dashboard"));
     let host = context.test_cluster(1)?.host(0)?;

@@ -6,43 +6,9 @@ use serde_json::{Value, json};
 use super::{KILL_DAEMON, await_tidy, deploy, disturb, expect_failure, json};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const RESTART: Scenario = Scenario {
-    name: "move_restart",
-    shows: "a restarting and an offline move keep every record; a cancellation, a killed daemon and a lost source promote no copy",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run: restarting,
-};
-
-pub(super) const LIVE: Scenario = Scenario {
-    name: "move_live",
-    shows: "a live move keeps every record and a TCP connection from a third host; the guest resumes after a failure in each phase, and restarts on another build",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run: live,
-};
-
-pub(super) const DRAIN: Scenario = Scenario {
-    name: "drain_with_volumes",
-    shows: "`node drain --move-volumes` moves running, stopped and deleted VMs by their policies, and the host can then be removed",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run: drain,
-};
-
-pub(super) const DIFFICULT: Scenario = Scenario {
-    name: "move_difficult",
-    shows: "a busy guest moves live with a longer pause, and a drain stops a guest without a QMP socket",
-    run: difficult,
-    ..DRAIN
-};
 
 fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
     let binaries = context.binaries()?;
@@ -120,7 +86,7 @@ fn last_acked_on(ledger: Ledger<'_>) -> anyhow::Result<u64> {
     numbers.next_back().context("no record was acknowledged")
 }
 
-fn restarting(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn restarting(context: &mut Context) -> anyhow::Result<()> {
     let [client, source, target] = &cluster(context)?;
     let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
     deploy_on(from, json!({ "pause": "0.01" }))?;
@@ -200,7 +166,7 @@ fn move_during_change_of_settings(to: Ledger<'_>) -> anyhow::Result<()> {
     check_writes(to).map(drop)
 }
 
-fn live(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn live(context: &mut Context) -> anyhow::Result<()> {
     let [client, source, target] = &cluster(context)?;
     let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
     deploy_on(from, json!({ "pause": "0.01", "onStart": ECHO_SERVER }))?;
@@ -274,7 +240,7 @@ fn move_to_another_build(to: Ledger<'_>) -> anyhow::Result<()> {
     check_writes(to).map(drop)
 }
 
-fn drain(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn drain(context: &mut Context) -> anyhow::Result<()> {
     let [client, source, target] = &cluster(context)?;
     let on = |host, name| Ledger { client, host, name };
     for (name, policy) in
@@ -317,7 +283,7 @@ fn drain(context: &mut Context) -> anyhow::Result<()> {
     check_writes(on(target, "idle")).map(drop)
 }
 
-fn difficult(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn difficult(context: &mut Context) -> anyhow::Result<()> {
     let [client, source, target] = &cluster(context)?;
     let [from, to] = [source, target].map(|host| Ledger { client, host, name: "ledger" });
     source.shell(r"printf '[transfer]\nsend_bytes_per_s = 8000000\n' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;

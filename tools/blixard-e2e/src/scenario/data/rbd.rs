@@ -6,26 +6,10 @@ use serde_json::{Value, json};
 use super::{deploy, expect_failure, json};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "rbd_failover",
-    shows: "a VM on Ceph keeps every record when its host dies or freezes, and the old client cannot write; it moves, and has snapshots and backups",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-pub(super) const RECOVERY: Scenario = Scenario {
-    name: "rbd_recovery",
-    shows: "a cluster that is restored from its backup finds the newer data in Ceph",
-    run: recovery,
-    ..SCENARIO
-};
 
 const MANUAL: &str = include_str!("../../../../../docs/manual/ceph.md");
 const STORAGE_UNIT: &str = "blixard-vm-default-ledger-rbd.service";
@@ -164,7 +148,7 @@ fn copies(hosts: &[Host; 3]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster(context)?;
     let [client, ..] = &hosts;
     let repositories = json!({ "default": { "local": { "url": "/srv/backups", "secret": "restic" } } });
@@ -224,7 +208,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 }
 
 /// Follows "Recover from the loss of every machine" in docs/manual/volume-backups.md, where Ceph has survived.
-fn recovery(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn recovery(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster(context)?;
     let [client, ..] = &hosts;
     let settings = json!({ "kind": "rbd", "sizeMib": 16, "pause": "0.5" });

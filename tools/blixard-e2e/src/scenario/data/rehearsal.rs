@@ -6,20 +6,11 @@ use serde_json::json;
 use super::data_rollback::BAD_MIGRATION;
 use super::{await_tidy, deploy, expect_failure};
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::text;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "rehearsal",
-    shows: "`deploy --rehearse` boots a change on a copy of the data and without a network, and removes it",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     deploy(host, &json!({}))?;

@@ -4,19 +4,10 @@ use serde_json::json;
 
 use super::deploy;
 use crate::ledger::Ledger;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "reinstalled_host",
-    shows: "a host that has lost its keys joins under its old name, and serves the images that survived",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [client, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let (ledger, node) = (Ledger { client, host, name: "ledger" }, host.name());

@@ -1,21 +1,12 @@
 //! Blixard shares a repository with a restic that root runs on the same host.
 
 use crate::runners::{self, Runner};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "restic_locks",
-    shows: "a backup restores; another program's restic lock stays, a restore holds one, and that of a killed process goes",
-    tier: Tier::Ci,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const RESTIC: &str = "RESTIC_PASSWORD=password restic --no-cache -r /srv/repository";
 const LOCKS: &str = "ls /srv/repository/locks | grep -v tmp";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let host = context.test_cluster(1)?.host(0)?;
     host.install_blixard(&binaries)?;

@@ -5,29 +5,11 @@ use serde_json::json;
 
 use super::{KILL_DAEMON, await_operation, await_tidy, deploy, disturb, expect_failure, is_copying};
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "snapshots",
-    shows: "a snapshot, its restore and an export have every acknowledged record, also after a program was killed midway",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-pub(super) const WITH_REFLINKS: Scenario = Scenario {
-    name: "snapshots_xfs",
-    shows: "on XFS, snapshots of a running guest are consistent, and share their blocks with its volumes",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run: run_with_reflinks,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [client, host, witnesses @ ..] = context.test_cluster(4)?.hosts() else {
         anyhow::bail!("expected four hosts")
@@ -161,7 +143,7 @@ fn restores(ledger: Ledger<'_>, in_snapshot: u64) -> anyhow::Result<()> {
     await_tidy(ledger)
 }
 
-fn run_with_reflinks(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run_with_reflinks(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     ledger::use_xfs(host)?;
     host.install_blixard(&context.binaries()?)?;

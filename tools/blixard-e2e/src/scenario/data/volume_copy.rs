@@ -4,19 +4,10 @@ use serde_json::json;
 
 use super::{await_tidy, expect_failure};
 use crate::ledger::{self, Ledger};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "volume_copy",
-    shows: "`volume copy` reaches another tenant and host, keeps what it replaces, and obeys roles and the quota",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [host, other] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     host.install_blixard_with(

@@ -7,17 +7,8 @@ use super::super::cluster::{Kind, await_voters, bootstrap_config, join};
 use super::{LIMIT, await_healthy};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "backup_restore",
-    shows: "every machine is lost: a fresh one restores an encrypted backup, and the printed steps start the VM again",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "sleeper-1";
 const BACKUP: &str = "/root/blixard.backup";
@@ -26,7 +17,7 @@ const IDENTITY: &str = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM0
 const RECIPIENT: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
 const RECOVER: [&str; 6] = ["blixardd", "recover", "--from", BACKUP, "--identity", "/root/backup.key"];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, fresh] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

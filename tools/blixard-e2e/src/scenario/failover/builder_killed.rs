@@ -6,23 +6,13 @@ use serde_json::Value;
 use super::{LIMIT, Trio, await_healthy, cluster_of_three, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::field;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "builder_killed",
-    shows: "the host that built and ran guests is killed: they restart once on another host, without a new \
-         deployment",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let trio = Trio::watching(hosts, &[])?;
     let [builder, others @ ..] = trio.hosts.as_slice() else { anyhow::bail!("no hosts") };
@@ -38,17 +28,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for vm in VMS {
         await_copy(builder, vm)?;
     }
-    figure(
-        SCENARIO.name,
-        "standby copies exist after a second host became eligible",
-        begun,
-        trio.watch.now(),
-    );
+    figure("standby copies exist after a second host became eligible", begun, trio.watch.now());
     let killed = trio.watch.now();
     builder.kill()?;
     for vm in VMS {
         let moved = trio.await_elsewhere(vm, builder.name())?;
-        figure(SCENARIO.name, "a unit is active on another host after the builder died", killed, moved.from);
+        figure("a unit is active on another host after the builder died", killed, moved.from);
         await_healthy(trio.host(&moved.host)?, vm)?;
         let runs = trio.watch.spans().into_iter().filter(|span| span.vm == vm).count();
         ensure!(runs == 2, "{vm} was restarted more than once: {:?}", trio.watch.spans());

@@ -5,18 +5,8 @@ use anyhow::ensure;
 use super::runners::{self, Runner};
 use super::{LIMIT, NO_EXTENSION, await_healthy};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, token};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "cluster_secrets",
-    shows: "a secret and the SSH host key follow their VM to another host, are stored only encrypted, and survive a \
-         restore",
-    tier: Tier::Long,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Unique strings, so that a search finds every copy.
 const FIRST: &str = "5be1-cluster-secret-first-90c4";
@@ -33,7 +23,7 @@ const VAULT: Runner<'_> = Runner {
     spec: r#"secrets = [ "db-password" ]; hostKey = true; identity = { };"#,
 };
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(5)?.hosts().to_vec();
     let [builder, witness, first, spare, fresh] = hosts.as_slice() else {

@@ -8,19 +8,9 @@ use serde_json::Value;
 use super::{LIMIT, await_healthy, cluster_of_three, figure};
 use crate::fixture;
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "crash_loop",
-    shows: "a crashing guest is restarted, placed elsewhere with backoff, then marked failed with its console \
-         tail",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "default/crasher";
 /// Starts per placement: `restart.burst` in the flake.
@@ -47,7 +37,7 @@ const FLAKE: &str = r#"{
 }
 "#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let queried = hosts.first().context("no hosts")?;
     fixture::write_guests(queried, "/root/crash", FLAKE)?;
@@ -134,7 +124,7 @@ fn backoff_doubles(queried: &Host) -> anyhow::Result<()> {
     ensure!(failed.len() == placed.len(), "{events:?}");
     for ((ended, (epoch, node, at)), pause) in failed.iter().zip(placed.iter().skip(1)).zip(PAUSES_S) {
         let (ended, at) = (Duration::from_millis(*ended), Duration::from_millis(*at));
-        figure(SCENARIO.name, &format!("epoch {epoch}, on node {node}, was placed after"), ended, at);
+        figure(&format!("epoch {epoch}, on node {node}, was placed after"), ended, at);
         ensure!(
             at >= ended + Duration::from_secs(pause),
             "the VM was placed only {:?} after its failure",

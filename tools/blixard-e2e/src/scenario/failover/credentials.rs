@@ -5,19 +5,9 @@ use anyhow::{Context as _, ensure};
 use super::{LIMIT, cluster_of_three};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "credentials",
-    shows: "a guest reads plain and encrypted credentials from its host; other hosts report them missing, and \
-         nothing leaks",
-    tier: Tier::Ci,
-    area: Area::Security,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "holder";
 const DIR: &str = "/etc/blixard/credentials/default/holder";
@@ -26,7 +16,7 @@ const KEY: &str = "9c1f-secret-plain-54b7";
 const NEXT_KEY: &str = "1d0e-secret-rotated-77aa";
 const SEALED: &str = "e83a-secret-sealed-0f26";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let queried = hosts.first().context("no hosts")?;
     let flake = fixture::prepare(queried, Fixture::Credentials)?;

@@ -3,19 +3,9 @@
 use anyhow::{Context as _, ensure};
 
 use super::{GUESTS, Trio, await_back, await_healthy, figure};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "daemon_hung",
-    shows: "a daemon gets SIGSTOP: its VM stops with the lease, runs elsewhere, and does not restart on the \
-         old host",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with_guests(context)?;
     let before = trio.vm_on(false, &GUESTS)?;
     let host = trio.host(&before.host)?;
@@ -26,8 +16,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let old = trio.watch.spans().into_iter().find(here).and_then(|span| span.to);
     let old = old.context("the VM still runs on the hung host")?;
     ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
-    figure(SCENARIO.name, "from SIGSTOP until the VM is fenced", stopped, old);
-    figure(SCENARIO.name, "from SIGSTOP until the new run", stopped, after.from);
+    figure("from SIGSTOP until the VM is fenced", stopped, old);
+    figure("from SIGSTOP until the new run", stopped, after.from);
 
     // systemd may have queued a restart of the killed unit. If the daemon resumed first, that restart would run the
     // start guard, which refuses it, but which the monitor cannot tell from the VM.

@@ -4,19 +4,10 @@ use std::time::Duration;
 
 use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of, status};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "daemon_restart_short",
-    shows: "every daemon is restarted in turn: no VM is affected, no lease expires, and failover is armed again at once",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with_guests(context)?;
     let leases = || trio.hosts.iter().map(lease_of).collect::<anyhow::Result<Vec<_>>>();
     let before = leases()?;
@@ -26,12 +17,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
             let how = if round == 0 { "restart" } else { "kill --signal=KILL" };
             host.shell(&format!("systemctl {how} blixardd"))?;
             super::super::cluster::await_voters(host, 3)?;
-            figure(
-                SCENARIO.name,
-                &format!("{} after {how}: all servers respond", host.name()),
-                begun,
-                trio.watch.now(),
-            );
+            figure(&format!("{} after {how}: all servers respond", host.name()), begun, trio.watch.now());
             super::await_renewed(&trio.hosts)?;
             await_extension_ended(host)?;
         }

@@ -6,23 +6,13 @@ use serde_json::Value;
 use super::{Trio, await_back, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, GuestRun, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "drain",
-    shows: "a drained host's guests shut down and move one at a time; hosts are also cordoned and declared \
-         lost",
-    tier: Tier::Long,
-    area: Area::Scheduling,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Guests, &VMS)?;
     let [first, second, third] = trio.hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     let before = gather(first, [second, third])?;
@@ -95,7 +85,7 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, queried: &Host) -> 
     let since = revision(queried)?;
     let begun = trio.watch.now();
     let printed = queried.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
-    figure(SCENARIO.name, "both guests have moved", begun, trio.watch.now());
+    figure("both guests have moved", begun, trio.watch.now());
     ensure!(printed.contains("drained, 0 VMs"), "{printed}");
     ensure!(state_of(queried, host)? == "draining");
     for ((guest, before), downs) in guests.into_iter().zip(&before).zip(downs) {
@@ -179,7 +169,7 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, queried: &Host) -> anyhow::R
     let began = trio.watch.now();
     let drain = ["blixard", "node", "drain", "--max-parallel", "2", "--deadline", "5s", &from];
     let printed = queried.run_ok(&drain)?;
-    figure(SCENARIO.name, "empty after a deadline of 5 s", began, trio.watch.now());
+    figure("empty after a deadline of 5 s", began, trio.watch.now());
     ensure!(printed.contains("drained, 0 VMs"), "{printed}");
     let waits = guest.await_status("pending")?;
     let reason = field(&waits, "reason").as_str().unwrap_or_default();
@@ -213,8 +203,8 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     let old = trio.watch.spans().into_iter().rev().find(here).and_then(|span| span.to);
     let old = old.context("the VM still runs on the lost host")?;
     ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
-    figure(SCENARIO.name, "from `node lost` until the guest is fenced", declared, old);
-    figure(SCENARIO.name, "from `node lost` until the new run", declared, after.from);
+    figure("from `node lost` until the guest is fenced", declared, old);
+    figure("from `node lost` until the new run", declared, after.from);
     await_back(queried)?;
     await_on(Guest { host: queried, name: vm }, trio.host(&after.host)?)
 }

@@ -7,19 +7,9 @@ use anyhow::ensure;
 use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
 use super::{Span, Trio, await_back, await_healthy, await_ready, cluster_of_three, status};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::test_cluster::TestCluster;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "failover_paused",
-    shows: "a host is partitioned while failover is paused, and nothing stops; after the resume its VMs fail over, \
-         are replaced or stay, as their specs require",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const FENCED: &str = "fenced";
 const REPLACED: &str = "replaced";
@@ -27,7 +17,7 @@ const DATABASE: &str = "database";
 /// Longer than the default heartbeat timeout.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let [queried, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     hosts.iter().try_for_each(|host| await_ready(queried, host))?;

@@ -7,25 +7,15 @@ use anyhow::ensure;
 use super::runners::{self, Runner};
 use super::{figure, status};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "fast_rollback",
-    shows: "a crashing generation is rolled back after one restart burst or at its health deadline, and `deploy` \
-         waits for that and fails",
-    tier: Tier::Ci,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "web";
 /// Less than the backoff between five placements, and than the default health deadline.
 const ROLLBACK_MAX: Duration = Duration::from_mins(1);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     // It is not healthy at once, so a `deploy` that returned early would be noticed.
@@ -58,12 +48,7 @@ fn check_rollback(host: &Host, broken: Runner<'_>, generation: u64) -> anyhow::R
     let (output, took) = wait::timed(|| host.run(&["blixard", "deploy", flake]));
     let shown = Guest { host, name: VM }.shown()?;
     let printed = output?.refused()?;
-    figure(
-        SCENARIO.name,
-        &format!("deploying and rolling back generation {generation}"),
-        Duration::ZERO,
-        took,
-    );
+    figure(&format!("deploying and rolling back generation {generation}"), Duration::ZERO, took);
     let summary = format!("rolled back to generation 1: generation {generation} did not become healthy");
     ensure!(printed.contains("rolling back to generation 1") && printed.contains(&summary), "{printed}");
     ensure!(field(&shown, "status") == "healthy" && field(&shown, "runningGeneration") == 1, "{shown}");

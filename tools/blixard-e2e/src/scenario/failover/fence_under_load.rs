@@ -8,19 +8,9 @@ use anyhow::{Context as _, ensure};
 use super::{NO_EXTENSION, Trio, await_healthy, cluster_of_three, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "fence_under_load",
-    shows: "VMs, helpers and taps are fenced in time despite unit starts, reloads and stalled processes; \
-         `keep` VMs survive",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VMS: [&str; 2] = ["fenced-1", "fenced-2"];
 const TAPS: [&str; 2] = ["vm-fenced-1", "vm-fenced-2"];
@@ -121,14 +111,7 @@ const FAULTS: [Fault; 8] = [
     Fault::of("lease watchdog killed", Victim::WatchdogKilled),
 ];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
-    let (trio, _) = measure(context)?;
-    let host = trio.host(VICTIM)?;
-    restart_for_less_than_a_lease(&trio, host)
-}
-
-/// Injects each fault on one host. Returns the delay from the lease's expiry, or the kill, until everything was gone.
-pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'static str, Duration)>)> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |host, config| {
         let label = if host.name() == VICTIM { "labels = { fenced = \"yes\" }\n" } else { "" };
         config.replace("[node]\n", &format!("[node]\n{label}")) + "[fencing]\n" + NO_EXTENSION
@@ -144,10 +127,9 @@ pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'sta
     await_healthy(queried, KEPT)?;
     let kept = Guest { host, name: KEPT };
     let process = kept.main_pid()?.context("the `keep` VM is not running")?;
-    let mut delays = Vec::new();
     for fault in &FAULTS {
         await_all_running(&trio, queried)?;
-        delays.push((fault.name, inject(&trio, host, fault).with_context(|| fault.name)?));
+        inject(&trio, host, fault).context(fault.name)?;
         let now = kept.main_pid()?;
         ensure!(
             now == Some(process),
@@ -156,7 +138,7 @@ pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'sta
         );
     }
     await_all_running(&trio, queried)?;
-    Ok((trio, delays))
+    restart_for_less_than_a_lease(&trio, host)
 }
 
 /// Waits until all monitored VMs, helpers and taps exist.
@@ -171,7 +153,7 @@ fn await_all_running(trio: &Trio, queried: &Host) -> anyhow::Result<()> {
 }
 
 /// Injects the fault, waits for the fence, and restores the host.
-fn inject(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
+fn inject(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "service-watchdogs", fault.watchdogs])?;
     let unit = if fault.victim == Victim::Daemon { "blixardd" } else { "blixard-lease" };
     let process = host.run_ok(&["systemctl", "show", "--property=MainPID", "--value", unit])?;
@@ -202,8 +184,7 @@ fn inject(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
         await_no_taps(host)?;
         host.run_ok(&["kill", "-CONT", process])?;
     }
-    check_delay(fault, end, gone)?;
-    Ok(gone.saturating_sub(end))
+    check_delay(fault, end, gone)
 }
 
 /// The fenced VMs' taps must be removed although the daemon is stalled. The `keep` VM's tap must stay.
@@ -252,7 +233,7 @@ fn gone(trio: &Trio, host: &Host, begun: Duration) -> anyhow::Result<Duration> {
 fn check_delay(fault: &Fault, end: Duration, gone: Duration) -> anyhow::Result<()> {
     let ms = |from: Duration, to: Duration| (to.as_secs_f64() - from.as_secs_f64()) * 1000.0;
     let from = if fault.victim == Victim::WatchdogKilled { "the kill" } else { "L" };
-    println!("     {}: {}: all gone {:.0} ms after {from}", SCENARIO.name, fault.name, ms(end, gone));
+    println!("     {}: all gone {:.0} ms after {from}", fault.name, ms(end, gone));
     ensure!(gone <= end + G, "fencing took longer than G after {from}");
     let sent = end.saturating_sub(if fault.victim == Victim::WatchdogKilled { Duration::ZERO } else { L });
     ensure!(gone < sent + W, "a leader could have declared the host lost before it was fenced");

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
-
 use super::super::cluster::await_voters;
-use super::{LIMIT, Trio, fence_under_load};
+use super::{LIMIT, Trio};
 use crate::fixture::Fixture;
 use crate::host::Host;
 use crate::scenario::Context;
@@ -18,7 +16,7 @@ const VM: &str = "sleeper-1";
 ///
 /// # Errors
 /// If the VM does not move, or runs twice.
-pub fn host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow::Result<Vec<Duration>> {
+pub fn time_host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow::Result<Vec<Duration>> {
     let trio = Trio::with(context, profile, Fixture::Sleepers(1), &[VM])?;
     let mut times = Vec::new();
     for _ in 0..rounds {
@@ -43,12 +41,4 @@ pub fn host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow:
 fn times_back(queried: &Host) -> anyhow::Result<usize> {
     let events = queried.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
     Ok(events.matches("node-back").count())
-}
-
-/// Returns, per fault, the delay from the lease's expiry, or the lease watchdog's death, until the host was fenced.
-///
-/// # Errors
-/// If fencing exceeds the grace period.
-pub fn fence_delays(context: &mut Context) -> anyhow::Result<Vec<(&'static str, Duration)>> {
-    fence_under_load::measure(context).map(|(_, delays)| delays).context("fencing was late")
 }

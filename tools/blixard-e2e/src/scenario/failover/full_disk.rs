@@ -3,21 +3,12 @@
 use anyhow::ensure;
 
 use crate::fixture::{self, Fixture};
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "full_disk",
-    shows: "a guest that a full disk has paused is shown with the cause, and resumes without losing a write",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const DISKS: &str = "/var/lib/blixard/disks";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.shell(&format!("mkdir -p {DISKS} && mount -t tmpfs -o size=96M,mode=755 tmpfs {DISKS}"))?;
     let config =

@@ -8,22 +8,12 @@ use serde_json::Value;
 use super::{LIMIT, NO_EXTENSION, Trio, figure, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, join, leader, token};
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "host_only_node",
-    shows: "hosts without a log run VMs, renew leases with any leader, find new servers, share closures and \
-         can be removed",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(5)?.hosts().to_vec();
     let [builder, second, third, one, other] = hosts.as_slice() else { anyhow::bail!("expected five hosts") };
@@ -113,7 +103,7 @@ fn survives_leader_kills(trio: &Trio, servers: &[Host], host: &Host) -> anyhow::
         let begun = trio.watch.now();
         leads.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
         host.run_ok(&["blixard", "vm", "list"]).context("calling after the leader was killed")?;
-        figure(SCENARIO.name, "from the leader's kill until a call succeeds", begun, trio.watch.now());
+        figure("from the leader's kill until a call succeeds", begun, trio.watch.now());
         await_voters(host, 3).with_context(|| format!("round {round}"))?;
         super::await_renewed(std::slice::from_ref(host))?;
     }

@@ -4,21 +4,11 @@ use anyhow::{Context as _, ensure};
 
 use super::{Trio, await_back, await_healthy, figure};
 use crate::fixture::Fixture;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "host_partitioned",
-    shows: "a host is partitioned: its guest is dead before the new one starts, and stays stopped when the \
-         host returns",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const VMS: [&str; 2] = ["hello", "world"];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Guests, &VMS)?;
     let before = trio.vm_on(false, &VMS)?;
     let host = trio.host(&before.host)?;
@@ -29,9 +19,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let old = trio.watch.spans().into_iter().find(ended).and_then(|span| span.to);
     let old = old.context("the guest still runs on the partitioned host")?;
     ensure!(old < after.from, "the old guest ended at {old:?}, the new one began at {:?}", after.from);
-    figure(SCENARIO.name, "from the partition until the guest is fenced", cut, old);
-    figure(SCENARIO.name, "from the partition until the new run", cut, after.from);
-    figure(SCENARIO.name, "gap between the runs", old, after.from);
+    figure("from the partition until the guest is fenced", cut, old);
+    figure("from the partition until the new run", cut, after.from);
+    figure("gap between the runs", old, after.from);
     await_healthy(trio.host(&after.host)?, &before.vm)?;
 
     context.last_cluster()?.reconnect(host)?;

@@ -4,26 +4,17 @@ use anyhow::{Context as _, ensure};
 
 use super::{GUESTS, Trio, await_back, await_healthy, figure};
 use crate::fixture::{self, Fixture};
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "host_reboot",
-    shows: "a host crashes and reboots after its VM has moved: the VM does not restart there, but new ones can",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with_guests(context)?;
     let before = trio.vm_on(false, &GUESTS)?;
     let host = trio.host(&before.host)?;
     host.kill()?;
     let killed = trio.watch.now();
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
-    figure(SCENARIO.name, "from the crash until the unit is active elsewhere", killed, after.from);
+    figure("from the crash until the unit is active elsewhere", killed, after.from);
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
     let queried = trio.other_than(host)?;

@@ -4,22 +4,12 @@ use anyhow::{Context as _, ensure};
 
 use super::{Trio, await_back, await_healthy, figure};
 use crate::fixture::Fixture;
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "host_shutdown",
-    shows: "a host shuts down: its guest stops gracefully while the lease is still renewed, and restarts once \
-         elsewhere",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     // Lease extensions are enabled, but a host that shuts down must not take one.
     let trio = Trio::with_fencing(context, "", Fixture::Guests, &VMS)?;
     let before = trio.vm_on(false, &VMS)?;
@@ -38,10 +28,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shutdown()?;
     let here = |span: &super::Span| span.vm == before.vm && span.host == before.host;
     let ended = trio.watch.spans().into_iter().find(here).and_then(|span| span.to);
-    figure(SCENARIO.name, "the guest has stopped", begun, ended.context("the guest is still running")?);
-    figure(SCENARIO.name, "the host is off", begun, trio.watch.now());
+    figure("the guest has stopped", begun, ended.context("the guest is still running")?);
+    figure("the host is off", begun, trio.watch.now());
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
-    figure(SCENARIO.name, "the guest runs elsewhere", begun, after.from);
+    figure("the guest runs elsewhere", begun, after.from);
     await_healthy(trio.host(&after.host)?, &before.vm)?;
 
     // Stopping with its host is not a failure of the guest.

@@ -5,18 +5,8 @@ use anyhow::{Context as _, ensure};
 use super::runners::{self, LOCAL_VOLUME, Runner};
 use super::{Trio, await_healthy, await_ready, figure};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "lose_founder",
-    shows: "the only voter dies and returns later: the printed commands lead to a healthy cluster of two, with the \
-         data, and no VM runs twice",
-    tier: Tier::Ci,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Adds an `x` to its volume at each start, and prints them all.
 const DATABASE: Runner<'_> = Runner {
@@ -27,7 +17,7 @@ const DATABASE: Runner<'_> = Runner {
 };
 const VMS: [Runner<'_>; 3] = [DATABASE, Runner::sleeper("web"), Runner::sleeper("cache")];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [founder, other] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
@@ -46,7 +36,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for vm in ["web", "cache"] {
         await_healthy(other, vm)?;
     }
-    figure(SCENARIO.name, "from the loss until `web` runs again", killed, trio.await_run("web")?.from);
+    figure("from the loss until `web` runs again", killed, trio.await_run("web")?.from);
 
     founder.boot()?;
     rejoin(founder, other)?;

@@ -4,23 +4,14 @@ use anyhow::ensure;
 
 use super::super::cluster::{Kind, bootstrap_config, join};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "node_names",
-    shows: "a host gets a name that a login uses only with an admin's approval, and cannot change a fixed label",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const FLAKE: &str = r#"{ outputs = _: { blixard.cluster = {
   users.alice = { admin = true; logins = [ "root@office" ]; };
   nodes.n1.labels.zone = "safe";
 }; }; }"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [server, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

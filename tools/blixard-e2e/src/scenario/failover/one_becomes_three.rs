@@ -5,21 +5,11 @@ use anyhow::ensure;
 
 use super::{NO_EXTENSION, Trio, await_healthy, build_everywhere};
 use crate::fixture::{self, Fixture};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "one_becomes_three",
-    shows: "a guest of a single node is not restarted when other nodes join, and moves to one of them when it \
-         dies",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

@@ -9,18 +9,8 @@ use super::super::cluster::{await_voters, check_no_quorum, cluster_status, membe
 use super::{LIMIT, Trio, await_healthy, figure};
 use crate::fixture::Fixture;
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "quorum_lost",
-    shows: "two of three servers are lost: the third recovers, starts VMs once all leases have expired, and \
-         the two rejoin",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
 const DATA: &str = "/var/lib/blixard";
@@ -30,7 +20,7 @@ const RECOVER: [&str; 4] = ["blixardd", "--config", "/etc/blixard/blixardd.toml"
 /// timeout.
 const QUARANTINE: Duration = Duration::from_millis(129_925);
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Sleepers(3), &VMS)?;
     let [one, two, left] = trio.hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     let killed = trio.watch.now();
@@ -45,12 +35,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     check_no_quorum(left, &["blixard", "vm", "list"])?;
 
     let begun = recover(&trio, left)?;
-    figure(SCENARIO.name, "from the loss until the recovery", killed, begun);
+    figure("from the loss until the recovery", killed, begun);
     await_voters(left, 1)?;
     for vm in VMS {
         await_healthy(left, vm)?;
         let run = trio.await_run(vm)?;
-        figure(SCENARIO.name, &format!("from the recovery until {vm} is active"), begun, run.from);
+        figure(&format!("from the recovery until {vm} is active"), begun, run.from);
         ensure!(run.from >= begun + QUARANTINE, "an old lease could still have been valid: {run:?}");
     }
     trio.check_never_twice()?;

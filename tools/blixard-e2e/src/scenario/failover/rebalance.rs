@@ -6,19 +6,9 @@ use serde_json::Value;
 use super::{LIMIT, Trio, await_healthy, cluster_of_three, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "rebalance",
-    shows: "rebalancing separates anti-affine guests and spreads load, one move at a time; higher priorities \
-         preempt",
-    tier: Tier::Long,
-    area: Area::Scheduling,
-    needs: Needs::Blixard,
-    run,
-};
 
 const SLEEPERS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
 const GUESTS: [&str; 2] = ["hello", "world"];
@@ -62,7 +52,7 @@ const FLAKE: &str = r#"{
 }
 "#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let trio = Trio::watching(hosts, &[])?;
     let [first, others @ ..] = trio.hosts.as_slice() else { anyhow::bail!("no hosts") };
@@ -142,7 +132,7 @@ fn moves_match_plan(trio: &Trio, host: &Host, planned: &[(String, String)]) -> a
     let before = places(host)?;
     let began = trio.watch.now();
     host.run_ok(&["blixard", "rebalance"])?;
-    figure(SCENARIO.name, "three sequential moves", began, trio.watch.now());
+    figure("three sequential moves", began, trio.watch.now());
     for (vm, node, epoch) in places(host)? {
         let moved = planned.iter().find(|(moved, _)| *moved == vm).map(|(_, to)| to.as_str());
         let old = before.iter().find(|(old, ..)| *old == vm).context("an unexpected VM appeared")?;
@@ -193,7 +183,7 @@ fn preemption_frees_capacity(trio: &Trio, host: &Host, flake: &str) -> anyhow::R
     let began = trio.watch.now();
     host.run_ok(&["blixard", "cluster", "preemption", "on"])?;
     await_healthy(host, "vip")?;
-    figure(SCENARIO.name, "from enabling preemption until healthy", began, trio.watch.now());
+    figure("from enabling preemption until healthy", began, trio.watch.now());
     let lines = host.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
     let gone =
         lines.lines().filter(|line| line.contains("\"preempted\"") && line.contains("for default/vip"));

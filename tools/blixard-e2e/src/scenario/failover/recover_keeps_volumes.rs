@@ -6,17 +6,8 @@ use super::super::cluster::{Kind, await_voters, bootstrap_config, join, token};
 use super::await_healthy;
 use super::runners::{self, LOCAL_VOLUME, Runner};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "recover_keeps_volumes",
-    shows: "after the loss of all servers, a surviving host rejoins with its volumes, and its VM runs on the old data",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 const BACKUP: &str = "/root/blixard.backup";
 /// Prints what the previous run has written to the volume, and writes to it.
@@ -27,7 +18,7 @@ const fn database(name: &str) -> Runner<'_> {
     Runner { name, build: "", script: SCRIPT, spec: LOCAL_VOLUME }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [server, host, fresh] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

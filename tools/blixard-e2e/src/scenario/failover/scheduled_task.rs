@@ -6,18 +6,9 @@ use serde_json::Value;
 use super::cluster_of_three;
 use super::runners::{self, Runner};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::leader;
 use crate::scenario::guest::field;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "scheduled_task",
-    shows: "`task run` prints a task's output and exits with its result; a due time runs once although the leader dies",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// The schedule of these tasks keeps a deployment from running them.
 const MANUAL: &str = r#"kind = "task"; restart.burst = 2; schedule.cron = "0 0 29 2 *";"#;
@@ -28,7 +19,7 @@ const fn task<'a>(name: &'a str, script: &'a str) -> Runner<'a> {
     Runner { name, build: "", script, spec: MANUAL }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let first = hosts.first().context("no hosts")?;
     let leading = leader(&hosts, first)?;

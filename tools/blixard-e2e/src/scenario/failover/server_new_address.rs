@@ -1,18 +1,9 @@
 //! One of three servers misses a change, and returns at another address.
 
 use super::super::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "server_new_address",
-    shows: "a server that receives no log is a problem, and one with a new address rejoins by itself",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, moved] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };

@@ -16,7 +16,7 @@ const STEPS: [(&str, &str); 5] = [
 
 impl Trio {
     /// Prints the steps of all running hosts since `from`.
-    pub(super) fn print_timeline(&self, scenario: &str, from: Duration) -> anyhow::Result<()> {
+    pub(super) fn print_timeline(&self, from: Duration) -> anyhow::Result<()> {
         let since = self.watch.wall(from);
         let mut steps = Vec::new();
         for host in self.hosts.iter().filter(|host| host.is_up()) {
@@ -24,7 +24,7 @@ impl Trio {
         }
         steps.sort_by_key(|(at, _)| *at);
         for (at, words) in steps {
-            println!("     {scenario}: {:+.2} s {words}", at.as_secs_f64());
+            println!("{:+.2} s {words}", at.as_secs_f64());
         }
         Ok(())
     }

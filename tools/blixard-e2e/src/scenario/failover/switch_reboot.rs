@@ -7,25 +7,15 @@ use anyhow::ensure;
 use super::runners::{self, LOCAL_VOLUME, Runner};
 use super::{LIMIT, Trio, await_healthy, await_ready, figure, status};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "switch_reboot",
-    shows: "all links are down for 20 s: a VM with a local volume keeps running, no host is lost and the others \
-         restart in place; a stall of 3 s aborts no deployment",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const STATELESS: [&str; 4] = ["web-1", "web-2", "web-3", "web-4"];
 const DATABASE: &str = "database";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(4)?.hosts().to_vec();
     let [builder, second, third, host_only] = hosts.as_slice() else { anyhow::bail!("expected four hosts") };
@@ -72,7 +62,7 @@ fn long_outage(trio: &Trio, cluster: &TestCluster, queried: &Host) -> anyhow::Re
     for run in &before {
         let again = trio.await_run(&run.vm)?;
         ensure!(again.host == run.host, "{} moved from {} to {}", run.vm, run.host, again.host);
-        figure(SCENARIO.name, &format!("from the links' return until {} runs", run.vm), restored, again.from);
+        figure(&format!("from the links' return until {} runs", run.vm), restored, again.from);
         await_healthy(queried, &run.vm)?;
     }
     await_healthy(queried, DATABASE)?;

@@ -5,20 +5,11 @@ use anyhow::{Context as _, ensure};
 use super::{LIMIT, Trio, build_everywhere, cluster_of_three};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "task",
-    shows: "a task runs once; one that panics is retried and then fails; one whose host dies runs elsewhere",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     on_one_machine(context)?;
     context.end_clusters()?;
     on_three(context)

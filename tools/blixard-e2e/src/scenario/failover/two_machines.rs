@@ -7,19 +7,9 @@ use anyhow::ensure;
 use super::runners::{self, Runner};
 use super::{Span, Trio, await_healthy, status};
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::field;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "two_machines",
-    shows: "the only voter shuts down, or the other daemon is stopped: the other machine's VM keeps running, and a \
-         later partition fences it",
-    tier: Tier::Long,
-    area: Area::Failover,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "web";
 /// Longer than the default lease and heartbeat timeout.
@@ -27,7 +17,7 @@ const OUTAGE: Duration = Duration::from_secs(12);
 /// Longer than [`OUTAGE`], and short enough to wait for its end.
 const FENCING: &str = "[fencing]\nrestart_lease_ms = 30000\n";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [voter, other] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };

@@ -15,20 +15,11 @@ use crate::fixture::{self, Fixture};
 use crate::forge::Forge;
 use crate::host::{Binaries, Host};
 use crate::release::{self, Release, version_11};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::wait::{self, Seen};
 use features::Features;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "upgrade_from_released",
-    shows: "four nodes of each release are upgraded: no guest restarts, no data is lost, and the last release's nodes and CLI work with the new ones",
-    tier: Tier::Long,
-    area: Area::Install,
-    needs: Needs::Release,
-    run,
-};
 
 const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(15);
 const OLD_CLI: &str = "/usr/local/bin/blixard-released";
@@ -39,7 +30,7 @@ const DATABASE: &str = "database";
 /// A VM with a local volume on the node that is only a host, which is upgraded last.
 const STRAGGLER: &str = "straggler";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     for commit in release::selected()? {
         let release = Release::build(&context.workspace, commit)?;
         upgrade(context, &release).with_context(|| format!("the upgrade from {commit:.8} failed"))?;

@@ -6,18 +6,8 @@ use serde_json::Value;
 use super::{LIMIT, Trio, await_back, await_healthy, runners, status};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::wait::{self, Seen};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "volume_sticks",
-    shows: "a local volume keeps its data, grows, never shrinks, pins its VM to its host, and is only deleted \
-         on request",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
 
 const VM: &str = "ledger";
 const HOME: &str = "/var/lib/blixard/vms/default/ledger";
@@ -32,7 +22,7 @@ struct Found {
     scratch: String,
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Volumes, &[VM])?;
     let host = trio.host(&trio.run_of(VM)?.host)?.clone();
     let queried = trio.other_than(&host)?.clone();

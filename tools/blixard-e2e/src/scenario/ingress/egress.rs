@@ -7,17 +7,8 @@ use anyhow::ensure;
 use super::{expect, refused};
 use crate::host::Host;
 use crate::ingress::{self, Guest};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, join};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "egress",
-    shows: "a guest reaches only what `egress` and `allowTo` admit, its published port answers, and a policy can require it",
-    tier: Tier::Ci,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const PUBLIC: &str = "203.0.113.7";
 const ALLOWED: &str = "10.77.0.103";
@@ -30,7 +21,7 @@ fn in_guest(vm: &str, command: &str) -> String {
     format!("ip netns exec blixard-default.{vm} {command}")
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, host, outside] = context.test_cluster(3)?.hosts() else {
         anyhow::bail!("expected three hosts")

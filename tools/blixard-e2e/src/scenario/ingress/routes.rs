@@ -8,22 +8,13 @@ use crate::browser::Browser;
 use crate::host::Host;
 use crate::ingress::{self, Client};
 use crate::release::{FIFTH, Release};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::{Workspace, conda, process};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "ingress_routes",
-    shows: "paths, gRPC and a sign-in work behind Caddy and nginx, and nothing gets around the sign-in, also not on a host of the last release",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const ENABLED: &str = "\n[ingress]\nenable = true\n";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, workspace) = (context.binaries()?, Workspace::here()?);
     let release = Release::build(&workspace, FIFTH)?;

@@ -2,21 +2,12 @@
 
 use super::{expect, refused};
 use crate::ingress::{self, Guest};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "ingress_single_host",
-    shows: "the ingress takes no port from a VM, says which program to install, and recovers from a crash",
-    tier: Tier::Ci,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const ACME: &str =
     r#"ingress.acme = { email = "a@b.test"; acceptTerms = true; server = "https://127.0.0.1:9/dir"; };"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, host) = (context.binaries()?, &context.host()?);
     ingress::install_guest(host)?;
     host.install_blixard(&binaries)?;

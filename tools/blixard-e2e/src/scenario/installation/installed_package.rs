@@ -9,17 +9,8 @@ use crate::Workspace;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::package::{self, Profile};
+use crate::scenario::Context;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "installed_package",
-    shows: "the Debian package installs and deploys a guest; an upgrade keeps it running, and removal shuts it down",
-    tier: Tier::Long,
-    area: Area::Install,
-    needs: Needs::Blixard,
-    run,
-};
 
 const PACKAGE: &str = "/root/blixard.deb";
 const CONFIG: &str = "/etc/blixard/blixardd.toml";
@@ -37,7 +28,7 @@ const DOCUMENTATION: [&str; 8] = [
     "/usr/share/doc/blixard/blixardd.toml",
 ];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let file = package::build(&Workspace::here()?, Profile::Debug, &mut |line| println!("{line}"))?;
     let host = &context.host()?;
     host.copy_in(&file, PACKAGE, 0o644)?;

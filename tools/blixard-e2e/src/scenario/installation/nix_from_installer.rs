@@ -4,20 +4,11 @@ use anyhow::ensure;
 
 use super::{PROFILE, deploy_with_profile, move_nix_to_profile};
 use crate::fixture::{self, Fixture};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
 use crate::scenario::guest::{Guest, field};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "nix_from_installer",
-    shows: "with Nix outside PATH and named in `[nix]`, one node builds a VM and another imports and runs it",
-    tier: Tier::Long,
-    area: Area::Install,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     move_nix_to_profile(builder)?;

@@ -6,23 +6,14 @@ use crate::host::Host;
 use crate::ingress;
 use crate::release::{self, Release, version_11};
 use crate::runners::{self, Runner};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "upgrade_held",
-    shows: "the last release opens the data of a held upgrade, and no guest restarts",
-    tier: Tier::Long,
-    area: Area::Install,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 const VOLUME: &str = r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ];"#;
 const GUARD: &str = r#"allowClients = [ "192.0.2.0/24" ];"#;
 const REPOSITORY: &str =
     r#"backupRepositories.default.local = { url = "/srv/backups"; secret = "restic"; };"#;
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let release = Release::build(&context.workspace, release::FIFTH)?;
     let binaries = context.binaries()?;
     let host = context.test_cluster(1)?.host(0)?;

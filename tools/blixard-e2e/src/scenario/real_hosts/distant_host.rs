@@ -4,22 +4,13 @@ use anyhow::ensure;
 
 use super::await_ready;
 use crate::runners::{self, Runner};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::tap_guest;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "distant_host",
-    shows: "with `relaxed`, a host at a round trip of 600 ms joins, runs VMs, and restarts its daemon",
-    tier: Tier::Long,
-    area: Area::Cluster,
-    needs: Needs::Blixard,
-    run,
-};
 
 const RELAXED: &str = "[fencing]\nprofile = \"relaxed\"\n";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     host.write("/root/delay.pl", include_str!("delay.pl"), 0o644)?;

@@ -1,25 +1,9 @@
 //! Updates without a reboot: on real NixOS, and with a fault at each step.
 
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::steps;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "guest_switch",
-    shows: "a switched guest equals a booted one, a PostgreSQL session survives a switch of nginx, and a broken switch is undone",
-    tier: Tier::Long,
-    area: Area::Guest,
-    needs: Needs::Blixard,
-    run,
-};
-
-pub(super) const FAULTS: Scenario = Scenario {
-    name: "switch_faults",
-    shows: "a guest runs the generation that is shown after a crash or a failure at each step of a switch, a move, a failover, a restore and a rename",
-    run: faults,
-    ..SCENARIO
-};
 
 const STEPS: &str = "checks/harness/edit";
 
@@ -41,12 +25,12 @@ impl Context {
     }
 }
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = context.editing_host("edit")?;
     ["with_images", "with_shared_store"].iter().try_for_each(|step| steps::run(host, STEPS, step))
 }
 
-fn faults(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn faults(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let test_cluster = context.test_cluster(2)?;
     let (server, other) = (test_cluster.host(0)?, test_cluster.host(1)?);

@@ -6,24 +6,15 @@ use super::{FLAKE, KvmGuest, add_host, await_ready, hosts_with_flake, start_serv
 use crate::emulated::{EmulatedHost, LOAD_KVM, SPARE_DISK};
 use crate::host::Host;
 use crate::ledger;
+use crate::scenario::Context;
 use crate::scenario::cluster::Kind;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "hypervisors",
-    shows: "Firecracker and cloud-hypervisor: console, agent, network, shared drives, a synced write, a reboot, a backup under writes, a stop, and the result of a task",
-    tier: Tier::Long,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// It is on XFS, whose reflinks allow copies of the running guests.
 const STATE_DIR: &str = "/var/lib/blixard/data";
 const PROGRAMS: [(&str, &str); 2] =
     [("BLIXARD_FIRECRACKER", "firecracker"), ("BLIXARD_CLOUD_HYPERVISOR", "cloud-hypervisor")];
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let paths = PROGRAMS.iter().map(|(variable, name)| Ok((name, Context::program(variable, name)?)));
     let paths = paths.collect::<anyhow::Result<Vec<_>>>()?;
     let (binaries, [server, emulator]) = (context.binaries()?, &hosts_with_flake(context)?);

@@ -6,28 +6,10 @@ use super::{KvmGuest, add_host, await_ready, hosts_with_flake, start_server};
 use crate::emulated::{EmulatedHost, LOAD_KVM, SPARE_DISK};
 use crate::host::Host;
 use crate::ledger;
+use crate::scenario::Context;
 use crate::scenario::cluster::Kind;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "kvm",
-    shows: "a guest with KVM, vhost-net and two vCPUs serves, is copied while it writes, returns memory and stops; data passes a VFIO device",
-    tier: Tier::Long,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
-
-pub(super) const MOVE: Scenario = Scenario {
-    name: "kvm_move",
-    shows: "a guest with `-cpu host` moves live under KVM, and one with a portable model also to another processor",
-    tier: Tier::Long,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run: moves,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [server, emulator]) = (context.binaries()?, &hosts_with_flake(context)?);
     start_server(server, &binaries, Kind::Builds)?;
     let machine =
@@ -74,7 +56,7 @@ fn device_carries_data(client: &Host, machine: EmulatedHost<'_>) -> anyhow::Resu
     guest.stop_cleanly()
 }
 
-fn moves(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn moves(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [server, first, second]) = (context.binaries()?, &hosts_with_flake(context)?);
     start_server(server, &binaries, Kind::Builds)?;
     let settings = "memory_reserve_mib = 0";

@@ -1,22 +1,13 @@
 //! A guest of the guest module on several networks. `checks/fixtures/lans` has the guest and the steps.
 
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::steps;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "lans",
-    shows: "a guest answers on two LANs and by its domain, also after a failover, and is isolated over IPv6",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const STEPS: &str = "checks/fixtures/lans";
 const LANS: &str = "[host]\nbridge = \"br0\"\n[network]\nlans = { home = \"home\", iot = \"iot\" }\n";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, first, second] = &super::hosts_with_flake(context)?;
     server.install_blixard_with(

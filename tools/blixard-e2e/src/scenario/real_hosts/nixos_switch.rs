@@ -2,18 +2,9 @@
 
 use std::time::Duration;
 
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "nixos_switch",
-    shows: "`nixos-rebuild switch` installs, updates and rolls back under traffic, and removes Blixard without killing a guest",
-    tier: Tier::Long,
-    area: Area::Install,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Context::switch_program()?;
     let systems = context.build_nixos(&["switch"])?;
     let script = context.workspace.root().join("checks/harness/switch/steps.sh");

@@ -5,22 +5,13 @@ use anyhow::ensure;
 use super::{FLAKE, KvmGuest, hosts_with_flake};
 use crate::emulated::{EmulatedHost, LOAD_KVM, SPARE_DISK};
 use crate::ledger;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "power_cut",
-    shows: "a guest's write, a snapshot, a backup, a restore and a secret survive a power cut; softdog resets a host that hangs",
-    tier: Tier::Long,
-    area: Area::Host,
-    needs: Needs::Blixard,
-    run,
-};
+use crate::scenario::Context;
 
 /// The volumes have their own file system, so that a sync of the Raft log commits nothing of them.
 const STATE_DIR: &str = "/var/lib/blixard/data";
 const SOCKET: &str = "/run/blixard/blixardd.sock";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [emulator, client]) = (context.binaries()?, &hosts_with_flake(context)?);
     // The guest is built before the host is emulated.
     emulator.install_blixard_with(

@@ -6,19 +6,10 @@ use super::{add_host, await_ready, start_server};
 use crate::emulated::{EmulatedHost, SPARE_DISK};
 use crate::host::Host;
 use crate::runners::{self, Runner};
+use crate::scenario::Context;
 use crate::scenario::cluster::Kind;
 use crate::scenario::network_repair::traffic::{Pings, address_of, on_node};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::tap_guest;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "real_kernel",
-    shows: "the kernel's WireGuard carries the tunnel and updates a peer without loss; a VM's memory is limited, and overcommit kills only a VM",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 /// Takes as many MiB as the file `grow` says. One process allocates and reports, because the kernel kills a group's
 /// processes one after another, and a shell would take the end of a pipeline for its success.
@@ -29,7 +20,7 @@ const LARGE: &str =
     "resources = { vcpus = 1; memoryMib = 1900; overheadMib = 16; }; restart.delayMs = 10000;";
 const GREEDY_UNIT: &str = "blixard-vm-default-greedy-run.service";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, emulator] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     start_server(server, &binaries, Kind::AllRoles)?;

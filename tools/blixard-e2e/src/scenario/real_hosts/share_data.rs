@@ -2,31 +2,13 @@
 
 use super::{add_host, await_ready, start_server};
 use crate::fixture::{self, Fixture};
+use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::steps;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "share_data",
-    shows: "a share on btrfs is snapshotted and backed up under writes, at the instant of its VM's volume, and is restored whole",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
-
-pub(super) const ON_ZFS: Scenario = Scenario {
-    name: "share_data_zfs",
-    shows: "the same on OpenZFS, whose other snapshots stay",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run: on_zfs,
-};
 
 const STEPS: &str = "checks/fixtures/share-data";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [first, second] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::AllRoles))?;
@@ -39,7 +21,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     steps::run(first, STEPS, "on_btrfs")
 }
 
-fn on_zfs(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn on_zfs(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     context.image = context.image.with_zfs()?;
     let [server, emulator] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };

@@ -1,16 +1,7 @@
 //! One contract for every kind of storage, on each file system. `checks/fixtures/storage-contract` has the steps.
 
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::steps;
-
-pub(super) const SCENARIO: Scenario = Scenario {
-    name: "storage_contract",
-    shows: "images and shares, in the state directory and at absolute paths, keep the same promises on ext4, XFS and btrfs",
-    tier: Tier::Long,
-    area: Area::Data,
-    needs: Needs::Blixard,
-    run,
-};
 
 const STEPS: &str = "checks/fixtures/storage-contract";
 const FILE_SYSTEMS: [&str; 3] = ["btrfs", "ext4", "xfs"];
@@ -24,7 +15,7 @@ image_directories = ["/tank/images"]
 "#;
 
 /// Each host is a cluster of its own.
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(FILE_SYSTEMS.len())?.hosts();
     for (host, file_system) in hosts.iter().zip(FILE_SYSTEMS) {

@@ -3,19 +3,10 @@
 use anyhow::ensure;
 
 use super::{FIRST, REPLICAS, Rig, await_served};
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::tap_guest::Web;
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "scale",
-    shows: "`vm scale` adds and removes replicas without the flake or a failed request, although the leader dies",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let rig = Rig::start(context)?;
     let (admin, declared) = (rig.builder, Web { replicas: 2, ..FIRST });
     let flake = declared.write(admin)?;

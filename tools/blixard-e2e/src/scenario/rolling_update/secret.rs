@@ -3,19 +3,10 @@
 use anyhow::ensure;
 
 use super::Rig;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
+use crate::scenario::Context;
 use crate::tap_guest::{self, PORT, serving_secrets};
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "secret_rollout",
-    shows: "a new secret reaches replicas one by one, and a bad one is taken back, without a failed request, although the leader dies",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let rig = Rig::start(context)?;
     let admin = rig.builder;
     admin.shell("printf one | blixard secret set key; printf a | blixard secret set salt")?;

@@ -4,21 +4,12 @@ use anyhow::ensure;
 
 use super::Rig;
 use crate::host::Host;
+use crate::scenario::Context;
 use crate::scenario::cluster::text;
 use crate::scenario::guest::Guest;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::tap_guest::{self, BROKEN, Client, PORT, SURGE, serving};
 
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "surge_update",
-    shows: "a second instance takes over in updates, canaries and drains without a failed request, although the leader dies",
-    tier: Tier::Long,
-    area: Area::Deploy,
-    needs: Needs::Blixard,
-    run,
-};
-
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let rig = Rig::start(context)?;
     let admin = rig.builder;
     let deploy = |script: &str, keys: &str| {
