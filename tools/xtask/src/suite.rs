@@ -197,6 +197,6 @@ mod tests {
     fn area_selects_scenarios_of_both_tiers() {
         let selected = select(&[], Some(Area::Cluster)).unwrap();
         let has = |name| selected.iter().any(|scenario| scenario.name == name);
-        assert_eq!(["cluster_join", "leader_kill", "gc"].map(has), [true, true, false]);
+        assert_eq!(["cluster_join", "minority_partition", "gc"].map(has), [true, true, false]);
     }
 }

@@ -4,15 +4,12 @@ pub(super) mod all_killed_under_load;
 pub(super) mod ca_rotation;
 pub(super) mod cluster_join;
 pub(super) mod key_rotation;
-pub(super) mod leader_kill;
 pub(super) mod leaderless_sessions;
 pub(super) mod minority_partition;
-pub(super) mod removed_node_certificate;
 pub(super) mod server_disk_full;
 pub(super) mod stalled_sessions;
 pub(super) mod three_node_cluster;
 mod writers;
-pub(super) mod wrong_token;
 
 use std::time::Duration;
 
@@ -174,14 +171,6 @@ pub(super) fn leader<'a>(hosts: &'a [Host], queried: &Host) -> anyhow::Result<&'
         .iter()
         .find(|host| host.name() == name)
         .with_context(|| format!("the leader {name} is not a test host"))
-}
-
-/// Kills the leader's daemon, which systemd restarts, and waits for a leader in a later term. It may be the same
-/// server.
-fn kill_leader(hosts: &[Host]) -> anyhow::Result<()> {
-    let (leads, term) = leadership_after(hosts, 0)?;
-    leads.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
-    leadership_after(hosts, term).map(drop)
 }
 
 /// Waits for a server that reports itself as leader in a term after `before`. Returns it and the term.

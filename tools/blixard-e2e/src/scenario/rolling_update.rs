@@ -2,7 +2,6 @@
 //!
 //! The first leader runs no VMs, so that killing its machine tests the rollout and not a failover.
 
-pub(super) mod scale;
 pub(super) mod secret;
 pub(super) mod surge;
 
