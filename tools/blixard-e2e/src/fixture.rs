@@ -31,14 +31,10 @@ pub enum Fixture {
     Shares,
     /// A real guest that prints the hashes of its credentials.
     Credentials,
-    /// Real guests that are tasks: `once` powers off, `broken` panics, and `long` waits for a shutdown request.
+    /// Real guests that are tasks: `once` powers off, and `broken` panics.
     Tasks,
     /// This many runners (`sleeper-1` …) that only sleep, to test placement and starts without guests.
     Sleepers(u32),
-    /// One VM, `broken`, whose build prints `the fixture fails on purpose` and fails.
-    FailingBuild,
-    /// One VM, `broken`, whose evaluation throws `the fixture throws on purpose`.
-    EvaluationError,
     /// VMs that try to exceed their limits, and one called `good`.
     Hostile,
     /// microvm.nix guests. Requires [`crate::checkouts`].
@@ -54,8 +50,6 @@ pub enum Fixture {
     Network,
     /// Guests of the guest module for an emulated host with KVM.
     Kvm,
-    /// A flake without VMs.
-    Empty,
 }
 
 impl Fixture {
@@ -71,8 +65,6 @@ impl Fixture {
             Self::Credentials => "credentials",
             Self::Tasks => "tasks",
             Self::Sleepers(_) => "sleepers",
-            Self::FailingBuild => "failing-build",
-            Self::EvaluationError => "evaluation-error",
             Self::Hostile => "hostile",
             Self::PlainMicrovmNix => "plain-microvm-nix",
             Self::Profiles => "profiles",
@@ -80,7 +72,6 @@ impl Fixture {
             Self::GuestUnits => "guest-units",
             Self::Network => "network",
             Self::Kvm => "kvm",
-            Self::Empty => "empty",
         }
     }
 }
@@ -114,15 +105,12 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         }
         Fixture::Sleepers(count) => host.write(&format!("{there}/count.nix"), format!("{count}\n"), 0o644)?,
         Fixture::Guests
-        | Fixture::FailingBuild
-        | Fixture::EvaluationError
         | Fixture::Hostile
         | Fixture::PlainMicrovmNix
         | Fixture::Profiles
         | Fixture::RealGuest
         | Fixture::GuestUnits
-        | Fixture::Kvm
-        | Fixture::Empty => {}
+        | Fixture::Kvm => {}
     }
     Ok(there)
 }

@@ -59,6 +59,11 @@ impl Systems {
         self.paths.get(name).map(String::as_str).with_context(|| format!("the harness did not build {name}"))
     }
 
+    /// Registers the inputs of the guests' builds in a host's store. They stand in for a binary cache.
+    pub(crate) fn load_build_inputs(&self, host: &Host) -> anyhow::Result<()> {
+        host.shell(&format!("nix-store --load-db < {}", self.path("buildInputs")?)).map(drop)
+    }
+
     /// The place of `SET.MEMBER` on this machine.
     pub(crate) fn file(&self, name: &str) -> anyhow::Result<PathBuf> {
         Ok(self.root.join(self.path(name)?.trim_start_matches('/')))

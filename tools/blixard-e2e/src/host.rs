@@ -7,6 +7,7 @@
 //! ```
 
 pub(crate) mod install;
+mod query;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;

@@ -22,7 +22,6 @@ mod flake_app_deploys;
 mod flakes;
 mod garbage;
 mod gc;
-mod gc_all_nodes;
 mod generic_client;
 mod guest;
 mod guest_access;
@@ -235,6 +234,26 @@ impl Context {
         Ok(self.test_cluster(1)?.host(0)?.clone())
     }
 
+    /// Boots a new test cluster, and returns its hosts.
+    fn hosts<const COUNT: usize>(&mut self) -> anyhow::Result<[Host; COUNT]> {
+        Ok(<&[Host; COUNT]>::try_from(self.test_cluster(COUNT)?.hosts())?.clone())
+    }
+
+    /// Boots one host, and starts Blixard on it as a cluster of its own.
+    fn node(&mut self) -> anyhow::Result<Host> {
+        self.node_with("")
+    }
+
+    /// Like [`Self::node`], with further tables of the configuration.
+    fn node_with(&mut self, settings: &str) -> anyhow::Result<Host> {
+        let host = self.host()?;
+        host.install_blixard_with(
+            &self.binaries()?,
+            &format!("[node]\nname = \"{}\"\n{settings}", host.name()),
+        )?;
+        Ok(host)
+    }
+
     /// Destroys all test clusters created so far.
     pub fn end_clusters(&mut self) -> anyhow::Result<()> {
         self.clusters.drain(..).try_for_each(TestCluster::end)
@@ -259,6 +278,11 @@ impl Context {
         let dir = self.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
         checkouts::require_locked_microvm_nix(&self.workspace, &dir)?;
         Ok(dir)
+    }
+
+    /// Returns the checkouts of nixpkgs.lib and microvm.nix, from which [`checkouts::prepare`] makes a stand-in for nixpkgs.
+    fn stand_in_sources(&self) -> anyhow::Result<(PathBuf, PathBuf)> {
+        Ok((self.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?, self.microvm_nix()?))
     }
 
     /// Returns a program that no package registry has, which `variable` names.

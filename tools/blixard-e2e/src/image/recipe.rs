@@ -59,7 +59,7 @@ const PACKAGES: [&str; 44] = [
     "erofs-utils",
     // Shares host directories with guests.
     "virtiofsd",
-    // For `vm ssh`, and the peer in benchmarks.
+    // For `vm ssh`, SSH contexts, and Git and SFTP servers.
     "openssh-client",
     "openssh-server",
     // The kernel of the development machines has no WireGuard.

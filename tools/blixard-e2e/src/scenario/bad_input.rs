@@ -2,7 +2,6 @@
 //!
 //! The cases are tables in the submodules. All of them run before the scenario fails, so one run reports every problem.
 
-mod arguments;
 mod baseline;
 mod flakes;
 mod kinds;
@@ -27,8 +26,7 @@ pub(super) struct Expected<'a> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;
     host.run_ok(&["blixard", "deploy", &sleeper])?;
     let mut before = Baseline::of(host)?;
@@ -48,7 +46,6 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         }
     };
     flakes::each(host, &mut case);
-    arguments::each(host, &mut case);
     kinds::each(host, &mut case);
     surroundings::each(host, &mut case);
     ensure!(wrong.is_empty(), "failed cases: {}\n{}", wrong.len(), wrong.join("\n\n"));

@@ -4,8 +4,7 @@ use super::Context;
 use crate::{runners, steps};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     host.write("/root/flake/runner.nix", runners::FUNCTION, 0o644)?;
     steps::run(host, "checks/fixtures/churn", "all")
 }

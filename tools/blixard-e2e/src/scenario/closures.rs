@@ -77,10 +77,7 @@ impl Lab {
         host.shell(&format!(
             "systemd-run --quiet --collect --unit={unit} {LAB} serve --listen {address} {options}"
         ))?;
-        wait::until(&format!("{unit} to listen"), SERVES_LIMIT, || {
-            let listening = host.shell("ss --listening --tcp --numeric --no-header")?;
-            Ok(if listening.contains(&address) { Seen::Done(()) } else { Seen::Instead(listening) })
-        })?;
+        host.await_success(&format!("ss --listening --tcp --numeric | grep -F {address}"))?;
         Ok(address)
     }
 
@@ -139,10 +136,7 @@ impl Lab {
 
     /// A running importer protects its paths from garbage collection.
     fn await_no_process(&self) -> anyhow::Result<()> {
-        wait::until("the import's processes to exit", SERVES_LIMIT, || {
-            let left = self.target()?.shell("pgrep blixard-closure || true")?;
-            Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
-        })
+        self.target()?.await_no_output(SERVES_LIMIT, "pgrep blixard-closure || true")
     }
 
     /// Checks that the whole closure is valid on the target, with the right contents.

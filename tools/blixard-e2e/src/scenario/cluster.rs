@@ -66,11 +66,52 @@ pub(super) fn token(server: &Host, arguments: &[&str]) -> anyhow::Result<String>
     Ok(server.run_ok(&argv)?.trim().to_owned())
 }
 
+/// Installs Blixard on a machine, and creates a cluster there. `settings` are further tables of its configuration.
+pub(super) fn init(host: &Host, binaries: &Binaries, kind: Kind, settings: &str) -> anyhow::Result<()> {
+    host.install_blixard_with(binaries, &(bootstrap_config(host, kind) + settings))?;
+    host.run_ok(&["blixard", "cluster", "init"]).map(drop)
+}
+
 /// Installs Blixard on a machine and joins it to the cluster.
 pub(super) fn join(host: &Host, binaries: &Binaries, server: &Host, kind: Kind) -> anyhow::Result<()> {
+    join_with(host, binaries, server, kind, "")
+}
+
+/// Like [`join`], with further tables of the configuration.
+pub(super) fn join_with(
+    host: &Host,
+    binaries: &Binaries,
+    server: &Host,
+    kind: Kind,
+    settings: &str,
+) -> anyhow::Result<()> {
     let allowed: &[&str] = if kind == Kind::Host { &["--role", "host"] } else { &[] };
     host.write("/etc/blixard/join", token(server, allowed)?, 0o600)?;
-    host.install_blixard_with(binaries, &config(host, kind))
+    host.install_blixard_with(binaries, &(config(host, kind) + settings))
+}
+
+/// Boots a cluster with a node of each kind. The first creates it. If three are servers, waits until they vote.
+pub(super) fn start_cluster<const COUNT: usize>(
+    context: &mut Context,
+    kinds: [Kind; COUNT],
+) -> anyhow::Result<[Host; COUNT]> {
+    let binaries = context.binaries()?;
+    let hosts = context.hosts::<COUNT>()?;
+    let mut nodes = hosts.iter().zip(kinds);
+    let (first, kind) = nodes.next().context("no hosts")?;
+    init(first, &binaries, kind, "")?;
+    for (host, kind) in nodes {
+        join(host, &binaries, first, kind)?;
+    }
+    if kinds.iter().filter(|&&kind| kind != Kind::Host).count() == 3 {
+        await_voters(first, 3)?;
+    }
+    Ok(hosts)
+}
+
+/// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.
+pub(super) fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
+    queried.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name())).map(drop)
 }
 
 /// Waits until the first of several hosts has confirmed a lease deadline. Until then, the other hosts are ready but get
@@ -91,22 +132,13 @@ pub fn grow(first: &Host, second: &Host, binaries: &Binaries) -> anyhow::Result<
     first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::AllRoles), 0o644)?;
     first.shell("systemctl restart blixardd; blixard cluster init")?;
     join(second, binaries, first, Kind::Host)?;
-    first.await_success(&format!("blixard node list | grep -w {} | grep -w ready", second.name()))?;
+    await_ready(first, second)?;
     first.await_success("blixard network check").map(drop)
 }
 
 /// Creates a cluster of three voters. The first has every role, and the others are only servers.
-pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
-    let binaries = context.binaries()?;
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
-    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::AllRoles))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
-    for other in others {
-        join(other, &binaries, first, Kind::Witness)?;
-    }
-    await_voters(first, 3)?;
-    Ok(hosts)
+fn three(context: &mut Context) -> anyhow::Result<[Host; 3]> {
+    start_cluster(context, [Kind::AllRoles, Kind::Witness, Kind::Witness])
 }
 
 /// The configuration of a server's listener for API tokens.
@@ -114,11 +146,9 @@ const API_LISTENER: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
 
 /// Like [`three`], on the given hosts, and every server accepts API tokens.
 fn three_with_api(binaries: &Binaries, [first, others @ ..]: [&Host; 3]) -> anyhow::Result<()> {
-    first.install_blixard_with(binaries, &(bootstrap_config(first, Kind::AllRoles) + API_LISTENER))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
+    init(first, binaries, Kind::AllRoles, API_LISTENER)?;
     for other in others {
-        other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
-        other.install_blixard_with(binaries, &(config(other, Kind::Witness) + API_LISTENER))?;
+        join_with(other, binaries, first, Kind::Witness, API_LISTENER)?;
     }
     await_voters(first, 3)
 }

@@ -3,23 +3,17 @@
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, config, token};
+use super::cluster::{Kind, init, join};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [first, second, third, worker] = context.test_cluster(4)?.hosts() else {
-        anyhow::bail!("expected four hosts")
-    };
-    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::AllRoles))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
+    let [first, second, third, worker] = &context.hosts()?;
+    init(first, &binaries, Kind::AllRoles, "")?;
     runners::deploy(first, &[Runner::sleeper("web")])?;
-    for (host, kind, role) in
-        [(second, Kind::Witness, "server"), (third, Kind::Witness, "server"), (worker, Kind::Host, "host")]
-    {
-        host.write("/etc/blixard/join", token(first, &["--role", role])?, 0o600)?;
-        host.install_blixard_with(&binaries, &config(host, kind))?;
+    for (host, kind) in [(second, Kind::Witness), (third, Kind::Witness), (worker, Kind::Host)] {
+        join(host, &binaries, first, kind)?;
     }
     first.await_success(
         "[ $(blixard cluster status | grep -cw learner) = 0 ] && blixard status | grep '4 ready'",

@@ -24,8 +24,7 @@ const DISTURBANCES: [(&str, &str); 4] = [
 ];
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     let guests = fixture::prepare(host, Fixture::Guests)?;
     host.run_ok(&["blixard", "deploy", &guests])?;
     let [hello, world] = ["hello", "world"].map(|name| Guest { host, name });
@@ -37,7 +36,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let phase_changes = || host.shell("blixard events --after 0 | grep -c phase-reached");
     let changes_before = phase_changes()?;
     for (what, script) in DISTURBANCES {
-        let daemon = daemon(host)?;
+        let daemon = host.main_pid("blixardd")?;
         host.shell(script)?;
         await_another_daemon(host, &daemon)?;
         unchanged([hello, world], &before).with_context(|| format!("after {what}"))?;
@@ -66,14 +65,10 @@ fn empty_data_dir_is_rejected(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn daemon(host: &Host) -> anyhow::Result<String> {
-    host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", "blixardd"])
-}
-
 fn await_another_daemon(host: &Host, before: &str) -> anyhow::Result<()> {
     wait::until("the new daemon to respond", LIMIT, || {
         let status = host.run(&["blixard", "status"])?;
-        let new = daemon(host)? != before;
+        let new = host.main_pid("blixardd")? != before;
         Ok(if new && status.status.success() { Seen::Done(()) } else { Seen::Instead(status.stderr) })
     })
 }
@@ -89,7 +84,7 @@ fn unchanged(guests: [Guest<'_>; 2], before: &[GuestRun; 2]) -> anyhow::Result<(
 }
 
 fn stopped_daemon(host: &Host, guests: [Guest<'_>; 2], before: &[GuestRun; 2]) -> anyhow::Result<()> {
-    let gone = daemon(host)?;
+    let gone = host.main_pid("blixardd")?;
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     for (guest, before) in guests.iter().zip(before) {
         ensure!(guest.main_pid()? == Some(before.main_pid), "{} stopped with the daemon", guest.name);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, join};
+use super::cluster::{Kind, init, join};
 use crate::browser::{Browser, ENTER, TAB};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -32,12 +32,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, screenshots) = (context.binaries()?, context.workspace.target().join("e2e/dashboard"));
     std::fs::create_dir_all(&screenshots)?;
-    let [server, second, third] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [server, second, third] = &context.hosts()?;
     let settings = "[web]\nlisten = \"127.0.0.1:7480\"\n[ingress]\nenable = true\n";
-    server.install_blixard_with(&binaries, &(bootstrap_config(server, Kind::AllRoles) + settings))?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
+    init(server, &binaries, Kind::AllRoles, settings)?;
     join(second, &binaries, server, Kind::Host)?;
     join(third, &binaries, server, Kind::Host)?;
     server.await_success("[ $(blixard node list | grep -cw ready) = 3 ]")?;

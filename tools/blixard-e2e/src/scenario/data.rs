@@ -36,10 +36,6 @@ fn expect_failure(host: &Host, arguments: &str, code: i32, words: &str) -> anyho
     Ok(())
 }
 
-fn json(host: &Host, arguments: &str) -> anyhow::Result<Value> {
-    Ok(serde_json::from_str(&host.shell(&format!("blixard {arguments} --json"))?)?)
-}
-
 /// Begins an operation, and runs `disturb` on the VM's host as soon as `sign` succeeds there. Returns its ID.
 fn disturb(ledger: Ledger<'_>, command: &str, sign: &str, disturb: &str) -> anyhow::Result<u64> {
     let script = format!("timeout 60 sh -c 'until {sign}; do sleep 0.005; done' >/dev/null 2>&1; {disturb}");

@@ -15,8 +15,7 @@ struct Flake<'a> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     let vms = [
         Runner::sleeper("db").with_spec("labels = import ./db.nix;"),
         Runner::sleeper("web").with_spec("labels = import ./web.nix;"),

@@ -8,7 +8,6 @@ pub(super) mod backup_restore;
 pub(super) mod builder_killed;
 pub(super) mod cluster_secrets;
 pub(super) mod credentials;
-pub(super) mod daemon_hung;
 pub(super) mod daemon_restart_short;
 pub(super) mod drain;
 pub(super) mod failover_paused;
@@ -16,19 +15,15 @@ pub(super) mod fast_rollback;
 pub(super) mod fence_under_load;
 pub(super) mod figures;
 pub(super) mod full_disk;
-pub(super) mod host_killed;
 pub(super) mod host_only_node;
-pub(super) mod host_partitioned;
-pub(super) mod host_reboot;
 pub(super) mod host_shutdown;
-pub(super) mod leader_and_host_die_together;
 pub(super) mod lose_founder;
+pub(super) mod lost_host;
 pub(super) mod one_becomes_three;
 pub(super) mod recover_keeps_volumes;
 mod runners;
 pub(super) mod server_new_address;
 pub(super) mod status;
-mod story;
 pub(super) mod switch_reboot;
 pub(super) mod task;
 pub(super) mod two_machines;
@@ -78,12 +73,12 @@ impl Trio {
         vms: &[&str],
     ) -> anyhow::Result<Self> {
         let hosts = cluster_of_three(context, |_, config| format!("{config}[fencing]\n{fencing}"))?;
-        let first = hosts.first().context("no hosts")?;
+        let [first, ..] = &hosts;
         for host in &hosts {
             build_everywhere(host, fixture, vms)?;
         }
         let flake = fixture::prepare(first, fixture)?;
-        let trio = Self::watching(hosts.clone(), &[])?;
+        let trio = Self::watching(&hosts, &[])?;
         first.run_ok(&["blixard", "deploy", &flake])?;
         for vm in vms {
             await_healthy(first, vm)?;
@@ -101,9 +96,8 @@ impl Trio {
     }
 
     /// Starts monitoring the hosts' VMs and the given taps.
-    fn watching(hosts: Vec<Host>, taps: &[&str]) -> anyhow::Result<Self> {
-        let watch = Watch::over(&hosts, taps)?;
-        Ok(Self { hosts, watch })
+    fn watching(hosts: &[Host], taps: &[&str]) -> anyhow::Result<Self> {
+        Ok(Self { hosts: hosts.to_vec(), watch: Watch::over(hosts, taps)? })
     }
 
     fn host(&self, name: &str) -> anyhow::Result<&Host> {
@@ -169,6 +163,21 @@ impl Trio {
         })
     }
 
+    /// Returns the time at which a run has ended.
+    fn end_of(&self, run: &Span) -> anyhow::Result<Duration> {
+        let is_same = |span: &Span| span.vm == run.vm && span.host == run.host && span.from == run.from;
+        let end = self.watch.spans().into_iter().find(is_same).and_then(|span| span.to);
+        end.with_context(|| format!("{} still runs on {}", run.vm, run.host))
+    }
+
+    /// Checks that `run` is the only run of its VM on its host.
+    fn check_not_restarted(&self, run: &Span) -> anyhow::Result<()> {
+        let spans = self.watch.spans();
+        let runs = spans.iter().filter(|span| span.vm == run.vm && span.host == run.host).count();
+        ensure!(runs == 1, "the VM restarted on its old host: {spans:?}");
+        Ok(())
+    }
+
     /// Checks that no VM ever ran on two hosts at once.
     fn check_never_twice(&self) -> anyhow::Result<()> {
         self.check_never_twice_except(&[])
@@ -191,12 +200,11 @@ impl Trio {
 fn cluster_of_three(
     context: &mut Context,
     configured: impl Fn(&Host, String) -> String,
-) -> anyhow::Result<Vec<Host>> {
+) -> anyhow::Result<[Host; 3]> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
-    let bootstrap_node = configured(first, bootstrap_config(first, Kind::AllRoles));
-    first.install_blixard_with(&binaries, &bootstrap_node)?;
+    let hosts = context.hosts::<3>()?;
+    let [first, others @ ..] = &hosts;
+    first.install_blixard_with(&binaries, &configured(first, bootstrap_config(first, Kind::AllRoles)))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
@@ -213,11 +221,7 @@ fn lease_of(host: &Host) -> anyhow::Result<String> {
 }
 
 fn await_healthy(queried: &Host, vm: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{vm} to be healthy"), LIMIT, || {
-        let shown = queried.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
-        let healthy = shown.contains("\"status\": \"healthy\"");
-        Ok(if healthy { Seen::Done(()) } else { Seen::Instead(shown) })
-    })
+    Guest { host: queried, name: vm }.await_status("healthy").map(drop)
 }
 
 /// Waits for the event that a lost host has returned.
@@ -242,16 +246,6 @@ fn build_everywhere(host: &Host, fixture: Fixture, vms: &[&str]) -> anyhow::Resu
 /// Prints the time between two instants of the monitor.
 fn figure(what: &str, from: Duration, to: Duration) {
     println!("     {what}: {:.2} s", to.saturating_sub(from).as_secs_f64());
-}
-
-/// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.
-fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
-    wait::until(&format!("{} to be ready", host.name()), LIMIT, || {
-        let nodes = queried.run(&["blixard", "node", "list"])?;
-        let has = |line: &str, word: &str| line.split_whitespace().any(|one| one == word);
-        let ready = nodes.stdout.lines().any(|line| has(line, host.name()) && has(line, "ready"));
-        Ok(if ready { Seen::Done(()) } else { Seen::Instead(nodes.stdout + &nodes.stderr) })
-    })
 }
 
 /// Waits until every host's lease has been renewed, so that the next fault starts from a full lease.

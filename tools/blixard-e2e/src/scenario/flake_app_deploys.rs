@@ -12,8 +12,7 @@ use crate::host::{Binaries, Host};
 const CONFIGURATION: &str = "checks/offline/snapshots/blixardd.toml";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
+    let (lib, microvm) = context.stand_in_sources()?;
     let host = &context.host()?;
     checkouts::make_account(host)?;
     start_as_the_module_does(host, &context.binaries()?)?;

@@ -11,7 +11,6 @@ use super::Context;
 use super::bad_input::Baseline;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 
 const SOCKET: &str = "/run/blixard/blixardd.sock";
 /// The daemon's idle timeout, plus a margin for a busy machine.
@@ -35,13 +34,12 @@ const CHATTY: &str = r#"{
 "#;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;
     host.run_ok(&["blixard", "deploy", &sleeper])?;
     let before = Baseline::of(host)?;
-    let daemon = main_process(host)?;
-    let at_rest = memory_kib(host, &daemon)?;
+    let daemon = host.main_pid("blixardd")?;
+    let at_rest = host.memory_kib(&daemon, "VmRSS")?;
 
     noise(host).context("noise")?;
     before.is_kept(host).context("after noise")?;
@@ -50,8 +48,8 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     client_that_never_reads(host).context("a client that never reads")?;
     before.is_kept(host).context("after a client that never reads")?;
 
-    ensure!(main_process(host)? == daemon, "the daemon was restarted");
-    let at_end = memory_kib(host, &daemon)?;
+    ensure!(host.main_pid("blixardd")? == daemon, "the daemon was restarted");
+    let at_end = host.memory_kib(&daemon, "VmRSS")?;
     report(at_rest, at_end);
     ensure!(
         at_end < at_rest + MEMORY_KIB,
@@ -107,7 +105,7 @@ fn idle_connections(host: &Host) -> anyhow::Result<()> {
     let socket = host.see(SOCKET)?;
     let open: Vec<UnixStream> = (0..IDLE).map(|_| connect(&socket)).collect::<anyhow::Result<_>>()?;
     served(host)?;
-    let daemon = main_process(host)?;
+    let daemon = host.main_pid("blixardd")?;
     let files = host.shell(&format!("ls /proc/{daemon}/fd | wc -l"))?;
     ensure!(files.trim().parse::<usize>()? < 2 * IDLE, "the daemon has {files} files open");
     open.into_iter().try_for_each(|stream| is_closed(stream, "an idle connection"))?;
@@ -117,17 +115,14 @@ fn idle_connections(host: &Host) -> anyhow::Result<()> {
 /// The CLI's output is not read, so it blocks and stops reading from the daemon.
 fn client_that_never_reads(host: &Host) -> anyhow::Result<()> {
     host.write("/root/chatty/flake.nix", CHATTY, 0o644)?;
-    let daemon = main_process(host)?;
-    let before = memory_kib(host, &daemon)?;
+    let daemon = host.main_pid("blixardd")?;
+    let before = host.memory_kib(&daemon, "VmRSS")?;
     let deaf = "mkfifo -m 600 /root/deaf; sleep infinity < /root/deaf & reader=$!; \
         blixard deploy -L /root/chatty 2> /root/deaf & echo $! $reader";
     let processes = host.shell(&format!("{{ {deaf}; }} 2>/dev/null </dev/null | head -n 1"))?;
-    wait::until("the build to start", IDLE_LIMIT, || {
-        let log = host.shell("ls /nix/var/log/nix/drvs/*/*chatty.drv* 2>/dev/null || true")?;
-        Ok(if log.is_empty() { Seen::Instead("no build log".to_owned()) } else { Seen::Done(()) })
-    })?;
+    host.await_success("ls /nix/var/log/nix/drvs/*/*chatty.drv*")?;
     (0..20).try_for_each(|_| served(host))?;
-    let during = memory_kib(host, &daemon)?;
+    let during = host.memory_kib(&daemon, "VmRSS")?;
     ensure!(
         during < before + MEMORY_KIB,
         "the daemon buffers unread output: {before} KiB before, {during} KiB now"
@@ -135,10 +130,7 @@ fn client_that_never_reads(host: &Host) -> anyhow::Result<()> {
     served(host)?;
     // The build is blocked on its reader, and is cancelled when that exits.
     host.shell(&format!("kill {}; rm /root/deaf", processes.trim()))?;
-    wait::until("the cancelled build to stop", IDLE_LIMIT, || {
-        let builds = host.shell("pgrep -x yes || true")?;
-        Ok(if builds.is_empty() { Seen::Done(()) } else { Seen::Instead(builds) })
-    })?;
+    host.await_no_output(IDLE_LIMIT, "pgrep -x yes || true")?;
     served(host)
 }
 
@@ -168,15 +160,4 @@ fn is_closed(mut stream: UnixStream, what: &str) -> anyhow::Result<()> {
             Err(_) => return Ok(()),
         }
     }
-}
-
-fn main_process(host: &Host) -> anyhow::Result<String> {
-    let process = host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", "blixardd.service"])?;
-    Ok(process.trim().to_owned())
-}
-
-fn memory_kib(host: &Host, process: &str) -> anyhow::Result<u64> {
-    let status = host.run_ok(&["cat", &format!("/proc/{process}/status")])?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    Ok(line.trim().trim_end_matches(" kB").parse()?)
 }

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{Kind, await_voters, bootstrap_config, join};
+use super::cluster::{Kind, start_cluster};
 use super::guest::Guest;
 use crate::host::Host;
 use crate::runners::{self, Runner};
@@ -29,15 +29,8 @@ fn await_health(host: &Host, status: u8) -> anyhow::Result<()> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let test_cluster = context.test_cluster(4)?;
-    let [n1, n2, n3, host] = test_cluster.hosts() else { anyhow::bail!("expected four hosts") };
-    n1.install_blixard_with(&binaries, &bootstrap_config(n1, Kind::AllRoles))?;
-    n1.run_ok(&["blixard", "cluster", "init"])?;
-    for (node, kind) in [(n2, Kind::Witness), (n3, Kind::Witness), (host, Kind::Host)] {
-        join(node, &binaries, n1, kind)?;
-    }
-    await_voters(n1, 3)?;
+    let [n1, n2, n3, host] =
+        &start_cluster(context, [Kind::AllRoles, Kind::Witness, Kind::Witness, Kind::Host])?;
 
     for caller in [n1, host] {
         await_health(caller, 1)?;

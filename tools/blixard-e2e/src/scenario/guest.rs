@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::wait::{self, Seen};
 
 /// A generous timeout for a boot or a status change on a busy machine.
-const LIMIT: Duration = Duration::from_mins(5);
+const LIMIT: Duration = Duration::from_mins(10);
 
 /// Identifies one run of a guest. Any restart changes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct GuestRun {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Guest<'a> {
     pub(super) host: &'a Host,
-    pub(super) name: &'static str,
+    pub(super) name: &'a str,
 }
 
 impl Guest<'_> {
@@ -106,8 +106,7 @@ impl Guest<'_> {
 
     /// Returns the output of `vm show -o json`.
     pub(super) fn shown(self) -> anyhow::Result<Value> {
-        let json = self.host.run_ok(&["blixard", "vm", "show", "-o", "json", self.name])?;
-        serde_json::from_str(&json).with_context(|| format!("`vm show -o json` printed invalid JSON: {json}"))
+        self.host.json(&format!("vm show {}", self.name))
     }
 
     /// Waits until the VM has this status.
@@ -126,6 +125,12 @@ impl Guest<'_> {
             let reported = field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(words));
             Ok(if reported { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
         })
+    }
+
+    /// Waits until a task with `restart.burst = 2` has failed permanently.
+    pub(super) fn await_retries_exhausted(self) -> anyhow::Result<()> {
+        self.await_reason("failed 2 times in a row")?;
+        self.await_status("failed").map(drop)
     }
 
     /// Waits until the VM is healthy and returns its run.

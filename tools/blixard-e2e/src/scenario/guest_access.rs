@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use blixard_model::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
 
 use super::Context;
-use super::cluster::{Kind, LIMIT, bootstrap_config, join, text};
+use super::cluster::{Kind, LIMIT, init, join, text};
 use super::guest::Guest;
 use crate::host::Host;
 use crate::runners::{self, Runner};
@@ -38,11 +38,8 @@ const HUNG: &str = "hung-agent";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [caller, host, spare] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
-    caller.install_blixard_with(&binaries, &bootstrap_config(caller, Kind::Builds))?;
-    caller.run_ok(&["blixard", "cluster", "init"])?;
+    let [caller, host, spare] = &context.hosts()?;
+    init(caller, &binaries, Kind::Builds, "")?;
     join(host, &binaries, caller, Kind::Host)?;
     runners::deploy(caller, &[BOX, CHECKED, Runner::agent(HUNG), Runner::sleeper("bare")])?;
     let dir = caller.shell("blixard vm exec box -- cat /tmp/state-dir")?;

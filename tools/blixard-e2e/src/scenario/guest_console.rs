@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{Kind, LIMIT, bootstrap_config, join};
+use super::cluster::{Kind, LIMIT, start_cluster};
 use super::guest::Guest;
 use crate::fixture;
 use crate::host::Host;
@@ -51,11 +51,8 @@ const FLAKE: &str = r#"{
 const SOCKET: &str = "/run/blixard-vms/default/echo/console.sock";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let [caller, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    caller.install_blixard_with(&binaries, &bootstrap_config(caller, Kind::Builds))?;
-    caller.run_ok(&["blixard", "cluster", "init"])?;
-    join(host, &binaries, caller, Kind::Host)?;
+    let [caller, host] = &start_cluster(context, [Kind::Builds, Kind::Host])?;
+
     fixture::write_guests(caller, "/root/console", FLAKE)?;
     caller.run_ok(&["blixard", "deploy", "/root/console"])?;
     // A new host listens for other nodes only after it has received the node directory.

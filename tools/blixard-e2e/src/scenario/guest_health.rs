@@ -3,27 +3,22 @@
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{self, Kind, LIMIT};
+use super::cluster::{self, Kind, await_ready, init, join_with};
 use super::guest::{Guest, field};
 use super::guest_access::killed_daemon_leaves_no_partial_copy;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 use crate::web_guest;
 
 const FAILURE_LINE: &str = "the database schema is too old";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [client, runner] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
-    client.install_blixard_with(&binaries, &cluster::bootstrap_config(client, Kind::Builds))?;
-    client.run_ok(&["blixard", "cluster", "init"])?;
+    let [client, runner] = &context.hosts()?;
+    init(client, &binaries, Kind::Builds, "")?;
     runner.shell("ip link add br0 type bridge; ip link set br0 up; chmod 666 /dev/net/tun")?;
-    runner.write("/etc/blixard/join", cluster::token(client, &["--role", "host"])?, 0o600)?;
-    let config = format!("{}[host]\nbridge = \"br0\"\n", cluster::config(runner, Kind::Host));
-    runner.install_blixard_with(&binaries, &config)?;
-    await_output(client, &["blixard", "node", "show", runner.name()], "ready")?;
+    join_with(runner, &binaries, client, Kind::Host, "[host]\nbridge = \"br0\"\n")?;
+    await_ready(client, runner)?;
 
     let flake = fixture::prepare(client, Fixture::RealGuest)?;
     let guest = Guest { host: client, name: "web" };
@@ -40,7 +35,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     log_in_with_ssh(client)?;
     killed_daemon_leaves_no_partial_copy(guest, runner, "/tmp")?;
     kill_daemon(guest, runner)?;
-    await_output(client, &["blixard", "vm", "logs", "web", "--unit", "nginx"], "nginx")?;
+    client.await_success("blixard vm logs web --unit nginx | grep nginx")?;
     deploy_failing_unit(guest, &flake)
 }
 
@@ -81,17 +76,6 @@ fn exec(host: &Host, command: &[&str]) -> anyhow::Result<String> {
     host.run_ok(&[&["blixard", "vm", "exec", "web", "--"], command].concat())
 }
 
-/// Repeats a command until it succeeds and prints `words`.
-fn await_output(host: &Host, argv: &[&str], words: &str) -> anyhow::Result<()> {
-    wait::until(&format!("`{}` to print {words:?}", argv.join(" ")), LIMIT, || {
-        Ok(match host.run_ok(argv) {
-            Ok(output) if output.contains(words) => Seen::Done(()),
-            Ok(output) => Seen::Instead(output),
-            Err(error) => Seen::Instead(format!("{error:#}")),
-        })
-    })
-}
-
 fn copy_file(host: &Host) -> anyhow::Result<()> {
     let sent = host.shell("head -c 2000000 /dev/urandom >/root/payload; sha256sum /root/payload")?;
     host.run_ok(&["blixard", "vm", "cp", "/root/payload", "web:/root/payload"])?;
@@ -113,7 +97,7 @@ fn kill_and_start_nginx(guest: Guest<'_>) -> anyhow::Result<()> {
 /// A listed unit must be active, even if it stopped without failing. A failed unit that is not listed is tolerated.
 fn only_listed_units_count(guest: Guest<'_>) -> anyhow::Result<()> {
     let systemctl = |verb, unit| ["blixard", "vm", "exec", guest.name, "--", "systemctl", verb, unit];
-    await_output(guest.host, &systemctl("is-failed", "optional"), "failed")?;
+    guest.host.await_success(&systemctl("is-failed", "optional").join(" "))?;
     guest.host.run_ok(&systemctl("stop", "nginx"))?;
     let shown = guest.await_status("unhealthy")?;
     let reason = cluster::text(&shown, "reason");
@@ -139,7 +123,7 @@ fn kill_daemon(guest: Guest<'_>, runner: &Host) -> anyhow::Result<()> {
     const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
     let boot = exec(guest.host, &["cat", BOOT_ID])?;
     runner.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
-    await_output(guest.host, &["blixard", "vm", "exec", "web", "--", "cat", BOOT_ID], &boot)?;
+    guest.host.await_success(&format!("blixard vm exec -n web -- grep -x {} {BOOT_ID}", boot.trim()))?;
     guest.await_status("healthy").map(drop)
 }
 

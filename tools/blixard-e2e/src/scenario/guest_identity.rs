@@ -19,10 +19,8 @@ const SECRET: &str = "41d7-identity-first-9be0";
 const NEXT_SECRET: &str = "c6a2-identity-second-3f18";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let (lib, microvm) = context.stand_in_sources()?;
+    let host = &context.node()?;
     checkouts::prepare(host, &lib, &microvm)?;
     checkouts::prepare_ours(host)?;
     let flake = fixture::prepare(host, Fixture::GuestUnits)?;

@@ -11,12 +11,7 @@ const STORE: &str = "/var/log/journal/remote";
 const METRICS: &str = "127.0.0.1:9440";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    let config = format!(
-        "[node]\nname = \"{}\"\n[metrics]\nlisten = \"{METRICS}\"\nvm_labels = [\"team\"]\n",
-        host.name()
-    );
-    host.install_blixard_with(&context.binaries()?, &config)?;
+    let host = &context.node_with(&format!("[metrics]\nlisten = \"{METRICS}\"\nvm_labels = [\"team\"]\n"))?;
     let flake = fixture::prepare(host, Fixture::RealGuest)?;
     copy_journal_programs(host, &format!("{flake}/programs"))?;
     host.shell(&format!("cd {flake}; mv log-store.nix flake.nix; blixard deploy"))?;

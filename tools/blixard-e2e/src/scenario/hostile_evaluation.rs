@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::Context;
+use super::guest::Guest;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -118,10 +119,7 @@ fn nothing_is_left(host: &Host) -> anyhow::Result<()> {
          [ $(($(stat -f -c '%a * %S' /nix/store) >> 20)) -ge 512 ] || echo the store is still full
          {BUILDERS}"
     );
-    wait::until("units, processes, builders and their files to disappear", STOP_LIMIT, || {
-        let left = host.shell(&script)?;
-        Ok(if left.trim().is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
-    })
+    host.await_no_output(STOP_LIMIT, &script)
 }
 
 /// Nix 2.34 leaves the output of an interrupted build in the store. Older versions do so only without a sandbox.
@@ -196,15 +194,8 @@ struct Daemon {
 
 impl Daemon {
     fn look(host: &Host) -> anyhow::Result<Self> {
-        let pid = host.run_ok(&["systemctl", "show", "--property=MainPID", "--value", "blixardd.service"])?;
-        let pid = pid.trim().to_owned();
-        let status = host.run_ok(&["cat", &format!("/proc/{pid}/status")])?;
-        let kib = |key: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(key));
-            line.and_then(|line| line.split_whitespace().next()?.parse().ok())
-                .with_context(|| format!("no {key} of the daemon"))
-        };
-        Ok(Self { rss: kib("VmRSS:")?, peak: kib("VmHWM:")?, pid })
+        let pid = host.main_pid("blixardd")?;
+        Ok(Self { rss: host.memory_kib(&pid, "VmRSS")?, peak: host.memory_kib(&pid, "VmHWM")?, pid })
     }
 }
 
@@ -215,12 +206,6 @@ impl std::fmt::Display for Daemon {
     }
 }
 
-fn guest_pids(host: &Host) -> anyhow::Result<String> {
-    host.run_ok(&[
-        "systemctl",
-        "show",
-        "--property=MainPID",
-        "blixard-vm-default-hello-run.service",
-        "blixard-vm-default-world-run.service",
-    ])
+fn guest_pids(host: &Host) -> anyhow::Result<Vec<Option<u32>>> {
+    ["hello", "world"].into_iter().map(|name| Guest { host, name }.main_pid()).collect()
 }

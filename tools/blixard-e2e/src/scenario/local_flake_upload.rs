@@ -44,8 +44,7 @@ const RUNNER: &str = r#"derivation {
       }; }"#;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     host.shell(&format!("useradd --create-home --groups blixard {OWNER}"))?;
     let mut wrong = Vec::new();
     let cases = trees::CASES.iter().chain(inputs::CASES).chain(failures::CASES);
@@ -119,8 +118,5 @@ fn check_matches_local_evaluation(host: &Host, flake: &str, vm: &str) -> anyhow:
 
 /// Waits until no upload root or spooled file remains.
 fn await_no_uploads(host: &Host) -> anyhow::Result<()> {
-    wait::until("upload roots and spooled files to be removed", LIMIT, || {
-        let left = host.shell(&format!("find {ROOTS} {SPOOL} -mindepth 1 2>/dev/null || true"))?;
-        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
-    })
+    host.await_no_output(LIMIT, &format!("find {ROOTS} {SPOOL} -mindepth 1 2>/dev/null || true"))
 }

@@ -1,17 +1,13 @@
 //! Scenarios with guests and disks that come from microvm.nix.
 
-use std::time::Duration;
-
 use anyhow::ensure;
 
 use super::Context;
 use super::bad_input::{Expected, check, refused};
 use super::guest::{Guest, field};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 use crate::{Workspace, checkouts};
 
-const LIMIT: Duration = Duration::from_mins(1);
 const FLAKE: &str = "/root/migration";
 const OLD_DISK: &str = "/root/old.img";
 
@@ -57,10 +53,7 @@ fn configuration(name: &str) -> String {
 }
 
 fn await_label(host: &Host, name: &'static str, label: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{name} to see the disk {label}"), LIMIT, || {
-        let console = Guest { host, name }.console()?;
-        Ok(if console.contains(&format!("label {label}")) { Seen::Done(()) } else { Seen::Instead(console) })
-    })
+    host.await_success(&format!("blixard vm logs {name} | grep 'label {label}'")).map(drop)
 }
 
 fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {

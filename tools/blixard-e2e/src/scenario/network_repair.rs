@@ -12,7 +12,7 @@ use anyhow::ensure;
 
 use self::traffic::{Pings, address_of, on_node};
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, join};
+use super::cluster::{Kind, await_ready, start_cluster};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::tap_guest;
@@ -29,16 +29,9 @@ struct Nodes<'a> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let [home, other, server] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [home, other, server] = &start_cluster(context, [Kind::AllRoles, Kind::Host, Kind::Witness])?;
     let nodes = Nodes { home, other, server };
-    home.install_blixard_with(&binaries, &bootstrap_config(home, Kind::AllRoles))?;
-    home.run_ok(&["blixard", "cluster", "init"])?;
-    join(other, &binaries, home, Kind::Host)?;
-    join(server, &binaries, home, Kind::Witness)?;
-    home.await_success(&format!("blixard node list | grep -w {} | grep -w ready", other.name()))?;
+    await_ready(home, other)?;
     for host in [home, other] {
         tap_guest::install(host)?;
     }

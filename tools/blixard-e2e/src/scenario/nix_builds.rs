@@ -12,22 +12,20 @@ use crate::checkouts::{self, DIR};
 use crate::host::Host;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib");
-    let microvm = context.microvm_nix();
+    let sources = context.stand_in_sources();
     let host = &context.host()?;
     checkouts::prepare_ours(host)?;
     let parsed = everything_parses(host)?;
     host.copy_in(&context.binaries()?.blixardd, "/usr/local/bin/blixardd", 0o755)?;
     let taken = daemon_accepts_configurations(host)?;
-    let (lib, microvm) = match (lib, microvm) {
-        (Ok(lib), Ok(microvm)) => (lib, microvm),
-        (Err(why), _) | (_, Err(why)) if why.is::<Skipped>() => {
+    let (lib, microvm) = match sources {
+        Err(why) if why.is::<Skipped>() => {
             let text = format!(
                 "{parsed} files parse and the daemon accepts {taken} configurations; to build the cases, {why}"
             );
             return Err(Skipped(text).into());
         }
-        (Err(error), _) | (_, Err(error)) => return Err(error),
+        other => other?,
     };
     checkouts::prepare(host, &lib, &microvm)?;
     checkouts::prepare_cases(host, &checkouts::store_nixpkgs(host)?)?;

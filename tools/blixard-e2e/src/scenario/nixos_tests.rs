@@ -58,8 +58,7 @@ const SSHD: &str = "ssh-keygen -q -t ed25519 -N '' -f /root/host_key
     systemd-run --quiet --unit=test-sshd -p Type=notify -p RuntimeDirectory=sshd /usr/sbin/sshd -D -h /root/host_key";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
+    let (lib, microvm) = context.stand_in_sources()?;
     if process::run(&["python3", "--version"]).is_err() {
         return Err(Skipped("needs python3 to run the tests".to_owned()).into());
     }

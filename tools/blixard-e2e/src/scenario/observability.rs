@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, config, text, token};
+use super::cluster::{Kind, await_ready, init, join_with, text};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::tap_guest::{self, PORT, SERVER};
@@ -40,9 +40,7 @@ struct Nodes<'a> {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, programs) = (context.binaries()?, prometheus::download()?);
-    let [builder, witness, worker] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [builder, witness, worker] = &context.hosts()?;
     let nodes = Nodes { builder, witness, worker };
     let settings = format!(
         "[metrics]\nlisten = \"[::]:{METRICS_PORT}\"\ntoken_file = \"{TOKEN_FILE}\"\nvm_labels = [\"team\"]\n[tracing]\nendpoint = \"{}\"\n",
@@ -51,16 +49,11 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     for host in nodes.all() {
         host.write(TOKEN_FILE, format!("{TOKEN}\n"), 0o600)?;
     }
-    builder.install_blixard_with(
-        &binaries,
-        &(bootstrap_config(builder, Kind::AllRoles) + &settings + "[ingress]\nenable = true\n"),
-    )?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
-    for (host, kind, role) in [(witness, Kind::Witness, "server"), (worker, Kind::Host, "host")] {
-        host.write("/etc/blixard/join", token(builder, &["--role", role])?, 0o600)?;
-        host.install_blixard_with(&binaries, &(config(host, kind) + &settings))?;
+    init(builder, &binaries, Kind::AllRoles, &format!("{settings}[ingress]\nenable = true\n"))?;
+    for (host, kind) in [(witness, Kind::Witness), (worker, Kind::Host)] {
+        join_with(host, &binaries, builder, kind, &settings)?;
     }
-    builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", worker.name()))?;
+    await_ready(builder, worker)?;
     tap_guest::install(worker)?;
     builder.write("/root/policy/flake.nix", POLICY, 0o644)?;
     builder.shell(

@@ -9,14 +9,12 @@ use super::bad_input::Baseline;
 use super::guest::Guest;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 
 const LIMIT: Duration = Duration::from_mins(2);
 const ROOTS: &str = "/nix/var/nix/gcroots";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     let flake = fixture::prepare(host, Fixture::Guests)?;
     host.run_ok(&["blixard", "deploy", &format!("{flake}#hello")])?;
     Guest { host, name: "hello" }.await_boot_after(0)?;
@@ -34,10 +32,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     orphan(host, "ghost", 8)?;
     orphan(host, "shade", 1)?;
     host.run_ok(&["systemctl", "stop", &unit("shade")])?;
-    wait::until("the orphan to run without a daemon", LIMIT, || {
-        let state = host.run(&["systemctl", "is-active", &unit("ghost")])?.stdout;
-        Ok(if state.trim() == "active" { Seen::Done(()) } else { Seen::Instead(state) })
-    })?;
+    host.await_success(&format!("systemctl is-active {}", unit("ghost")))?;
     host.run_ok(&["systemctl", "start", "blixardd"])?;
     for name in ["ghost", "shade"] {
         gone(host, name).context("after a daemon restart")?;
@@ -48,7 +43,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     // A run of an existing VM with an unknown epoch.
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     orphan(host, "hello", 900)?;
-    wait::until("a run of another epoch to end", LIMIT, || remaining_resources(host, "hello", ""))?;
+    host.await_no_output(LIMIT, &list_resources("hello")).context("a run of another epoch")?;
     check_foreign_resources(host)
 }
 
@@ -79,22 +74,18 @@ fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
 }
 
 fn gone(host: &Host, name: &str) -> anyhow::Result<()> {
-    let root = format!("{ROOTS}/blixard/vms/default/{name}");
-    wait::until(&format!("the resources of {name} to be removed"), LIMIT, || {
-        remaining_resources(host, name, &root)
-    })
+    host.await_no_output(LIMIT, &list_resources(name))?;
+    host.await_success(&format!("test ! -e {ROOTS}/blixard/vms/default/{name}")).map(drop)
 }
 
-fn remaining_resources(host: &Host, name: &str, root: &str) -> anyhow::Result<Seen<()>> {
+/// A script that lists a VM's unit, cgroup and tap.
+fn list_resources(name: &str) -> String {
     let unit = unit(name);
-    let root = if root.is_empty() { "/nowhere" } else { root };
-    let left = host.shell(&format!(
+    format!(
         "systemctl list-units --all --plain --no-legend '{unit}'
          find /sys/fs/cgroup -name '{unit}' 2>/dev/null || true
-         ip -oneline link show {name} 2>/dev/null || true
-         find {root} 2>/dev/null || true"
-    ))?;
-    Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
+         ip -oneline link show {name} 2>/dev/null || true"
+    )
 }
 
 /// Creates foreign units, taps and roots that resemble Blixard's.

@@ -16,8 +16,7 @@ impl Context {
     pub fn laptop(&mut self) -> anyhow::Result<Host> {
         let systems = self.build_nixos(&["dev"])?;
         let host = self.nixos_cluster(&systems, &["dev.laptop"])?.host(0)?.clone();
-        // Stands in for a binary cache.
-        host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+        systems.load_build_inputs(&host)?;
         steps::run(&host, "checks/harness/app", "prepare")?;
         Ok(host)
     }
@@ -46,7 +45,7 @@ pub(crate) fn dev_kvm(context: &mut Context) -> anyhow::Result<()> {
     let systems = context.build_nixos(&["devKvm"])?;
     let binaries = context.binaries()?;
     context.image = context.image.with_user_sessions()?;
-    let [client, emulator] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [client, emulator] = &context.hosts()?;
     systems.copy_closure("devKvm.closure", emulator, "/var/lib/dev-kvm/links")?;
     emulator.copy_in(&systems.file("devKvm.paths")?, "/var/lib/dev-kvm/paths", 0o644)?;
     emulator.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755)?;

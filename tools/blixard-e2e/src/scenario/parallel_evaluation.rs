@@ -12,9 +12,7 @@ const TWO_EVALUATORS: &str =
     "[ $(systemctl list-units --no-legend 'blixard-confined-*evaluate*' | wc -l) = 2 ]";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    let config = format!("[node]\nname = \"{}\"\n[evaluation]\njobs = 2\n", host.name());
-    host.install_blixard_with(&context.binaries()?, &config)?;
+    let host = &context.node_with("[evaluation]\njobs = 2\n")?;
 
     let flake = write(host, &["sleep 2", "sleep 2", "sleep 2", WAITS, WAITS, WAITS])?;
     deploy_once(host, flake, "test -x /nix/store/*-microvm-c/bin/microvm-run")

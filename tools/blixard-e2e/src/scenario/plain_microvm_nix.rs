@@ -9,14 +9,11 @@ use super::guest::{Guest, field};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 
-const ANSWER_LIMIT: std::time::Duration = std::time::Duration::from_mins(2);
 const FLAKE: &str = "/root/fixtures/plain-microvm-nix";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
+    let (lib, microvm) = context.stand_in_sources()?;
     let host = &context.host()?;
     make_ready(host)?;
     host.install_blixard_with(&context.binaries()?, "[node]\nname = \"n1\"\n[host]\nbridge = \"br0\"\n")?;
@@ -151,12 +148,7 @@ fn has_tap(host: &Host) -> anyhow::Result<bool> {
 
 /// Waits for the guest's HTTP response through its tap and the bridge.
 fn await_answer(host: &Host) -> anyhow::Result<()> {
-    wait::until("the guest to respond on the bridge", ANSWER_LIMIT, || {
-        let printed =
-            host.run(&["curl", "--silent", "--show-error", "--max-time", "5", "http://10.78.0.2/"])?;
-        let there = printed.stdout.trim() == "hello from web";
-        Ok(if there { Seen::Done(()) } else { Seen::Instead(printed.stdout + &printed.stderr) })
-    })
+    host.await_success("curl -sS --max-time 5 http://10.78.0.2/ | grep 'hello from web'").map(drop)
 }
 
 fn invalid_configurations_are_rejected(host: &Host) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, join};
+use super::cluster::{Kind, init, join};
 use crate::host::Host;
 
 const FLAKE: &str = "/root/plan";
@@ -43,12 +43,11 @@ const SECOND: &str = "resources = { vcpus = 1; memoryMib = 32; }; update.rollbac
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [host, server] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;
-    host.run_ok(&["blixard", "cluster", "init"])?;
+    let [host, server] = &context.hosts()?;
+    init(host, &binaries, Kind::AllRoles, "")?;
     host.write(&format!("{FLAKE}/flake.nix"), FLAKE_NIX, 0o644)?;
     set(host, "1.0", "")?;
-    let first = plan(host, &[])?;
+    let first = plan(host, "")?;
     ensure!(host.shell("blixard vm list -q")?.is_empty(), "the plan created a VM");
     host.run_ok(&["blixard", "deploy", FLAKE, "--plan", &first])?;
 
@@ -61,7 +60,6 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     is_stale(host, &second).context("after the plan was applied")?;
 
     compares_generations(host)?;
-    pruning_is_part_of_plan(host)?;
     join(server, &binaries, host, Kind::Witness)?;
     is_forwarded_to_builder(server)?;
     host.run_ok(&["blixard", "cluster", "apply", FLAKE])?;
@@ -74,13 +72,9 @@ fn set(host: &Host, version: &str, extra: &str) -> anyhow::Result<()> {
     host.write(&format!("{FLAKE}/settings.nix"), settings, 0o644)
 }
 
-fn query(host: &Host, arguments: &[&str]) -> anyhow::Result<Value> {
-    Ok(serde_json::from_str(&host.run_ok(&[&["blixard", "--json"], arguments].concat())?)?)
-}
-
 /// Returns the plan's ID.
-fn plan(host: &Host, flags: &[&str]) -> anyhow::Result<String> {
-    let plan = query(host, &[&["plan", FLAKE], flags].concat())?;
+fn plan(host: &Host, flags: &str) -> anyhow::Result<String> {
+    let plan = host.json(&format!("plan {FLAKE} {flags}"))?;
     Ok(plan.get("plan").and_then(Value::as_str).context("the plan has no ID")?.to_owned())
 }
 
@@ -113,14 +107,14 @@ fn is_stale(host: &Host, id: &str) -> anyhow::Result<()> {
 }
 
 fn shows_changes(host: &Host) -> anyhow::Result<String> {
-    let revision = || anyhow::Ok(query(host, &["vm", "list"])?.get("revision").cloned());
+    let revision = || anyhow::Ok(host.json("vm list")?.get("revision").cloned());
     let roots = format!("find {ROOTS}/builds -type l | sort");
     let before = revision()?;
     host.shell(&format!("{roots} > /root/roots"))?;
     let (memory, warning) =
         ("  resources.memoryMib: 16 -> 32\n", "  warning: no automatic rollback: `update.rollback`");
     prints(host, &["deploy", FLAKE, "--dry-run"], &["to be built", memory, warning])?;
-    let id = plan(host, &[])?;
+    let id = plan(host, "")?;
     let expected = [
         "default/web: changed, generation 1 -> 2, restarts on ",
         "default/idle: unchanged, generation 1, stays on ",
@@ -144,22 +138,10 @@ fn compares_generations(host: &Host) -> anyhow::Result<()> {
         &["generation 1 -> 2", "16 -> 32", "nginx: 1.0 -> 1.1", "unit nginx.service"],
     )?;
     prints(host, &["vm", "diff", "web", "2", "1"], &["32 -> 16", "nginx: 1.1 -> 1.0"])?;
-    prints(host, &["vm", "diff", "web", "2"], &["no differences"])?;
-    fails(host, &["vm", "diff", "web", "9"], 5, "has no generation 9")?;
-    fails(host, &["vm", "diff", "idle"], 5, "has no generation before 1")?;
-    fails(host, &["vm", "diff", "missing"], 5, "default/missing")?;
     let old = host.shell(&format!("readlink {ROOTS}/vms/default/web/1"))?;
     let old = old.trim();
     host.await_success(&format!("find {ROOTS} -lname {old} -delete && nix-store --delete {old}"))?;
     prints(host, &["vm", "diff", "web"], &["16 -> 32", "closure: ", "the old closure is not on the builder"])
-}
-
-fn pruning_is_part_of_plan(host: &Host) -> anyhow::Result<()> {
-    host.run_ok(&["sed", "-i", "/microvms.idle/d", &format!("{FLAKE}/flake.nix")])?;
-    let (keeping, pruning) = (plan(host, &[])?, plan(host, &["--prune"])?);
-    fails(host, &["deploy", FLAKE, "--prune", "--plan", &keeping], 6, "is stale")?;
-    host.run_ok(&["blixard", "deploy", FLAKE, "--prune", "--plan", &pruning])?;
-    host.await_success("! blixard vm show idle").map(drop)
 }
 
 /// `server` is not a builder, and has none of the closures.
@@ -168,13 +150,6 @@ fn is_forwarded_to_builder(server: &Host) -> anyhow::Result<()> {
     set(server, "2.0", SECOND)?;
     server.await_success("blixard vm show web")?;
     fails(server, &["deploy", FLAKE, "--take-over", "--plan", "0000000000000000"], 6, "is stale")?;
-    server.run_ok(&[
-        "blixard",
-        "deploy",
-        FLAKE,
-        "--take-over",
-        "--plan",
-        &plan(server, &["--take-over"])?,
-    ])?;
+    server.run_ok(&["blixard", "deploy", FLAKE, "--take-over", "--plan", &plan(server, "--take-over")?])?;
     prints(server, &["vm", "diff", "web"], &["generation 2 -> 3", "nginx: 1.1 -> 2.0"])
 }

@@ -8,14 +8,11 @@ use super::guest::{Guest, field};
 use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 
 const FLAKE: &str = "/root/fixtures/profiles";
-const LIMIT: std::time::Duration = std::time::Duration::from_mins(10);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
+    let (lib, microvm) = context.stand_in_sources()?;
     let host = &context.host()?;
     checkouts::make_account(host)?;
     host.shell("ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up")?;
@@ -106,12 +103,7 @@ fn worker(guest: Guest<'_>) -> anyhow::Result<()> {
 fn failing_worker(guest: Guest<'_>) -> anyhow::Result<()> {
     // The result is ignored: the task may or may not have failed before `deploy` returns.
     guest.host.run(&["blixard", "deploy", &format!("{FLAKE}#{}", guest.name)])?;
-    wait::until("the task's retries to be exhausted", LIMIT, || {
-        let shown = guest.shown()?;
-        let reason = field(&shown, "reason").as_str().unwrap_or_default();
-        let over = field(&shown, "status") == "failed" && reason.contains("failed 2 times in a row");
-        Ok(if over { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
-    })?;
+    guest.await_retries_exhausted()?;
     ensure!(guest.console_count("the work fails")? == 2, "expected two runs: {}", guest.console()?);
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)
 }

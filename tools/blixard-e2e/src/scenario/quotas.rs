@@ -5,7 +5,7 @@
 use anyhow::Context as _;
 
 use super::Context;
-use super::cluster::{Kind, await_equal_states, bootstrap_config, join};
+use super::cluster::{Kind, await_equal_states, init, join};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
@@ -16,15 +16,14 @@ const TEMPLATE: Runner<'_> = Runner { build: "BUILD", spec: "SPEC", ..Runner::sl
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts();
-    let [builder, witness] = hosts else { anyhow::bail!("expected two hosts") };
-    for node in hosts {
+    let hosts = context.hosts::<2>()?;
+    let [builder, witness] = &hosts;
+    for node in &hosts {
         node.write("/srv/quotas.sh", SCRIPT, 0o755)?;
         runners::write(node, &[TEMPLATE])?;
     }
     let api = |node: &Host| format!("[api]\nlisten = \"{}:7443\"\n", node.address());
-    builder.install_blixard_with(&binaries, &(bootstrap_config(builder, Kind::AllRoles) + &api(builder)))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
+    init(builder, &binaries, Kind::AllRoles, &api(builder))?;
     join(witness, &binaries, builder, Kind::Witness)?;
 
     step(builder, "applies_policy")?;
@@ -39,7 +38,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     ] {
         step(builder, name)?;
     }
-    await_equal_states(hosts).map(drop)
+    await_equal_states(&hosts).map(drop)
 }
 
 fn step(node: &Host, name: &str) -> anyhow::Result<()> {

@@ -39,8 +39,7 @@ fn fetch_page(guest: Guest<'_>) -> anyhow::Result<String> {
 }
 
 pub(crate) fn generated_units(context: &mut Context) -> anyhow::Result<()> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
+    let (lib, microvm) = context.stand_in_sources()?;
     let host = &context.host()?;
     checkouts::make_account(host)?;
     host.install_blixard(&context.binaries()?)?;

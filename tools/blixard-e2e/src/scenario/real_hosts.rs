@@ -16,10 +16,10 @@ pub(super) mod storage_contract;
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, config, token};
+use super::cluster::{Kind, config, init, token};
 use crate::checkouts;
 use crate::emulated::EmulatedHost;
 use crate::fixture::{self, Fixture};
@@ -31,20 +31,18 @@ const LONG_LEASE: &str = "[fencing]\nprofile = \"relaxed\"\nlease_ms = 300000\ns
 
 /// Boots hosts, of which the first can build [`FLAKE`].
 fn hosts_with_flake<const COUNT: usize>(context: &mut Context) -> anyhow::Result<[Host; COUNT]> {
-    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
-    let microvm = context.microvm_nix()?;
-    let test_cluster = context.test_cluster(COUNT)?;
-    let builder = test_cluster.host(0)?;
+    let (lib, microvm) = context.stand_in_sources()?;
+    let hosts = context.hosts::<COUNT>()?;
+    let builder = hosts.first().context("no hosts")?;
     checkouts::prepare(builder, &lib, &microvm)?;
     checkouts::prepare_ours(builder)?;
     builder.run_ok(&["nix", "flake", "lock", &fixture::prepare(builder, Fixture::Kvm)?])?;
-    Ok(<&[Host; COUNT]>::try_from(test_cluster.hosts())?.clone())
+    Ok(hosts)
 }
 
 /// The server is not emulated, so builds and commands are fast.
 fn start_server(server: &Host, binaries: &Binaries, kind: Kind) -> anyhow::Result<()> {
-    server.install_blixard_with(binaries, &(bootstrap_config(server, kind) + LONG_LEASE))?;
-    server.shell("blixard cluster init").map(drop)
+    init(server, binaries, kind, LONG_LEASE)
 }
 
 /// Returns a machine that joins when its daemon starts. `settings` is its table `[host]`.
@@ -60,10 +58,6 @@ fn add_host<'a>(
         &format!("{}{LONG_LEASE}[host]\n{settings}\n", config(emulator, Kind::Host)),
     )?;
     EmulatedHost::install(emulator, server)
-}
-
-fn await_ready(server: &Host, host: &Host) -> anyhow::Result<()> {
-    server.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name())).map(drop)
 }
 
 /// A guest of [`FLAKE`].

@@ -24,8 +24,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let test_cluster =
         context.nixos_cluster(&systems, &["firstHour.alpha", "firstHour.beta", "firstHour.gamma"])?;
     let [alpha, beta, gamma] = test_cluster.hosts() else { anyhow::bail!("expected three hosts") };
-    // Stands in for a binary cache.
-    alpha.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+    systems.load_build_inputs(alpha)?;
     for host in [alpha, beta, gamma] {
         ensure_no_failed_unit(&host.run_ok(&FAILED_UNITS)?, host.name())?;
     }

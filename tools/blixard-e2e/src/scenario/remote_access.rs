@@ -4,7 +4,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::Context;
-use super::cluster::{self, Kind};
+use super::cluster::{self, Kind, join_with};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
@@ -51,9 +51,7 @@ fn run_step(laptop: &Host, arguments: &[&str]) -> anyhow::Result<()> {
 
 fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [first, second, third, laptop] = context.test_cluster(4)?.hosts() else {
-        anyhow::bail!("expected four hosts")
-    };
+    let [first, second, third, laptop] = &context.hosts()?;
     // The third server is a cluster of its own until it joins, and issues the foreign token.
     for (server, kind) in [(first, Kind::AllRoles), (third, Kind::Witness)] {
         server.install_blixard_with(&binaries, &(cluster::bootstrap_config(server, kind) + API))?;
@@ -66,8 +64,7 @@ fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
     };
     create(third, "/root/foreign.token", &[first])?;
     third.shell(&format!("blixard cluster join {}", cluster::token(first, &[])?))?;
-    second.write("/etc/blixard/join", cluster::token(first, &[])?, 0o600)?;
-    second.install_blixard_with(&binaries, &(cluster::config(second, Kind::Witness) + API))?;
+    join_with(second, &binaries, first, Kind::Witness, API)?;
     cluster::await_voters(first, 3)?;
     create(first, "/root/admin.token", &[second, third, first])?;
 
@@ -113,7 +110,7 @@ fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
 
 fn over_ssh(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, laptop] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [server, laptop] = &context.hosts()?;
     server.install_blixard(&binaries)?;
     laptop.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755)?;
     start_sshd(server, laptop)?;

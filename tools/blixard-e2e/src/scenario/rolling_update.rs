@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::Context;
-use super::cluster::{Kind, await_spreading, await_voters, bootstrap_config, join, leader, text};
+use super::cluster::{Kind, await_ready, await_spreading, await_voters, init, join, leader, text};
 use super::guest::{Guest, field};
 use crate::host::Host;
 use crate::tap_guest::{self, Client, PORT, Web};
@@ -33,8 +33,7 @@ impl<'a> Rig<'a> {
         let binaries = context.binaries()?;
         let nodes = context.test_cluster(4)?.hosts();
         let [witness, builder, server, worker] = nodes else { anyhow::bail!("expected four hosts") };
-        witness.install_blixard_with(&binaries, &bootstrap_config(witness, Kind::Witness))?;
-        witness.run_ok(&["blixard", "cluster", "init"])?;
+        init(witness, &binaries, Kind::Witness, "")?;
         for (host, kind) in [(builder, Kind::AllRoles), (server, Kind::Runs), (worker, Kind::Host)] {
             tap_guest::install(host)?;
             join(host, &binaries, witness, kind)?;
@@ -42,7 +41,7 @@ impl<'a> Rig<'a> {
         await_voters(builder, 3)?;
         let hosts = [builder, server, worker];
         for host in hosts {
-            builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name()))?;
+            await_ready(builder, host)?;
         }
         await_spreading(nodes)?;
         Ok(Self { nodes, builder, hosts })

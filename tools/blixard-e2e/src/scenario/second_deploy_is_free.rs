@@ -135,11 +135,10 @@ fn lost_roots_are_recreated(host: &Host, flake: &str, vms: &Vms) -> anyhow::Resu
     host.shell(&format!("find {ROOTS}/builds -type l -delete"))?;
     ensure!(plan_queries_runners(host, flake)?, "a plan trusted runners that have no GC root");
     deploy(host, flake)?.reports_unchanged(vms)?;
-    let after = wait::until("the roots to be restored", SETTLE_LIMIT, || {
+    wait::until("the roots to be restored", SETTLE_LIMIT, || {
         let after = roots()?;
-        Ok(if after == before { Seen::Done(after) } else { Seen::Instead(after) })
+        Ok(if after == before { Seen::Done(()) } else { Seen::Instead(after) })
     })?;
-    ensure!(after == before, "{after}");
     same(vms, &running(host)?).context("after roots were lost")
 }
 
@@ -174,10 +173,7 @@ fn one_guest_changes(host: &Host, flake: &str, before: &Vms) -> anyhow::Result<V
 }
 
 fn dry_run_changes_nothing(host: &Host, flake: &str, vms: &Vms) -> anyhow::Result<()> {
-    let revision = |host: &Host| {
-        let list: Value = serde_json::from_str(&host.run_ok(&["blixard", "vm", "list", "-o", "json"])?)?;
-        anyhow::Ok(list.get("revision").cloned())
-    };
+    let revision = |host: &Host| anyhow::Ok(host.json("vm list")?.get("revision").cloned());
     let before = revision(host)?;
     calls(host)?;
     let plan = host.run_ok(&["blixard", "deploy", "--dry-run", flake])?;
@@ -211,10 +207,7 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
     for vm in running(host)?.keys() {
         host.run_ok(&["blixard", "vm", "delete", vm])?;
     }
-    wait::until("the roots to be removed", SETTLE_LIMIT, || {
-        let roots = host.look(&format!("if [ -d {ROOTS} ]; then find {ROOTS} -type l; fi"))?;
-        Ok(if roots.is_empty() { Seen::Done(()) } else { Seen::Instead(roots) })
-    })?;
+    host.await_no_output(SETTLE_LIMIT, &format!("if [ -d {ROOTS} ]; then find {ROOTS} -type l; fi"))?;
     host.run_ok(&["nix-collect-garbage"])?;
     let again = deploy(host, flake)?;
     ensure!(
@@ -272,8 +265,7 @@ fn calls(host: &Host) -> anyhow::Result<String> {
 }
 
 fn running(host: &Host) -> anyhow::Result<Vms> {
-    let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-    let list: Value = serde_json::from_str(&json).with_context(|| format!("invalid JSON: {json}"))?;
+    let list = host.json("vm list")?;
     let vms = list.get("vms").and_then(Value::as_array).context("`vm list` has no key `vms`")?;
     vms.iter().map(|vm| one(host, vm)).collect()
 }

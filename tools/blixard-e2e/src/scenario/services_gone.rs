@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 
 use super::Context;
 use super::bad_input::{Baseline, Expected, check};
+use super::guest::Guest;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -146,11 +147,7 @@ fn with_restarted_bus(host: &Host) -> anyhow::Result<()> {
         "on a new bus the deploy ended with:\n{ended}"
     );
     // The abandoned evaluation is stopped in the background.
-    wait::until("all evaluation units to be unloaded", LIMIT, || {
-        let left =
-            host.run_ok(&["systemctl", "list-units", "--all", "--plain", "--no-legend", EVALUATIONS])?;
-        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
-    })?;
+    host.await_no_output(LIMIT, &format!("systemctl list-units --all --plain --no-legend '{EVALUATIONS}'"))?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-4"])?;
     forget(host)
 }
@@ -173,8 +170,8 @@ fn without_bus(host: &Host) -> anyhow::Result<()> {
         ended.contains("exit 0") && errors == 0 || ended.contains("exit 8") && errors == 1,
         "the deploy ended with:\n{ended}"
     );
-    for vm in ["sleeper-2", "sleeper-3"] {
-        await_healthy(host, vm)?;
+    for name in ["sleeper-2", "sleeper-3"] {
+        Guest { host, name }.await_status("healthy")?;
     }
     forget(host)
 }
@@ -214,14 +211,6 @@ fn await_end(host: &Host) -> anyhow::Result<String> {
         let ended = host.shell("cat /root/ended 2>/dev/null || true")?;
         let printed = deploy_log(host)?;
         Ok(if ended.is_empty() { Seen::Instead(printed) } else { Seen::Done(printed + &ended) })
-    })
-}
-
-fn await_healthy(host: &Host, vm: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{vm} to be healthy"), LIMIT, || {
-        let show = host.run_ok(&["blixard", "vm", "list"])?;
-        let line = show.lines().find(|line| line.contains(vm)).unwrap_or_default();
-        Ok(if line.contains(" healthy ") { Seen::Done(()) } else { Seen::Instead(show) })
     })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, config, token};
+use super::cluster::{Kind, init, join_with};
 use super::guest::{Guest, GuestRun, await_new_run};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -22,12 +22,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [server, sharing @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
-    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::AllRoles))?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
+    init(server, &binaries, Kind::AllRoles, "")?;
     for host in sharing {
         host.shell(&format!("mkdir /srv/work; echo from-{} > /srv/work/notice", host.name()))?;
-        host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-        host.install_blixard_with(&binaries, &(config(host, Kind::Host) + SHARING + FENCING))?;
+        join_with(host, &binaries, server, Kind::Host, &[SHARING, FENCING].concat())?;
     }
     let flake = fixture::prepare(server, Fixture::Shares)?;
     nothing_else_is_shared(server, &flake)?;
@@ -77,8 +75,7 @@ fn host_of<'a>(server: &Host, hosts: &'a [Host]) -> anyhow::Result<&'a Host> {
 
 /// Returns the main PID of the virtiofsd unit, if it is running.
 fn files_pid(host: &Host) -> anyhow::Result<Option<u32>> {
-    let pid = host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", FILES])?;
-    Ok(Some(pid.trim().parse()?).filter(|&pid| pid != 0))
+    Ok(Some(host.main_pid(FILES)?.parse()?).filter(|&pid| pid != 0))
 }
 
 /// Checks the guest's access to its shares, and that `boots` boots have written to the directory.
@@ -155,10 +152,7 @@ fn moves_only_on_request(
         blixard vm move {VM} --leave-directories"
     ))?;
     let guest = Guest { host: other, name: VM };
-    wait::until("the VM to run on the other host", LIMIT, || {
-        let written = other.run(&["cat", "/srv/work/book"])?.stdout;
-        Ok(if written.is_empty() { Seen::Instead(written) } else { Seen::Done(()) })
-    })?;
+    other.await_success("test -s /srv/work/book")?;
     ensure!(files_pid(other)?.is_some(), "virtiofsd is not running on {}", other.name());
     context.last_cluster()?.reconnect(host)?;
     let guest = Guest { host: server, ..guest };
@@ -174,11 +168,7 @@ fn nothing_is_left(server: &Host, sharing: &[Host]) -> anyhow::Result<()> {
         Guest { host, name: VM }.await_no_unit()?;
         let left = processes(host)?;
         ensure!(left.is_empty(), "{} still runs {left}", host.name());
-        let home = format!("/var/lib/blixard/vms/default/{VM}");
-        wait::until("the VM's directory to be removed", LIMIT, || {
-            let found = host.run(&["find", &home])?.stdout;
-            Ok(if found.is_empty() { Seen::Done(()) } else { Seen::Instead(found) })
-        })?;
+        host.await_success(&format!("test ! -e /var/lib/blixard/vms/default/{VM}"))?;
         ensure!(!host.run_ok(&["cat", "/srv/work/book"])?.is_empty(), "the shared file was deleted");
     }
     Ok(())

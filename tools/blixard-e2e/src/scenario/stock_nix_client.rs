@@ -1,16 +1,12 @@
 //! An unmodified Nix uses a node as its binary cache.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 
 use super::Context;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::wait::{self, Seen};
 
 const OPEN: &str = "[cache]\nlisten = \"0.0.0.0:5000\"\n";
-const LIMIT: Duration = Duration::from_mins(2);
 const WRONG_KEY: &str = "blixard-n1:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const FORGET: &str = "rm -rf /root/.cache/nix; nix-store --gc >/dev/null 2>&1";
 
@@ -26,8 +22,7 @@ struct Setup {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [node, client] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    let (node, client) = (node.clone(), client.clone());
+    let [node, client] = context.hosts()?;
     node.install_blixard_with(&binaries, OPEN)?;
     let flake = fixture::prepare(&node, Fixture::Sleepers(1))?;
     node.run_ok(&["blixard", "deploy", &flake])?;
@@ -40,7 +35,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     setup.wrong_key_is_rejected().context("a wrong key")?;
     setup.nothing_else_is_served().context("a path without a GC root")?;
     setup.http().context("HTTP")?;
-    setup.token_is_required(context).context("a token")
+    setup.token_is_required().context("a token")
 }
 
 impl Setup {
@@ -111,20 +106,15 @@ impl Setup {
         Ok(())
     }
 
-    fn token_is_required(&self, context: &Context) -> anyhow::Result<()> {
+    fn token_is_required(&self) -> anyhow::Result<()> {
         let Self { node, client, key, url, .. } = self;
         let config = format!("{OPEN}token_file = \"/etc/blixard/token\"\n");
         node.write("/etc/blixard/blixardd.toml", config, 0o644)?;
         node.run_ok(&["systemctl", "restart", "blixardd"])?;
-        let _ = context;
         // A missing token file disables the cache but does not stop the daemon.
         node.run_ok(&["blixard", "vm", "list"])?;
         node.write("/etc/blixard/token", "open sesame\n", 0o600)?;
-        wait::until("the cache to be served", LIMIT, || {
-            let answered = client.run(&["curl", "--silent", &format!("{url}/nix-cache-info")])?;
-            let all = answered.unexpected("failed");
-            Ok(if answered.status.success() { Seen::Done(()) } else { Seen::Instead(all.to_string()) })
-        })?;
+        client.await_success(&format!("curl --silent {url}/nix-cache-info"))?;
         let refused = client.run(&["bash", "-c", &self.copy(key, "")])?;
         ensure!(!refused.status.success(), "{}", refused.unexpected("succeeded without the token"));
         let netrc = format!("machine {} login any password \"open sesame\"\n", node.address());

@@ -7,14 +7,14 @@ use super::Area::{
 use super::{
     Needs, Scenario, app_health, automation, bad_input, churn, closures, cluster, cluster_health,
     cluster_network, daemon_restart_adopts, dashboard, data, eval_cache, every_rpc, failover,
-    flake_app_deploys, flakes, garbage, gc, gc_all_nodes, generic_client, guest_access, guest_console,
-    guest_health, guest_identity, guest_monitoring, guest_shutdown, hostile_evaluation, ingress,
-    installation, large_deployment, local_flake_upload, manual_rollback, migration, network_repair,
-    nix_adapter, nix_builds, nix_evaluates, nix_package, nixos_tests, no_leaks, observability,
-    orphan_cleanup, own_app, parallel_evaluation, plain_microvm_nix, plan, profiles_boot, quotas, real_apps,
-    real_guest, real_hosts, real_nixos, remote_access, rolling_update, second_deploy_is_free, services_gone,
-    shares, single_host_deploy, stock_nix_client, systemd_adapter, tenant_isolation, testhost_boots,
-    true_answers, tutorial, vm_lifecycle,
+    flake_app_deploys, flakes, garbage, gc, generic_client, guest_access, guest_console, guest_health,
+    guest_identity, guest_monitoring, guest_shutdown, hostile_evaluation, ingress, installation,
+    large_deployment, local_flake_upload, manual_rollback, migration, network_repair, nix_adapter,
+    nix_builds, nix_evaluates, nix_package, nixos_tests, no_leaks, observability, orphan_cleanup, own_app,
+    parallel_evaluation, plain_microvm_nix, plan, profiles_boot, quotas, real_apps, real_guest, real_hosts,
+    real_nixos, remote_access, rolling_update, second_deploy_is_free, services_gone, shares,
+    single_host_deploy, stock_nix_client, systemd_adapter, tenant_isolation, testhost_boots, true_answers,
+    tutorial, vm_lifecycle,
 };
 
 /// Returns all scenarios. The compiler reports an unlisted one as dead code.
@@ -29,7 +29,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
 #[rustfmt::skip]
 const HOST: &[Scenario] = &[
     Host.ci("testhost_boots", testhost_boots::run,
-        "hosts boot, reach each other, build in Nix's sandbox, run units, crash, reboot and are destroyed")
+        "hosts boot, reach each other, build in Nix's sandbox, crash, reboot and are destroyed")
         .needing(Needs::TestHosts),
     Host.ci("daemon_restart_adopts", daemon_restart_adopts::run,
         "guests survive a restart, a kill, a stop and an upgrade of the daemon, which adopts them"),
@@ -56,7 +56,7 @@ const HOST: &[Scenario] = &[
 #[rustfmt::skip]
 const DEPLOY: &[Scenario] = &[
     Deploy.ci("bad_input", bad_input::run,
-        "invalid flakes, specs, names, configurations and callers get clear errors and change nothing"),
+        "invalid flakes, specs and callers, and a stopped daemon, give clear errors and change nothing"),
     Deploy.ci("eval_cache", eval_cache::run,
         "an edit evaluates only the VMs that it affects, and a wrong reuse is reported and ends"),
     Deploy.ci("fast_rollback", failover::fast_rollback::run,
@@ -68,7 +68,7 @@ const DEPLOY: &[Scenario] = &[
     Deploy.ci("second_deploy_is_free", second_deploy_is_free::run,
         "an unchanged deployment evaluates and builds nothing, also after a restart and garbage collection"),
     Deploy.ci("single_host_deploy", single_host_deploy::run,
-        "one host deploys a flake with two VMs; stop, start, delete and --prune work as documented"),
+        "one host deploys a flake with two isolated VMs; --prune, --no-wait, --timeout and the live table work as documented"),
     Deploy.long("ci_recipes", automation::recipes::run,
         "the manual's commands deploy from a CI runner, use closures from a binary cache, and preview two branches"),
     Deploy.long("gitops", automation::gitops::run,
@@ -124,7 +124,7 @@ const GUEST: &[Scenario] = &[
     Guest.long("switch_faults", real_hosts::guest_switch::faults,
         "a guest runs the generation that is shown after a crash or a failure at each step of a switch, a move, a failover, a restore and a rename"),
     Guest.long("task", failover::task::run,
-        "a task runs once; one that panics is retried and then fails; one whose host dies runs elsewhere"),
+        "a task that finishes while the daemon is stopped runs once; one that panics is retried and then fails"),
     Guest.long("volume_sticks", failover::volume_sticks::run,
         "a local volume keeps its data, grows, never shrinks, pins its VM to its host, and is only deleted on request"),
 ];
@@ -132,7 +132,7 @@ const GUEST: &[Scenario] = &[
 #[rustfmt::skip]
 const SCHEDULING: &[Scenario] = &[
     Scheduling.long("drain", failover::drain::run,
-        "a drained host's guests shut down and move one at a time; hosts are also cordoned and declared lost"),
+        "a drained host's guests shut down and move one at a time; a running host that is declared lost runs nothing twice"),
     Scheduling.long("node_update", automation::node_update::run,
         "three hosts are drained and rebooted in turn, the leader last, and replicas serve every request"),
     Scheduling.long("quotas", quotas::run,
@@ -173,11 +173,11 @@ const CLUSTER: &[Scenario] = &[
 
 #[rustfmt::skip]
 const FAILOVER: &[Scenario] = &[
-    Failover.ci("host_killed", failover::host_killed::run,
+    Failover.ci("host_killed", failover::lost_host::host_killed,
         "a host is killed: its guest restarts once on another, and other guests are unaffected"),
     Failover.long("builder_killed", failover::builder_killed::run,
         "the host that built and ran guests is killed: they restart once on another host, without a new deployment"),
-    Failover.long("daemon_hung", failover::daemon_hung::run,
+    Failover.long("daemon_hung", failover::lost_host::daemon_hung,
         "a daemon gets SIGSTOP: its VM stops with the lease, runs elsewhere, and does not restart on the old host"),
     Failover.long("daemon_restart_short", failover::daemon_restart_short::run,
         "every daemon is restarted in turn: no VM is affected, no lease expires, and failover is armed again at once"),
@@ -187,13 +187,13 @@ const FAILOVER: &[Scenario] = &[
         "VMs, helpers and taps are fenced in time despite unit starts, reloads and stalled processes; `keep` VMs survive"),
     Failover.long("full_disk", failover::full_disk::run,
         "a guest that a full disk has paused is shown with the cause, and resumes without losing a write"),
-    Failover.long("host_partitioned", failover::host_partitioned::run,
+    Failover.long("host_partitioned", failover::lost_host::host_partitioned,
         "a host is partitioned: its guest is dead before the new one starts, and stays stopped when the host returns"),
-    Failover.long("host_reboot", failover::host_reboot::run,
+    Failover.long("host_reboot", failover::lost_host::host_reboot,
         "a host crashes and reboots after its VM has moved: the VM does not restart there, but new ones can"),
     Failover.long("host_shutdown", failover::host_shutdown::run,
         "a host shuts down: its guest stops gracefully while the lease is still renewed, and restarts once elsewhere"),
-    Failover.long("leader_and_host_die_together", failover::leader_and_host_die_together::run,
+    Failover.long("leader_and_host_die_together", failover::lost_host::leader_and_host_die_together,
         "the leader is killed with a VM on it: the next leader waits a full heartbeat timeout, then moves the VM"),
     Failover.long("switch_reboot", failover::switch_reboot::run,
         "all links are down for 20 s: a VM with a local volume keeps running, no host is lost and the others restart in place; a stall of 3 s aborts no deployment"),
@@ -294,7 +294,7 @@ const STORE: &[Scenario] = &[
         "a host fetches only an image's new blocks, and survives a corrupt base and a lying, older or dying peer"),
     Store.long("disk_use", closures::disk_use::run,
         "generations share blocks, old ones are deleted when space is low, and `gc` shows what is kept"),
-    Store.long("gc_all_nodes", gc_all_nodes::run,
+    Store.long("gc_all_nodes", gc::all_nodes,
         "gc collects the stores of all nodes or of one; an unreachable node is reported and blocks no other"),
     Store.long("gc_during_fetch", closures::gc_during_fetch::run,
         "garbage collection during a fetch removes none of its paths; afterwards its root protects them"),

@@ -6,7 +6,7 @@
 use anyhow::Context as _;
 
 use super::Context;
-use super::cluster::{Kind, bootstrap_config, join};
+use super::cluster::{Kind, init, join};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
@@ -47,13 +47,10 @@ const FLAKES: [(&str, &[Runner<'_>]); 7] = [
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, host, alone] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [server, host, alone] = &context.hosts()?;
     // Each VM requests a core.
     let api = format!("[host]\ncpu_overcommit = 16\n[api]\nlisten = \"{}:7443\"\n", server.address());
-    server.install_blixard_with(&binaries, &(bootstrap_config(server, Kind::AllRoles) + &api))?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
+    init(server, &binaries, Kind::AllRoles, &api)?;
     join(host, &binaries, server, Kind::Host)?;
     server.await_success("[ $(blixard node list | grep -cw ready) = 2 ]")?;
     for node in [server, host] {

@@ -27,8 +27,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let systems = context.build_nixos(&["tutorial"])?;
     let host = context.nixos_cluster(&systems, &["tutorial.alpha"])?.host(0)?;
-    // Stands in for a binary cache.
-    host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+    systems.load_build_inputs(host)?;
     host.shell(&format!("echo /root > {DIRECTORY_FILE}"))?;
     host.await_success("blixard node list | grep -w ready")?;
 

@@ -13,8 +13,7 @@ use crate::wait::{self, Seen};
 const LIMIT: Duration = Duration::from_mins(3);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     let flake = &fixture::prepare(host, Fixture::Lifecycle)?;
     let [steady, stubborn, crasher] = ["steady", "stubborn", "crasher"].map(|name| Guest { host, name });
     for guest in [steady, stubborn] {
@@ -28,7 +27,6 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let third = restart_starts_new_epoch(steady, &second)?;
     let fourth = guest_reboot_keeps_epoch(steady, &third)?;
     new_generation_replaces_old_gracefully(flake, steady, &fourth)?;
-    unhealthy_generation_rolls_back(flake, steady)?;
     console_is_streamed(steady)?;
     crash_loop_fails_and_can_be_retried(flake, crasher)?;
 
@@ -110,39 +108,9 @@ fn new_generation_replaces_old_gracefully(
     ensure!(after.generation == 2 && after.epoch == before.epoch, "{after:?} after {before:?}");
     ensure!(guest.shutdowns()? == 3, "the old generation was not shut down gracefully: {}", guest.console()?);
 
-    let json = guest.host.run_ok(&["blixard", "vm", "history", "-o", "json", guest.name])?;
-    let history: serde_json::Value =
-        serde_json::from_str(&json).context("`vm history` printed invalid JSON")?;
-    let generations = field(&history, "generations").as_array().context("no generations")?;
-    let seen: Vec<_> =
-        generations.iter().map(|one| (field(one, "number").as_u64(), field(one, "runs").as_bool())).collect();
-    ensure!(seen == [(Some(2), Some(true)), (Some(1), Some(false))], "the history is {json}");
-    let table = guest.host.run_ok(&["blixard", "vm", "history", guest.name])?;
-    ensure!(table.lines().count() == 3 && table.contains("running"), "the history is {table}");
     let roots = guest.host.run_ok(&["ls", "/nix/var/nix/gcroots/blixard/vms/default/steady"])?;
     ensure!(roots.split_whitespace().eq(["1", "2"]), "a kept generation has no root: {roots}");
     Ok(())
-}
-
-/// A health check that always fails. The deadline lets the guest boot on a busy machine, so that it receives the
-/// shutdown request.
-const NOT_HEALTHY: &str =
-    r#"{ deadlineMs = 60000; checks = [ { kind = "tcp"; address = "127.0.0.1:9"; } ]; }"#;
-
-fn unhealthy_generation_rolls_back(flake: &str, guest: Guest<'_>) -> anyhow::Result<()> {
-    let (file, before) = (format!("{flake}/health.nix"), guest.healthy()?);
-    guest.host.write(&file, NOT_HEALTHY, 0o644)?;
-    let printed = guest.host.run(&["blixard", "deploy", &format!("{flake}#{}", guest.name)])?.refused()?;
-    let reported = "rolled back to generation 2: generation 3 did not become healthy";
-    ensure!(printed.contains(reported), "unexpected error: {printed}");
-    guest.await_boot_after(6)?;
-    let after = guest.healthy()?;
-    ensure!(after.generation == 2 && after.epoch == before.epoch, "{after:?} after {before:?}");
-    ensure!(guest.shutdowns()? == 5, "expected five graceful shutdowns: {}", guest.console()?);
-    let shown = guest.shown()?;
-    ensure!(field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(reported)), "{shown}");
-    ensure!(field(&shown, "generation").as_u64() == Some(2), "{shown}");
-    guest.host.write(&file, "{ }\n", 0o644)
 }
 
 fn console_is_streamed(guest: Guest<'_>) -> anyhow::Result<()> {

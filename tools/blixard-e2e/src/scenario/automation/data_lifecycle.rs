@@ -16,9 +16,7 @@ const SYNC: &str = "blixard gitops sync infra --timeout 110s";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [admin, host, git, store] = context.test_cluster(4)?.hosts() else {
-        anyhow::bail!("expected four hosts")
-    };
+    let [admin, host, git, store] = &context.hosts()?;
     admin.install_blixard_with(&binaries, &bootstrap_config(admin, Kind::AllRoles))?;
     admin.shell(&format!("blixard cluster init; blixard node cordon {}", admin.name()))?;
     join(host, &binaries, admin, Kind::Host)?;

@@ -2,13 +2,13 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{check_hidden, expect, start};
+use super::{check_hidden, expect};
 use crate::forge::{self, Forge, set_secret};
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::runners::Runner;
 use crate::scenario::Context;
-use crate::scenario::cluster::Kind;
+use crate::scenario::cluster::{Kind, await_voters, init, join};
 use crate::scenario::guest::Guest;
 
 const SYNC: &str = "blixard gitops sync infra --timeout 90s";
@@ -50,7 +50,13 @@ impl Rig<'_> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let [admin, second, third, forge] = &start(context, [Kind::Runs, Kind::Builds, Kind::Builds], None)?;
+    let binaries = context.binaries()?;
+    let [admin, second, third, forge] = &context.hosts()?;
+    init(admin, &binaries, Kind::Runs, "")?;
+    for builder in [second, third] {
+        join(builder, &binaries, admin, Kind::Builds)?;
+    }
+    await_voters(admin, 3)?;
     let rig = Rig { admin, builders: [second, third], forge: Forge::start(forge)? };
     let (forge, key) = (rig.forge, rig.forge.key("deploy_key")?);
     set_secret(admin, "key", &key)?;

@@ -16,8 +16,7 @@ GIT_SSH_COMMAND='ssh -i /root/deploy_key -o StrictHostKeyChecking=accept-new' \
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [host, other] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    let [host, other] = &context.hosts()?;
     host.install_blixard(&binaries)?;
     let forge = Forge::start(other)?;
     set_secret(host, "key", &forge.key("deploy_key")?)?;

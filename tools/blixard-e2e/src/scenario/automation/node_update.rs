@@ -4,11 +4,11 @@
 
 use anyhow::ensure;
 
-use super::{expect, start};
+use super::expect;
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, leader};
+use crate::scenario::cluster::{Kind, await_voters, leader, start_cluster};
 use crate::tap_guest::{self, Client, PORT, Web};
 use crate::wait::{self, Seen};
 
@@ -18,7 +18,7 @@ const PINNED: Runner<'_> =
 const UPDATE: &str = "blixard node update --min-healthy 2s";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = start(context, [Kind::AllRoles; 3], Some(Kind::Host))?;
+    let hosts = start_cluster(context, [Kind::AllRoles, Kind::AllRoles, Kind::AllRoles, Kind::Host])?;
     let [servers @ .., desk] = &hosts;
     let [first, _, third] = servers;
     trust(desk, &hosts)?;

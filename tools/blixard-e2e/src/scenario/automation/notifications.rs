@@ -2,13 +2,13 @@
 
 use anyhow::ensure;
 
-use super::{check_hidden, expect, start};
+use super::{check_hidden, expect};
 use crate::forge::{Forge, HOOK_TOKEN};
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, leader};
+use crate::scenario::cluster::{Kind, leader, start_cluster};
 use crate::scenario::failover::status::await_armed;
 
 const POLICY: &str = r#"notifications = {
@@ -41,7 +41,7 @@ fn web(script: &str) -> Runner<'_> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = start(context, [Kind::Witness, Kind::Builds, Kind::Witness], Some(Kind::Host))?;
+    let hosts = start_cluster(context, [Kind::Witness, Kind::Builds, Kind::Witness, Kind::Host])?;
     let [_, admin, _, worker] = &hosts;
     let forge = Forge::start(admin)?;
     for name in ["text", "slack", "json", "beat"] {
@@ -52,7 +52,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     tests_reach_the_receivers(admin, forge)?;
 
     let deploy = |script| -> anyhow::Result<String> {
-        Ok(format!("blixard deploy {}", runners::write(admin, &[JOB, SICK, DATA, web(script)])?))
+        Ok(format!(
+            "blixard deploy --start-empty {}",
+            runners::write(admin, &[JOB, SICK, DATA, web(script)])?
+        ))
     };
     expect(admin, &deploy("exec sleep infinity")?, 0, "deployed")?;
     expect(admin, &format!("{} --until-promotion", deploy("exec sleep infinity # two")?), 0, "promote")?;

@@ -45,7 +45,7 @@ fn workflow(heading: &str, event: &str) -> anyhow::Result<String> {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, runner] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [server, runner] = &context.hosts()?;
     let config = format!("[node]\nname = \"n1\"\n[api]\nlisten = \"{}:7443\"\n", server.address());
     server.install_blixard_with(&binaries, &config)?;
     apply(server, POLICY)?;

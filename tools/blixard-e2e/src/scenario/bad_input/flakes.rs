@@ -231,10 +231,23 @@ const CASES: &[Case] = &[
     ),
 ];
 
+/// References that lead to no flake or no VM, each with words of its error and of its hint.
+const REFERENCES: [(&str, &str, &str); 5] = [
+    ("/root/nowhere", "/root/nowhere", "contains a flake.nix"),
+    ("/root", "flake.nix", "check that flake.nix exists"),
+    (".", "flake.nix", "check that flake.nix exists"),
+    ("/root/fixtures/sleepers#missing", "no output `microvms.missing`", "nix flake show"),
+    ("nonsense:reference", "nonsense:reference", "a flake reference is a path"),
+];
+
 /// Runs all cases.
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
     for Case { name, outputs, expected } in CASES {
         case(name, deployed(host, name, outputs, expected));
+    }
+    for (reference, words, hint) in REFERENCES {
+        let expected = Expected { code: 7, mentions: &[words], hint };
+        case(reference, refused(host, &["deploy", reference], &expected));
     }
 }
 

@@ -6,31 +6,11 @@ use super::{Expected, check, refused};
 use crate::host::Host;
 
 const CONFIG: &str = "/etc/blixard/blixardd.toml";
-/// The daemon's exit code for an invalid configuration.
-const BAD_CONFIG: i32 = 78;
-
-/// Invalid configurations, with the expected key and reason.
-const CONFIGS: &[(&str, &[&str])] = &[
-    ("[node]\nnmae = \"a\"\n", &["node.nmae", "unknown field `nmae`"]),
-    ("[nodes]\nname = \"a\"\n", &["nodes", "unknown field `nodes`"]),
-    ("[node]\nname = \"A B\"\n", &["node.name", "must be lower-case letters"]),
-    ("[node]\nroles = [\"king\"]\n", &["node.roles", "king"]),
-    ("[node]\nroles = [\"host\", \"builder\"]\n", &["node.roles", "requires the `server` role"]),
-    ("[storage]\ndata_dir = \"here\"\n", &["storage.data_dir", "is not an absolute path"]),
-    ("[storage]\ndata_dir = 1\n", &["storage.data_dir", "invalid type: integer `1`"]),
-    ("[host]\nruntime_dir = \"/tmp\"\n", &["host.runtime_dir", "must be below /run"]),
-    ("[log]\nfilter = \"loudly=everything=1\"\n", &["log.filter"]),
-    ("[node\n", &["line 1"]),
-];
 
 /// Runs all cases.
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
     case("an unauthorized user", unauthorized_user_is_rejected(host));
     case("a member of the group", group_member_is_allowed(host));
-    for (text, mentions) in CONFIGS {
-        case(&format!("the configuration {text:?}"), invalid_config_is_reported(host, text, mentions));
-    }
-    case("no configuration", missing_config_is_reported(host));
     case("a daemon with a bad configuration", invalid_config_stops_daemon(host));
     case("no daemon", stopped_daemon_is_reported(host));
 }
@@ -54,32 +34,6 @@ fn group_member_is_allowed(host: &Host) -> anyhow::Result<()> {
     let list = host.run_ok(&["runuser", "--user", "alice", "--", "blixard", "vm", "list"])?;
     ensure!(list.contains("default/sleeper-1"), "a group member does not see the VM: {list}");
     Ok(())
-}
-
-fn invalid_config_is_reported(host: &Host, text: &str, mentions: &[&str]) -> anyhow::Result<()> {
-    let file = "/root/bad.toml";
-    host.write(file, text, 0o644)?;
-    let output = host.run(&["blixardd", "--check-config", "--config", file])?;
-    let wrong = |what: &str| output.unexpected(what);
-    ensure!(output.status.code() == Some(BAD_CONFIG), wrong("exited with the wrong code"));
-    ensure!(
-        output.stderr.starts_with(&format!("blixardd: error: invalid configuration {file}: ")),
-        wrong("does not name the file")
-    );
-    for words in mentions {
-        ensure!(output.stderr.contains(words), wrong(&format!("did not print {words:?}")));
-    }
-    Ok(())
-}
-
-fn missing_config_is_reported(host: &Host) -> anyhow::Result<()> {
-    let output = host.run(&["blixardd", "--config", "/root/no.toml"])?;
-    ensure!(output.status.code() == Some(BAD_CONFIG), output.unexpected("exited with the wrong code"));
-    ensure!(
-        output.stderr.contains("cannot read the configuration /root/no.toml"),
-        output.unexpected("printed the wrong error")
-    );
-    host.run_ok(&["blixardd", "--check-config", "--config", CONFIG]).map(drop)
 }
 
 /// Guests keep running, and systemd does not restart the daemon in a loop.

@@ -7,19 +7,19 @@ use super::{LAB, Lab, ROOT};
 use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, await_ready, init, join};
 
 pub(super) const IMAGE_BYTES: u64 = 24 << 20;
 const RECEIVED: &str = "/sys/class/net/host0/statistics/rx_bytes";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [builder, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    let hosts = context.hosts::<2>()?;
+    let [builder, host] = &hosts;
     form_cluster(&hosts, &binaries, "")?;
     deployments(builder, host)?;
 
-    let lab = into_lab(hosts, &binaries)?;
+    let lab = into_lab(hosts.to_vec(), &binaries)?;
     falls_back_to_whole_paths(&lab)?;
     avoids_a_slow_peer(&lab)?;
     resumes_and_compresses(&lab)
@@ -28,11 +28,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 /// The first host builds, with these additional settings. The others only run VMs.
 pub(super) fn form_cluster(hosts: &[Host], binaries: &Binaries, settings: &str) -> anyhow::Result<()> {
     let (builder, others) = hosts.split_first().context("no hosts")?;
-    builder.install_blixard_with(binaries, &(bootstrap_config(builder, Kind::Builds) + settings))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
+    init(builder, binaries, Kind::Builds, settings)?;
     for host in others {
         join(host, binaries, builder, Kind::Host)?;
-        builder.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name()))?;
+        await_ready(builder, host)?;
     }
     // Builds can read /usr. Base64 is a quarter larger than its compressed form.
     builder

@@ -9,8 +9,8 @@ use crate::{image, process};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [builder, host] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    let hosts = context.hosts::<2>()?;
+    let [builder, host] = &hosts;
     mount_xfs(host).map_err(|error| Skipped(format!("needs XFS and loop devices: {error:#}")))?;
     form_cluster(&hosts, &binaries, "[storage]\nkeep_generations = 2\ngc_below_mib = 0\n")?;
     deploy(builder, host, "web", 1)?;
@@ -32,8 +32,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 }
 
 fn store_figure(builder: &Host, key: &str) -> anyhow::Result<u64> {
-    let report: serde_json::Value =
-        serde_json::from_str(&builder.shell("blixard gc --dry-run --node n2 -o json")?)?;
+    let report = builder.json("gc --dry-run --node n2")?;
     report
         .pointer(&format!("/stores/0/{key}"))
         .and_then(serde_json::Value::as_u64)

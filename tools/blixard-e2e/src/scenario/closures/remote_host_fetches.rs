@@ -5,30 +5,26 @@ use anyhow::ensure;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, start_cluster};
 
 /// Counts derivations, which evaluations and builds leave in the store.
 const DERIVATIONS: &str = "find /nix/store -maxdepth 1 -name '*.drv' | wc -l";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    let (builder, host) = (builder.clone(), host.clone());
-    builder.install_blixard_with(&binaries, &bootstrap_config(&builder, Kind::Builds))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
-    join(&host, &binaries, &builder, Kind::Runs)?;
+    let [builder, host] = &start_cluster(context, [Kind::Builds, Kind::Runs])?;
+
     let before = host.shell(DERIVATIONS)?;
     // A read-only store, as on NixOS. The importer has its own mount namespace.
     host.shell("mount --bind /nix/store /nix/store; mount -o remount,bind,ro /nix/store")?;
 
-    let flake = fixture::prepare(&builder, Fixture::Guests)?;
+    let flake = fixture::prepare(builder, Fixture::Guests)?;
     builder.run_ok(&["blixard", "deploy", &flake])?;
     for vm in ["hello", "world"] {
         let shown = builder.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
         ensure!(shown.contains("\"status\": \"healthy\""), "{vm} is not healthy: {shown}");
         ensure!(shown.contains(&format!("\"{}\"", host.name())), "{vm} runs on another host: {shown}");
     }
-    has_fetched(&host)?;
+    has_fetched(host)?;
     let written = host.run(&["touch", "/nix/store/written"])?;
     ensure!(
         !written.status.success(),
@@ -37,10 +33,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     );
     let after = host.shell(DERIVATIONS)?;
     ensure!(after == before, "the host has new derivations: {before} before, {after} after");
-    ensure!(evaluations(&host)? == "0", "the host ran an evaluation");
-    next_generation_is_prefetched(&builder, &host)?;
+    ensure!(evaluations(host)? == "0", "the host ran an evaluation");
+    next_generation_is_prefetched(builder, host)?;
     // Positive control: the builder's evaluations must be visible.
-    ensure!(evaluations(&builder)? != "0", "the builder's evaluation is not in its journal");
+    ensure!(evaluations(builder)? != "0", "the builder's evaluation is not in its journal");
     host.run_ok(&["nix-store", "--verify", "--check-contents"]).map(drop)
 }
 

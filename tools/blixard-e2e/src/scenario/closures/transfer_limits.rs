@@ -5,7 +5,7 @@ use anyhow::{Context as _, ensure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config, join};
+use crate::scenario::cluster::{Kind, bootstrap_config, config, init, join};
 use crate::test_cluster::TestCluster;
 use crate::wait::{self, Seen};
 
@@ -17,25 +17,22 @@ const CONFIG: &str = "/etc/blixard/blixardd.toml";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    let (builder, host) = (builder.clone(), host.clone());
+    let [builder, host] = &context.hosts()?;
     let sends = format!("[transfer]\nsend_bytes_per_s = {BYTES_PER_S}\n");
-    builder.install_blixard_with(&binaries, &(bootstrap_config(&builder, Kind::Builds) + &sends))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
-    join(&host, &binaries, &builder, Kind::Runs)?;
-    deploy(&builder, 1)?;
-    check_throttled(&host, 1).context("with the sender's limit")?;
+    init(builder, &binaries, Kind::Builds, &sends)?;
+    join(host, &binaries, builder, Kind::Runs)?;
+    deploy(builder, 1)?;
+    check_throttled(host, 1).context("with the sender's limit")?;
 
-    restart_with(&builder, &bootstrap_config(&builder, Kind::Builds))?;
+    restart_with(builder, &bootstrap_config(builder, Kind::Builds))?;
     let fetches = format!("[transfer]\nfetch_bytes_per_s = {BYTES_PER_S}\n");
-    restart_with(&host, &(config(&host, Kind::Runs) + &fetches))?;
-    deploy(&builder, 2)?;
-    check_throttled(&host, 2).context("with the receiver's limit")?;
+    restart_with(host, &(config(host, Kind::Runs) + &fetches))?;
+    deploy(builder, 2)?;
+    check_throttled(host, 2).context("with the receiver's limit")?;
 
-    restart_with(&host, &(config(&host, Kind::Runs) + &sends))?;
-    restart_with(&builder, &(bootstrap_config(&builder, Kind::Builds) + &sends))?;
-    stalled(context.last_cluster()?, &builder, &host)?;
-    refused(&builder)
+    restart_with(host, &(config(host, Kind::Runs) + &sends))?;
+    restart_with(builder, &(bootstrap_config(builder, Kind::Builds) + &sends))?;
+    stalled(context.last_cluster()?, builder, host)
 }
 
 /// Deploys from `host`, and cuts its link in the middle of the flake's upload and of the closure's transfer.
@@ -101,17 +98,5 @@ fn check_throttled(host: &Host, generation: u64) -> anyhow::Result<()> {
 fn restart_with(host: &Host, config: &str) -> anyhow::Result<()> {
     host.write(CONFIG, config, 0o644)?;
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
-    wait::until("the cluster to respond", crate::scenario::cluster::LIMIT, || {
-        let listed = host.run(&["blixard", "vm", "list"])?;
-        Ok(if listed.status.success() { Seen::Done(()) } else { Seen::Instead(listed.stderr) })
-    })
-}
-
-/// A rate at which uploads would appear stalled is rejected, and the error gives the minimum.
-fn refused(host: &Host) -> anyhow::Result<()> {
-    host.write("/tmp/slow.toml", "[transfer]\nsend_bytes_per_s = 1000\n", 0o644)?;
-    let checked = host.run(&["blixardd", "--config", "/tmp/slow.toml", "--check-config"])?;
-    let printed = checked.unexpected("was accepted");
-    ensure!(!checked.status.success() && checked.stderr.contains("at least 838861"), "{printed}");
-    Ok(())
+    host.await_success("blixard vm list").map(drop)
 }

@@ -22,7 +22,7 @@ const KEPT: usize = 1000;
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let binaries = context.binaries()?;
-    let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
+    let [first, ..] = &hosts;
     let vms = writers::define_sleepers(first, WRITERS)?;
     let shares = vms.chunks(vms.len().div_ceil(hosts.len()));
     for (host, share) in hosts.iter().zip(shares) {

@@ -3,9 +3,7 @@
 use anyhow::{Context as _, ensure};
 use blixard_model::lease_watchdog::WATCHDOG_STATUS;
 
-use super::{
-    Kind, LIMIT, await_voters, bootstrap_config, cluster_status, join, leadership_after, text, token,
-};
+use super::{Kind, LIMIT, await_voters, cluster_status, join, leadership_after, start_cluster, text, token};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
@@ -23,14 +21,9 @@ const AFTER_NEW_CERTIFICATE: &str = r#"[ "$(cksum node.pem)" != "$old" ]"#;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(4)?.hosts().to_vec();
-    let [first, second, removed, host] = hosts.as_slice() else { anyhow::bail!("expected four hosts") };
-    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::Builds))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
-    for (node, kind) in [(second, Kind::Witness), (removed, Kind::Witness), (host, Kind::Host)] {
-        join(node, &binaries, first, kind)?;
-    }
-    await_voters(first, 3)?;
+    let [first, second, removed, host] =
+        &start_cluster(context, [Kind::Builds, Kind::Witness, Kind::Witness, Kind::Host])?;
+
     first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Sleepers(1))?])?;
     let before = vm_and_lease(host)?;
     let old_authority = authority(first)?;
@@ -125,7 +118,7 @@ fn vm_and_lease(host: &Host) -> anyhow::Result<(u32, String)> {
 }
 
 fn daemon_pids(nodes: &[&Host]) -> anyhow::Result<Vec<String>> {
-    nodes.iter().map(|node| node.run_ok(&["systemctl", "show", "--property=MainPID", "blixardd"])).collect()
+    nodes.iter().map(|node| node.main_pid("blixardd")).collect()
 }
 
 fn only_new_keys_are_stored(servers: &[&Host], host: &Host, removed: &Host) -> anyhow::Result<()> {

@@ -7,8 +7,8 @@ use crate::scenario::Context;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [first, second] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    let hosts = context.hosts::<2>()?;
+    let [first, second] = &hosts;
     for host in &hosts {
         host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;
     }

@@ -27,9 +27,7 @@ const FINISHED: &str = "re-encrypted the remaining secrets";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [first, second, third, fresh] = context.test_cluster(4)?.hosts() else {
-        anyhow::bail!("expected four hosts")
-    };
+    let [first, second, third, fresh] = &context.hosts()?;
     three_with_api(&binaries, [first, second, third])?;
     first.shell(SET_PASSWORD)?;
     let fill = format!(

@@ -14,9 +14,7 @@ const SESSION_LIMIT: Duration = Duration::from_secs(90);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, second, third] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [server, second, third] = &context.hosts()?;
     three_with_api(&binaries, [server, second, third])?;
     let spec = r#"agent.transport = "serial"; placement.onPartition = "keep";"#;
     runners::deploy(server, &[Runner::agent("web").with_spec(spec)])?;

@@ -12,7 +12,7 @@ use crate::wait::{self, Seen};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
-    let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
+    let [first, ..] = &hosts;
     writers::deploy_sleepers(first, 1)?;
     let cut = leader(&hosts, first)?;
     let other = hosts.iter().find(|host| host.name() != cut.name()).context("no other host")?;
@@ -25,10 +25,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(stale.contains("sleeper-1"), "the stale read does not show the VM: {stale}");
     cut.run_ok(&["blixard", "cluster", "status"])?;
 
-    wait::until("the majority to accept a write", super::LIMIT, || {
-        let output = other.run(&["blixard", "vm", "stop", "--no-wait", "sleeper-1"])?;
-        Ok(if output.status.success() { Seen::Done(()) } else { Seen::Instead(output.stderr) })
-    })?;
+    other.await_success("blixard vm stop --no-wait sleeper-1")?;
     // A busy server can briefly appear unreachable too.
     wait::until("only the partitioned server to be unreachable", super::LIMIT, || {
         let status = super::cluster_status(other, &[])?;

@@ -26,18 +26,14 @@ const RESTART: &str =
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
-    let [first, .., last] = hosts.as_slice() else { anyhow::bail!("no hosts") };
+    let [first, .., last] = &hosts;
     let binaries = context.binaries()?;
     let vms = writers::deploy_sleepers(first, WRITERS)?;
     last.shell(SMALL_DISK)?;
     await_voters(first, hosts.len())?;
     writers::start(first, &binaries, WriteKind::Toggle, &vms)?;
     last.shell("dd if=/dev/zero of=/var/lib/blixard/filler bs=1M 2>/dev/null || true")?;
-    wait::until("the full server to stop", super::LIMIT, || {
-        let journal = last.journal("blixardd")?;
-        let stopped = journal.contains("the Raft node stopped");
-        Ok(if stopped { Seen::Done(()) } else { Seen::Instead(journal) })
-    })?;
+    last.await_logged("the Raft node stopped")?;
     writers::await_writes(first, 3).context("writing through the other servers")?;
     let openings = |journal: &str| journal.matches("opened the Raft log").count();
     let before = openings(&last.journal("blixardd")?);

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Kind, LIMIT, bootstrap_config, join};
+use super::{Kind, LIMIT, start_cluster};
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
 
@@ -22,11 +22,8 @@ const SESSIONS: &str = r#"set -o pipefail
     wait $!"#;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let [server, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
-    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::Builds))?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
-    join(host, &binaries, server, Kind::Host)?;
+    let [server, host] = &start_cluster(context, [Kind::Builds, Kind::Host])?;
+
     let spec = r#"agent.transport = "serial"; placement.onPartition = "keep";"#;
     runners::deploy(server, &[Runner::agent("web").with_spec(spec)])?;
     host.write("/usr/local/lib/writer.pl", WRITER, 0o644)?;

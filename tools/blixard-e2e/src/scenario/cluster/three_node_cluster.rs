@@ -9,8 +9,8 @@ use crate::scenario::guest::Guest;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
+    let hosts = context.hosts::<3>()?;
+    let [first, second, third] = &hosts;
     first.install_blixard(&binaries)?;
     let refused = first.run(&["blixard", "cluster", "init"])?.refused()?;
     ensure!(refused.contains("cluster.listen"), "the error does not name the setting: {refused}");

@@ -35,8 +35,7 @@ pub(super) fn deploy_sleepers(host: &Host, count: u32) -> anyhow::Result<Vec<Str
 pub(super) fn define_sleepers(host: &Host, count: u32) -> anyhow::Result<Vec<String>> {
     let flake = fixture::prepare(host, Fixture::Sleepers(count))?;
     let deployed = host.run(&["blixard", "deploy", &flake])?;
-    let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-    let list: Value = serde_json::from_str(&json)?;
+    let list = host.json("vm list")?;
     let defined = list.get("vms").and_then(Value::as_array).map_or(0, Vec::len);
     ensure!(defined == usize::try_from(count)?, "{}", deployed.unexpected("defined too few VMs"));
     Ok(names(count))
@@ -78,10 +77,7 @@ pub(super) fn await_writes(host: &Host, more: usize) -> anyhow::Result<()> {
 /// Pauses the writers and waits for their pending writes.
 pub(super) fn pause(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!("rm -f {DIR}/idle; touch {DIR}/pause"))?;
-    wait::until("the writers to pause", super::LIMIT, || {
-        let idle = host.run(&["test", "-e", &format!("{DIR}/idle")])?.status.success();
-        Ok(if idle { Seen::Done(()) } else { Seen::Instead("writes are pending".to_owned()) })
-    })
+    host.await_success(&format!("test -e {DIR}/idle")).map(drop)
 }
 
 pub(super) fn resume(host: &Host) -> anyhow::Result<()> {
@@ -98,10 +94,7 @@ pub(super) struct ExpectedState {
 /// Stops the writers after their pending writes, and returns the expected state of each VM.
 pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, ExpectedState>> {
     host.run_ok(&["touch", &format!("{DIR}/end")])?;
-    let result = wait::until("the writers to end", super::LIMIT, || {
-        let result = host.run(&["cat", &format!("{DIR}/result")])?;
-        Ok(if result.status.success() { Seen::Done(result.stdout) } else { Seen::Instead(result.stderr) })
-    })?;
+    let result = host.await_success(&format!("cat {DIR}/result"))?;
     let due = |line: &str| {
         let mut words = line.split(' ');
         let mut word = || words.next().map(str::to_owned).with_context(|| format!("truncated line: {line}"));
@@ -114,8 +107,7 @@ pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, ExpectedState
 
 /// Checks that each acknowledged write was applied exactly once: the request count and the last desired state match.
 pub(super) fn check(due: &BTreeMap<String, ExpectedState>, queried: &Host) -> anyhow::Result<()> {
-    let json = queried.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-    let list: Value = serde_json::from_str(&json)?;
+    let list = queried.json("vm list")?;
     let vms = list.get("vms").and_then(Value::as_array).context("no key `vms`")?;
     let mut checked = 0;
     for vm in vms {

@@ -43,7 +43,7 @@ fn change(ledger: Ledger<'_>, round: u32) -> anyhow::Result<String> {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [host, other] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [host, other] = &context.hosts()?;
     host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;
     let (ledger, flake) = (Ledger::on(host), ledger::write(host, &settings(64))?);
     host.shell(&format!(
@@ -69,7 +69,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
             }
             _ => CREATE.to_owned(),
         };
-        let made = super::json(host, &command)?;
+        let made = host.json(&command)?;
         host.sync_journal()?;
         let logged = host.shell("journalctl -u blixardd | grep 'backing up a volume.*first' | tail -n 1")?;
         ensure!(

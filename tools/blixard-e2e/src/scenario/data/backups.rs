@@ -17,9 +17,7 @@ const DIRECTORY: &str = "/srv/backups/ledger";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [host, other, store] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [host, other, store] = &context.hosts()?;
     host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;
     host.shell("blixard cluster init; mkdir /srv/backups; mount -t tmpfs -o size=100M tmpfs /srv/backups")?;
     let ((sftp, key), s3) = (servers::sftp(store)?, servers::s3(store)?);
@@ -64,7 +62,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Returns the ID of the backup, the bytes that it has added, and how many records were acknowledged before it.
 fn back_up(ledger: Ledger<'_>) -> anyhow::Result<(String, u64, u64)> {
     let acked = ledger.next_acked()?;
-    let made = super::json(ledger.client, "backup create ledger")?;
+    let made = ledger.client.json("backup create ledger")?;
     ensure!(made.get("warning") == Some(&Value::Null), "{made}");
     let id = made.get("backup").and_then(Value::as_str).context("no ID")?;
     Ok((id.to_owned(), made.get("addedBytes").and_then(Value::as_u64).context("no size")?, acked))

@@ -16,8 +16,7 @@ fn settings(version: &str, on_start: &str) -> Value {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     deploy(host, &settings("1", ":"))?;
     let (ledger, guest) = (Ledger::on(host), Guest { host, name: "ledger" });
     ledger.fill(200)?;
@@ -45,7 +44,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let written = ledger.next_acked()?;
     expect_failure(host, "vm rollback ledger --with-data", 6, "are undone")?;
     ensure!(guest.healthy()?.generation == 3, "the preview changed the VM");
-    let undone = super::json(host, "vm rollback ledger --with-data --confirm")?;
+    let undone = host.json("vm rollback ledger --with-data --confirm")?;
     ensure!(guest.healthy()?.generation == 1 && ledger.check_found(acked)? == records, "{undone}");
     ledger.check_snapshot(
         undone.pointer("/operation/keptSnapshot").and_then(Value::as_str).unwrap_or_default(),

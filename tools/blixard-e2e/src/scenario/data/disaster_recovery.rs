@@ -12,9 +12,7 @@ use crate::scenario::guest::Guest;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [old, store, new, recovered] = context.test_cluster(4)?.hosts() else {
-        anyhow::bail!("expected four hosts")
-    };
+    let [old, store, new, recovered] = &context.hosts()?;
     let s3 = servers::s3(store)?;
     let repositories = json!({ "default": { "offsite": s3("data") } });
     let cluster_backup =

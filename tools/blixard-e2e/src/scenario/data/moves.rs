@@ -3,21 +3,18 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::{KILL_DAEMON, await_tidy, deploy, disturb, expect_failure, json};
+use super::{KILL_DAEMON, await_tidy, deploy, disturb, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, init, join};
 use crate::scenario::guest::Guest;
 
 fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
     let binaries = context.binaries()?;
-    let hosts: [Host; 3] =
-        context.test_cluster(3)?.hosts().to_vec().try_into().ok().context("expected three hosts")?;
+    let hosts = context.hosts::<3>()?;
     let [server, others @ ..] = &hosts;
-    let config = bootstrap_config(server, Kind::AllRoles) + "[host]\ndisk_mib = 100\n";
-    server.install_blixard_with(&binaries, &config)?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
+    init(server, &binaries, Kind::AllRoles, "[host]\ndisk_mib = 100\n")?;
     others.iter().try_for_each(|host| join(host, &binaries, server, Kind::Host))?;
     server.await_success("blixard network check")?;
     Ok(hosts)
@@ -196,7 +193,7 @@ pub(crate) fn live(context: &mut Context) -> anyhow::Result<()> {
 
     for [from, to] in [[from, to], [to, from]] {
         client.await_success("blixard network check")?;
-        let moved = json(client, &command(to, "--live"))?;
+        let moved = client.json(&command(to, "--live"))?;
         ensure!(moved.pointer("/hypervisorDowntimeMs").is_some_and(Value::is_u64), "{moved}");
         check_writes(to)?;
         caller.next_number("echoed")?;
@@ -289,7 +286,7 @@ pub(crate) fn difficult(context: &mut Context) -> anyhow::Result<()> {
     source.shell(r"printf '[transfer]\nsend_bytes_per_s = 8000000\n' >> /etc/blixard/blixardd.toml; systemctl restart blixardd")?;
     let busy = "yes | head -c 8000000 > /pattern; while cp /pattern /copy; do :; done &";
     deploy_on(from, json!({ "sizeMib": 128, "pause": "1", "onStart": busy }))?;
-    json(client, &command(to, "--live"))?;
+    client.json(&command(to, "--live"))?;
     source.shell("journalctl -u blixardd | grep 'allowing a longer pause'")?;
     check_writes(to)?;
 

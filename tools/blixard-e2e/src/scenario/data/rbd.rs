@@ -3,11 +3,11 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::{deploy, expect_failure, json};
+use super::{deploy, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, bootstrap_config, init, join_with};
 use crate::scenario::guest::Guest;
 use crate::wait;
 
@@ -17,8 +17,7 @@ const STORAGE_UNIT: &str = "blixard-vm-default-ledger-rbd.service";
 fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
     let binaries = context.binaries()?;
     context.image = context.image.with_ceph()?;
-    let hosts: [Host; 3] =
-        context.test_cluster(3)?.hosts().to_vec().try_into().ok().context("expected three hosts")?;
+    let hosts = context.hosts::<3>()?;
     let [server, others @ ..] = &hosts;
     let setup =
         MANUAL.lines().filter_map(|line| line.strip_prefix("$ ")).filter(|line| !line.starts_with("blixard"));
@@ -29,14 +28,12 @@ fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
         include_str!("ceph.sh"),
         setup.join("\n")
     ))?;
-    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::Builds))?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
+    init(server, &binaries, Kind::Builds, "")?;
     for host in others {
         for name in ["ceph.conf", "ceph.client.blixard.keyring"] {
             host.copy_in(&server.see(&format!("/root/client/{name}"))?, &format!("/etc/ceph/{name}"), 0o600)?;
         }
-        host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-        host.install_blixard_with(&binaries, &(config(host, Kind::Host) + "[host.ceph]\n"))?;
+        join_with(host, &binaries, server, Kind::Host, "[host.ceph]\n")?;
     }
     server.await_success("test $(blixard node list | grep -cw ready) = 3")?;
     Ok(hosts)
@@ -127,7 +124,7 @@ fn copies(hosts: &[Host; 3]) -> anyhow::Result<()> {
 
     expect_failure(client, "vm move ledger --live", 6, "it has an RBD volume")?;
     let acked = from.next_acked()?;
-    let moved = json(client, "vm move ledger")?;
+    let moved = client.json("vm move ledger")?;
     ensure!(moved.pointer("/volumes") == Some(&json!([])), "{moved}");
     to.check_found(acked)?;
 

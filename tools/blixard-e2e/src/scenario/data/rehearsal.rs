@@ -11,8 +11,7 @@ use crate::scenario::cluster::text;
 use crate::scenario::guest::Guest;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     deploy(host, &json!({}))?;
     let (ledger, guest) = (Ledger::on(host), Guest { host, name: "ledger" });
     let (before, address) = (guest.healthy()?, text(&guest.shown()?, "address").to_owned());

@@ -5,15 +5,12 @@ use serde_json::json;
 use super::deploy;
 use crate::ledger::Ledger;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, await_ready, join, start_cluster};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [client, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [client, host] = &start_cluster(context, [Kind::Builds, Kind::Host])?;
     let (ledger, node) = (Ledger { client, host, name: "ledger" }, host.name());
-    client.install_blixard_with(&binaries, &bootstrap_config(client, Kind::Builds))?;
-    client.run_ok(&["blixard", "cluster", "init"])?;
-    join(host, &binaries, client, Kind::Host)?;
     deploy(client, &json!({ "sizeMib": 16 }))?;
     let acked = ledger.next_acked()?;
     host.shell("systemctl disable blixardd blixard-drain")?;
@@ -26,7 +23,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.boot()?;
     host.shell("mv /var/lib/blixard /var/lib/earlier; rm -r /nix/var/nix/gcroots/blixard")?;
     join(host, &binaries, client, Kind::Host)?;
-    client.await_success(&format!("blixard node list | grep -w {node} | grep -w ready"))?;
+    await_ready(client, host)?;
     host.shell(
         "cd /var/lib/earlier/vms/default/ledger
         for name in first second; do blixard volume import ledger:$name $name.img; done",

@@ -7,9 +7,7 @@ const RESTIC: &str = "RESTIC_PASSWORD=password restic --no-cache -r /srv/reposit
 const LOCKS: &str = "ls /srv/repository/locks | grep -v tmp";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let host = context.test_cluster(1)?.host(0)?;
-    host.install_blixard(&binaries)?;
+    let host = &context.node()?;
     crate::ingress::apply(
         host,
         r#"backupRepositories.default.main = { url = "/srv/repository"; secret = "restic"; };"#,

@@ -4,7 +4,6 @@ use crate::scenario::Context;
 use crate::steps;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     steps::run(host, "checks/fixtures/safe-defaults", "all")
 }

@@ -6,19 +6,12 @@ use serde_json::json;
 use super::{KILL_DAEMON, await_operation, await_tidy, deploy, disturb, expect_failure, is_copying};
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, start_cluster};
 use crate::scenario::guest::Guest;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let [client, host, witnesses @ ..] = context.test_cluster(4)?.hosts() else {
-        anyhow::bail!("expected four hosts")
-    };
-    client.install_blixard_with(&binaries, &bootstrap_config(client, Kind::Builds))?;
-    client.run_ok(&["blixard", "cluster", "init"])?;
-    witnesses.iter().try_for_each(|witness| join(witness, &binaries, client, Kind::Witness))?;
-    await_voters(client, 3)?;
-    join(host, &binaries, client, Kind::Host)?;
+    let kinds = [Kind::Builds, Kind::Host, Kind::Witness, Kind::Witness];
+    let [client, host, ..] = &start_cluster(context, kinds)?;
     deploy(client, &json!({}))?;
     let ledger = Ledger { client, ..Ledger::on(host) };
     let guest = Guest { host, name: "ledger" };
@@ -129,7 +122,7 @@ fn restores(ledger: Ledger<'_>, in_snapshot: u64) -> anyhow::Result<()> {
     deploy(client, &json!({ "sizeMib": 600 }))?;
     expect_failure(client, "snapshot restore ledger one", 6, "are undone")?;
     let acked = ledger.next_acked()?;
-    let restored = super::json(client, "snapshot restore ledger one --confirm")?;
+    let restored = client.json("snapshot restore ledger one --confirm")?;
     ensure!(ledger.check_found(0)? == in_snapshot, "the guest has other records than the snapshot");
     ledger.host.shell(&format!("test $(stat -c %s {}) = $((600 << 20))", ledger.image("first")))?;
     let kept = restored.pointer("/operation/keptSnapshot").and_then(|name| name.as_str()).unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::scenario::cluster::{Kind, bootstrap_config, join};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [host, other] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [host, other] = &context.hosts()?;
     host.install_blixard_with(
         &binaries,
         &(bootstrap_config(host, Kind::AllRoles) + "\n[api]\nlisten = \"0.0.0.0:7443\"\n"),

@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::super::cluster::{Kind, await_voters, bootstrap_config, join};
+use super::super::cluster::{Kind, await_ready, await_voters, bootstrap_config, init, join};
 use super::{LIMIT, await_healthy};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -19,10 +19,8 @@ const RECOVER: [&str; 6] = ["blixardd", "recover", "--from", BACKUP, "--identity
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, second, fresh] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
-    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::AllRoles))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
+    let [first, second, fresh] = &context.hosts()?;
+    init(first, &binaries, Kind::AllRoles, "")?;
     join(second, &binaries, first, Kind::Host)?;
     first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Sleepers(1))?])?;
     fresh.write(BACKUP, back_up(first, second)?, 0o600)?;
@@ -61,7 +59,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     second.boot()?;
     second.shell("systemctl stop blixardd; mv /var/lib/blixard /var/lib/blixard-before; rm -rf /nix/var/nix/gcroots/blixard")?;
     join(second, &binaries, fresh, Kind::Host)?;
-    super::await_ready(fresh, second)
+    await_ready(fresh, second)
 }
 
 /// Checks who may create a backup, and returns an encrypted one.

@@ -1,24 +1,24 @@
 //! The host that built and runs the VMs dies. Only standby copies of their closures remain.
 
-use anyhow::{Context as _, ensure};
-use serde_json::Value;
+use anyhow::ensure;
 
-use super::{LIMIT, Trio, await_healthy, cluster_of_three, figure};
+use super::{LIMIT, Trio, await_healthy, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::guest::field;
+use crate::scenario::cluster::{Kind, start_cluster};
+use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = cluster_of_three(context, |_, config| config)?;
-    let trio = Trio::watching(hosts, &[])?;
+    let hosts = start_cluster(context, [Kind::AllRoles; 3])?;
+    let trio = Trio::watching(&hosts, &[])?;
     let [builder, others @ ..] = trio.hosts.as_slice() else { anyhow::bail!("no hosts") };
     deploy_on(builder, others)?;
     for vm in VMS {
-        let shown = shown(builder, vm)?;
+        let shown = Guest { host: builder, name: vm }.shown()?;
         ensure!(field(&shown, "node") == builder.name(), "{shown}");
     }
     let begun = trio.watch.now();
@@ -50,22 +50,17 @@ fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
     builder.run_ok(&["blixard", "deploy", &flake])?;
     for vm in VMS {
         await_healthy(builder, vm)?;
-        let why = shown(builder, vm)?;
+        let why = Guest { host: builder, name: vm }.shown()?;
         let why = field(&why, "noStandbyReason").as_str().unwrap_or_default().to_owned();
         ensure!(why.contains("no other node is eligible"), "{vm}: {why}");
     }
     Ok(())
 }
 
-fn shown(queried: &Host, vm: &str) -> anyhow::Result<Value> {
-    let json = queried.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
-    serde_json::from_str(&json).context("`vm show` printed invalid JSON")
-}
-
 /// Waits until a second host has the VM's closure.
 fn await_copy(queried: &Host, vm: &str) -> anyhow::Result<()> {
     wait::until(&format!("a standby copy of {vm}"), LIMIT, || {
-        let shown = shown(queried, vm)?;
+        let shown = Guest { host: queried, name: vm }.shown()?;
         let copied = field(&shown, "closureOn").as_array().is_some_and(|nodes| nodes.len() == 2);
         Ok(if copied { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
     })

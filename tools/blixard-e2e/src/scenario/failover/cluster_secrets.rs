@@ -6,7 +6,7 @@ use super::runners::{self, Runner};
 use super::{LIMIT, NO_EXTENSION, await_healthy};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, await_ready, await_voters, bootstrap_config, init, join_with};
 
 /// Unique strings, so that a search finds every copy.
 const FIRST: &str = "5be1-cluster-secret-first-90c4";
@@ -25,20 +25,14 @@ const VAULT: Runner<'_> = Runner {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(5)?.hosts().to_vec();
-    let [builder, witness, first, spare, fresh] = hosts.as_slice() else {
-        anyhow::bail!("expected five hosts")
-    };
-    let fenced = |config: String| format!("{config}[fencing]\n{NO_EXTENSION}");
-    builder.install_blixard_with(&binaries, &fenced(bootstrap_config(builder, Kind::Builds)))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
+    let [builder, witness, first, spare, fresh] = &context.hosts()?;
+    let fencing = format!("[fencing]\n{NO_EXTENSION}");
+    init(builder, &binaries, Kind::Builds, &fencing)?;
     for (host, kind) in [(witness, Kind::Witness), (first, Kind::AllRoles), (spare, Kind::Host)] {
-        let roles: &[&str] = if kind == Kind::Host { &["--role", "host"] } else { &[] };
-        host.write("/etc/blixard/join", token(builder, roles)?, 0o600)?;
-        host.install_blixard_with(&binaries, &fenced(config(host, kind)))?;
+        join_with(host, &binaries, builder, kind, &fencing)?;
     }
     await_voters(builder, 3)?;
-    super::await_ready(builder, spare)?;
+    await_ready(builder, spare)?;
 
     missing_secret_changes_nothing(builder)?;
     set(spare, FIRST, "version 1")?;

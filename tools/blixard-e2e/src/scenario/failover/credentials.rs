@@ -2,10 +2,11 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{LIMIT, cluster_of_three};
+use super::LIMIT;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
+use crate::scenario::cluster::{Kind, start_cluster};
 use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 
@@ -17,8 +18,8 @@ const NEXT_KEY: &str = "1d0e-secret-rotated-77aa";
 const SEALED: &str = "e83a-secret-sealed-0f26";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = cluster_of_three(context, |_, config| config)?;
-    let queried = hosts.first().context("no hosts")?;
+    let hosts = start_cluster(context, [Kind::AllRoles; 3])?;
+    let [queried, ..] = &hosts;
     let flake = fixture::prepare(queried, Fixture::Credentials)?;
     let guest = Guest { host: queried, name: VM };
 

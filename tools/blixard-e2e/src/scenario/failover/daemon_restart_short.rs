@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of, status};
 use crate::host::Host;
 use crate::scenario::Context;
+use crate::scenario::cluster::await_voters;
 use crate::wait::{self, Seen};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -16,7 +17,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
             let begun = trio.watch.now();
             let how = if round == 0 { "restart" } else { "kill --signal=KILL" };
             host.shell(&format!("systemctl {how} blixardd"))?;
-            super::super::cluster::await_voters(host, 3)?;
+            await_voters(host, 3)?;
             figure(&format!("{} after {how}: all servers respond", host.name()), begun, trio.watch.now());
             super::await_renewed(&trio.hosts)?;
             await_extension_ended(host)?;

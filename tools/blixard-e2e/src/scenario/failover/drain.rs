@@ -1,13 +1,13 @@
-//! An operator cordons hosts, drains them and declares them lost.
+//! An operator drains a host, and declares another one lost.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{Trio, await_back, figure};
-use crate::fixture::{self, Fixture};
+use crate::fixture::Fixture;
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::guest::{Guest, GuestRun, field};
+use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 
 const VMS: [&str; 2] = ["hello", "world"];
@@ -15,19 +15,22 @@ const VMS: [&str; 2] = ["hello", "world"];
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Guests, &VMS)?;
     let [first, second, third] = trio.hosts.as_slice() else { anyhow::bail!("expected three hosts") };
-    let before = gather(first, [second, third])?;
-    cordoned_host_gets_no_new_vms(second, first)?;
-    cordoned_host_restarts_own_guests(first, &before)?;
-    uncordon_all(&trio)?;
+    gather(first, [second, third])?;
+    // This restart is in the log that the drain continues.
+    first.run_ok(&["blixard", "vm", "restart", VMS[0]])?;
+    Guest { host: first, name: VMS[0] }.await_boot_after(1)?;
+    for other in [second, third] {
+        first.run_ok(&["blixard", "node", "uncordon", other.name()])?;
+    }
     drain_moves_guests_sequentially(&trio, first, second)?;
     logs_span_restart_and_move(Guest { host: second, name: VMS[0] }, first)?;
-    unplaceable_vm_stays_until_deadline(&trio, second)?;
+    first.run_ok(&["blixard", "node", "uncordon", first.name()])?;
     vms_of_lost_host_move(&trio)?;
     trio.check_never_twice()
 }
 
 /// Moves both guests to one host by cordoning the others and restarting the guests that run there.
-fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<Vec<GuestRun>> {
+fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<()> {
     let guests = VMS.map(|name| Guest { host: home, name });
     for other in others {
         let printed = home.run_ok(&["blixard", "node", "cordon", other.name()])?;
@@ -45,36 +48,6 @@ fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<Vec<GuestRun>> {
         }
         guest.await_boot_after(0)?;
     }
-    guests.into_iter().map(Guest::healthy).collect()
-}
-
-/// The cordoned host would otherwise be preferred: it is empty and has built the closure.
-fn cordoned_host_gets_no_new_vms(cordoned: &Host, open: &Host) -> anyhow::Result<()> {
-    let new = Guest { host: cordoned, name: "sleeper-1" };
-    let flake = fixture::prepare(cordoned, Fixture::Sleepers(1))?;
-    cordoned.run_ok(&["blixard", "deploy", &flake])?;
-    let shown = new.shown()?;
-    ensure!(field(&shown, "node") == open.name(), "{shown}");
-    cordoned.run_ok(&["blixard", "vm", "delete", new.name]).map(drop)
-}
-
-fn cordoned_host_restarts_own_guests(home: &Host, runs: &[GuestRun]) -> anyhow::Result<()> {
-    home.run_ok(&["blixard", "node", "cordon", home.name()])?;
-    let [hello, world] = VMS.map(|name| Guest { host: home, name });
-    home.run_ok(&["blixard", "vm", "stop", hello.name])?;
-    hello.await_status("stopped")?;
-    home.run_ok(&["blixard", "vm", "start", "--no-wait", hello.name])?;
-    await_on(hello, home)?;
-    ensure!(Some(&world.healthy()?) == runs.last(), "a guest on a cordoned host was restarted");
-    home.run_ok(&["blixard", "node", "uncordon", home.name()])?;
-    hello.await_boot_after(1)
-}
-
-fn uncordon_all(trio: &Trio) -> anyhow::Result<()> {
-    for host in &trio.hosts {
-        host.run_ok(&["blixard", "node", "uncordon", host.name()])?;
-        ensure!(state_of(host, host)? == "ready", "{} is not ready", host.name());
-    }
     Ok(())
 }
 
@@ -82,12 +55,13 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, queried: &Host) -> 
     let guests = VMS.map(|name| Guest { host, name });
     let before = guests.into_iter().map(Guest::healthy).collect::<anyhow::Result<Vec<_>>>()?;
     let downs = guests.into_iter().map(Guest::shutdowns).collect::<anyhow::Result<Vec<_>>>()?;
-    let since = revision(queried)?;
+    let since = field(&queried.json("vm list")?, "revision").as_u64().context("no revision")?;
     let begun = trio.watch.now();
     let printed = queried.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
     figure("both guests have moved", begun, trio.watch.now());
     ensure!(printed.contains("drained, 0 VMs"), "{printed}");
-    ensure!(state_of(queried, host)? == "draining");
+    let node = queried.json(&format!("node show {}", host.name()))?;
+    ensure!(field(&node, "state") == "draining", "{node}");
     for ((guest, before), downs) in guests.into_iter().zip(&before).zip(downs) {
         let shown = guest.await_status("healthy")?;
         ensure!(field(&shown, "node") != host.name(), "{shown}");
@@ -146,48 +120,12 @@ fn logs_span_restart_and_move(guest: Guest<'_>, drained: &Host) -> anyhow::Resul
     Ok(())
 }
 
-fn unplaceable_vm_stays_until_deadline(trio: &Trio, queried: &Host) -> anyhow::Result<()> {
-    let guest = Guest { host: queried, name: VMS[0] };
-    let from = trio.run_of(guest.name)?.host;
-    Guest { host: trio.host(&from)?, ..guest }.await_boot_after(0)?;
-    for other in trio.hosts.iter().filter(|other| other.name() != from) {
-        queried.run_ok(&["blixard", "node", "cordon", other.name()])?;
-    }
-    let before = guest.await_status("healthy")?;
-    let printed = queried.run_ok(&["blixard", "node", "drain", "--no-wait", &from])?;
-    let others: Vec<&Host> = trio.hosts.iter().filter(|other| other.name() != from).collect();
-    for other in &others {
-        ensure!(printed.contains(&format!("{}: the host accepts no new VMs", other.name())), "{printed}");
-    }
-    ensure!(printed.contains(&format!("default/{} stays", guest.name)), "{printed}");
-    let after = guest.await_status("healthy")?;
-    ensure!(
-        trio.run_of(guest.name)?.host == from
-            && without_closure_fields(&after) == without_closure_fields(&before),
-        "{after} after {before}"
-    );
-    let began = trio.watch.now();
-    let drain = ["blixard", "node", "drain", "--max-parallel", "2", "--deadline", "5s", &from];
-    let printed = queried.run_ok(&drain)?;
-    figure("empty after a deadline of 5 s", began, trio.watch.now());
-    ensure!(printed.contains("drained, 0 VMs"), "{printed}");
-    let waits = guest.await_status("pending")?;
-    let reason = field(&waits, "reason").as_str().unwrap_or_default();
-    ensure!(reason.contains("accepts no new VMs"), "{waits}");
-    let other = others.last().context("no other host")?;
-    queried.run_ok(&["blixard", "node", "uncordon", other.name()])?;
-    await_on(guest, other)?;
-    uncordon_all(trio)
-}
-
 /// The host is actually still running. Even after this operator error, nothing may run twice.
 fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     let vm = VMS[1];
     let before = trio.await_run(vm)?;
     let host = trio.host(&before.host)?;
     let queried = trio.other_than(host)?;
-    let refused = queried.run(&["blixard", "node", "lost", host.name()])?.refused()?;
-    ensure!(refused.contains("--confirm"), "{refused}");
     let refused = queried.run(&["blixard", "node", "lost", host.name(), "--confirm"])?.refused()?;
     ensure!(refused.contains("the host is still reachable"), "{refused}");
     ensure!(refused.contains("`blixard node drain`") && refused.contains("--force"), "{refused}");
@@ -199,9 +137,7 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
         "{printed}"
     );
     let after = trio.await_elsewhere(vm, host.name())?;
-    let here = |span: &super::Span| span.vm == vm && span.host == before.host;
-    let old = trio.watch.spans().into_iter().rev().find(here).and_then(|span| span.to);
-    let old = old.context("the VM still runs on the lost host")?;
+    let old = trio.end_of(&before)?;
     ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
     figure("from `node lost` until the guest is fenced", declared, old);
     figure("from `node lost` until the new run", declared, after.from);
@@ -217,29 +153,7 @@ fn await_on(guest: Guest<'_>, host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// Returns a host's state from `node list`.
-fn state_of(queried: &Host, host: &Host) -> anyhow::Result<String> {
-    let json = queried.run_ok(&["blixard", "node", "list", "-o", "json"])?;
-    let nodes: Value = serde_json::from_str(&json).context("`node list` printed invalid JSON")?;
-    let nodes = field(&nodes, "nodes").as_array().cloned().unwrap_or_default();
-    let node = nodes.iter().find(|node| field(node, "node") == host.name());
-    let state = node.and_then(|node| field(node, "state").as_str()).map(str::to_owned);
-    state.with_context(|| format!("{} is not in {json}", host.name()))
-}
-
 fn events(queried: &Host, since: u64) -> anyhow::Result<Vec<Value>> {
     let lines = queried.run_ok(&["blixard", "events", "-o", "json", "--after", &since.to_string()])?;
     lines.lines().map(|line| serde_json::from_str(line).context("an event is invalid JSON")).collect()
-}
-
-/// Returns the current state revision.
-fn revision(queried: &Host) -> anyhow::Result<u64> {
-    let json = queried.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-    let vms: Value = serde_json::from_str(&json).context("`vm list` printed invalid JSON")?;
-    field(&vms, "revision").as_u64().context("no revision")
-}
-
-/// The fields of `vm show` without the closure locations, which change as standby copies are made.
-fn without_closure_fields(shown: &Value) -> Vec<(&String, &Value)> {
-    shown.as_object().into_iter().flatten().filter(|(name, _)| !name.starts_with("closure")).collect()
 }

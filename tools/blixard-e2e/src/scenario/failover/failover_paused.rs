@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
-use super::{Span, Trio, await_back, await_healthy, await_ready, cluster_of_three, status};
+use super::{Span, Trio, await_back, await_healthy, status};
 use crate::host::Host;
 use crate::scenario::Context;
+use crate::scenario::cluster::{Kind, await_ready, start_cluster};
 use crate::scenario::guest::{Guest, field};
 use crate::test_cluster::TestCluster;
 
@@ -18,10 +19,10 @@ const DATABASE: &str = "database";
 const OUTAGE: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = cluster_of_three(context, |_, config| config)?;
-    let [queried, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
+    let hosts = start_cluster(context, [Kind::AllRoles; 3])?;
+    let [queried, _, host] = &hosts;
     hosts.iter().try_for_each(|host| await_ready(queried, host))?;
-    let trio = Trio::watching(hosts.clone(), &[])?;
+    let trio = Trio::watching(&hosts, &[])?;
     let cluster = context.last_cluster()?;
     let vms = [(FENCED, ""), (REPLACED, REPLACE), (DATABASE, LOCAL_VOLUME)];
     runners::deploy_on(

@@ -16,8 +16,7 @@ const VM: &str = "web";
 const ROLLBACK_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard(&context.binaries()?)?;
+    let host = &context.node()?;
     // It is not healthy at once, so a `deploy` that returned early would be noticed.
     let good = Runner::sleeper(VM).with_spec("health.activeForMs = 1000;");
     runners::deploy(host, &[good])?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::{NO_EXTENSION, Trio, await_healthy, cluster_of_three, lease_of};
-use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
+use crate::scenario::cluster::await_voters;
 use crate::scenario::guest::Guest;
 use crate::wait::{self, Seen};
 
@@ -116,13 +116,11 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         let label = if host.name() == VICTIM { "labels = { fenced = \"yes\" }\n" } else { "" };
         config.replace("[node]\n", &format!("[node]\n{label}")) + "[fencing]\n" + NO_EXTENSION
     })?;
-    let [queried, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
-    // Prepares the host for builds.
-    fixture::prepare(queried, Fixture::Empty)?;
+    let [queried, _, host] = &hosts;
     queried.write("/root/fenced/flake.nix", FLAKE, 0o644)?;
     host.write("/etc/systemd/system/load@.service", LOAD_UNIT, 0o644)?;
     host.run_ok(&["systemctl", "daemon-reload"])?;
-    let trio = Trio::watching(hosts.clone(), &TAPS)?;
+    let trio = Trio::watching(&hosts, &TAPS)?;
     queried.run_ok(&["blixard", "deploy", "/root/fenced"])?;
     await_healthy(queried, KEPT)?;
     let kept = Guest { host, name: KEPT };
@@ -265,7 +263,7 @@ impl Load {
 fn restart_for_less_than_a_lease(trio: &Trio, host: &Host) -> anyhow::Result<()> {
     let (before, lease) = (trio.watch.spans(), lease_of(host)?);
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
-    super::super::cluster::await_voters(host, 3)?;
+    await_voters(host, 3)?;
     ensure!(lease_of(host)? == lease, "the lease expired");
     ensure!(trio.watch.spans() == before, "a daemon restart affected a VM: {:?}", trio.watch.spans());
     Ok(())

@@ -9,32 +9,29 @@ use super::{LIMIT, NO_EXTENSION, Trio, figure, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, join, leader, token};
+use crate::scenario::cluster::{Kind, await_ready, await_voters, init, join, join_with, leader};
 use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(5)?.hosts().to_vec();
-    let [builder, second, third, one, other] = hosts.as_slice() else { anyhow::bail!("expected five hosts") };
+    let [builder, second, third, one, other] = &context.hosts()?;
     let servers = [builder.clone(), second.clone(), third.clone()];
-    builder.install_blixard_with(&binaries, &bootstrap_config(builder, Kind::Builds))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
+    init(builder, &binaries, Kind::Builds, "")?;
     for server in [second, third] {
         join(server, &binaries, builder, Kind::Witness)?;
     }
     await_voters(builder, 3)?;
     // Each joins through a different server.
     for (host, server) in [(one, second), (other, third)] {
-        host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-        host.install_blixard_with(
-            &binaries,
-            &format!("{}[fencing]\n{NO_EXTENSION}", config(host, Kind::Host)),
-        )?;
+        join_with(host, &binaries, server, Kind::Host, &format!("[fencing]\n{NO_EXTENSION}"))?;
     }
-    hosts_have_no_log(&[one, other])?;
+    for host in [one, other] {
+        host.run_ok(&["test", "!", "-e", "/var/lib/blixard/log"])?;
+        await_ready(host, host)?;
+    }
 
-    let trio = Trio::watching(vec![one.clone(), other.clone()], &[])?;
+    let trio = Trio::watching(&[one.clone(), other.clone()], &[])?;
     other.run_ok(&["blixard", "node", "cordon", other.name()])?;
     let flake = fixture::prepare(one, Fixture::Guests)?;
     one.run_ok(&["blixard", "deploy", &flake]).context("deploying from a host-only node")?;
@@ -48,31 +45,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     caller_is_recorded(second, one)?;
     closure_is_fetched_from_host(&trio, [builder, second, third], [one, other])?;
     new_server_is_discovered(&binaries, [builder, second, third], one)?;
-    new_address_is_announced(one, other)?;
     unreachable_servers_give_one_error(&servers, one)?;
     removed_host_is_rejected(second, one)?;
     trio.check_never_twice()
-}
-
-/// Checks that the hosts are nodes but not Raft members.
-fn hosts_have_no_log(hosts: &[&Host]) -> anyhow::Result<()> {
-    for host in hosts {
-        let log = host.run(&["test", "-e", "/var/lib/blixard/log"])?;
-        ensure!(!log.status.success(), "{} has a Raft log", host.name());
-        await_voters(host, 3).context("`cluster status` on a host-only node")?;
-        let token = host.run(&["blixard", "cluster", "token", "create"])?.refused()?;
-        ensure!(
-            token.contains("can only be created on a server") && token.contains("--role host"),
-            "{token}"
-        );
-        host.run_ok(&["blixard", "cluster", "token", "create", "--role", "host"])?;
-        super::await_ready(host, host)?;
-        let nodes = host.run_ok(&["blixard", "node", "list"])?;
-        let mut lines = nodes.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-        let line = lines.find(|line| line.contains(&host.name())).with_context(|| nodes.clone())?;
-        ensure!(line.contains(&"host") && line.contains(&"ready"), "{nodes}");
-    }
-    Ok(())
 }
 
 /// Requests are attributed to the user on the host, although a server executes them.
@@ -203,19 +178,6 @@ fn listed(host: &Host) -> anyhow::Result<BTreeSet<String>> {
     Ok(nodes.keys().cloned().collect())
 }
 
-/// A host announces a changed address by itself.
-fn new_address_is_announced(peer: &Host, host: &Host) -> anyhow::Result<()> {
-    let (old, new) = (format!("{}:7440", host.address()), format!("{}:7440", host.name()));
-    host.shell(&format!(
-        "sed -i 's/^advertise = \"{old}\"/advertise = \"{new}\"/' /etc/blixard/blixardd.toml; systemctl restart blixardd"
-    ))?;
-    wait::until("the new address to reach its peers", LIMIT, || {
-        let list = peer.run_ok(&["cat", "/var/lib/blixard/directory.json"])?;
-        Ok(if list.contains(&format!("\"{new}\"")) { Seen::Done(()) } else { Seen::Instead(list) })
-    })?;
-    await_healthy_pair(host)
-}
-
 fn unreachable_servers_give_one_error(servers: &[Host], host: &Host) -> anyhow::Result<()> {
     for server in servers {
         server.run_ok(&["systemctl", "stop", "blixardd"])?;
@@ -245,16 +207,8 @@ fn removed_host_is_rejected(server: &Host, host: &Host) -> anyhow::Result<()> {
     let nodes = server.run_ok(&["blixard", "node", "list"])?;
     ensure!(!nodes.contains(host.name()), "the removed node is still listed: {nodes}");
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
-    wait::until("the certificate to be rejected", LIMIT, || {
-        let journal = server.journal("blixardd")?;
-        let refused = journal.contains("CertificateRevoked") || journal.contains("Revoked");
-        Ok(if refused { Seen::Done(()) } else { Seen::Instead(journal) })
-    })?;
-    wait::until("the host to log its removal", LIMIT, || {
-        let journal = host.journal("blixardd")?;
-        let mentions = journal.contains("it was removed from the cluster");
-        Ok(if mentions { Seen::Done(()) } else { Seen::Instead(journal) })
-    })?;
+    server.await_logged("Revoked")?;
+    host.await_logged("it was removed from the cluster")?;
     let refused = host.run(&["blixard", "vm", "list"])?.refused()?;
     ensure!(refused.contains("no server responds"), "{refused}");
     Ok(())

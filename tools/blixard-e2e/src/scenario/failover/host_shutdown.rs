@@ -5,6 +5,7 @@ use anyhow::{Context as _, ensure};
 use super::{Trio, await_back, await_healthy, figure};
 use crate::fixture::Fixture;
 use crate::scenario::Context;
+use crate::scenario::cluster::await_voters;
 use crate::scenario::guest::Guest;
 
 const VMS: [&str; 2] = ["hello", "world"];
@@ -14,7 +15,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with_fencing(context, "", Fixture::Guests, &VMS)?;
     let before = trio.vm_on(false, &VMS)?;
     let host = trio.host(&before.host)?;
-    let name = VMS.into_iter().find(|vm| *vm == before.vm).context("unknown VM")?;
+    let name = before.vm.as_str();
     let guest = Guest { host, name };
     // Wait for the boot, or the guest would miss the shutdown request.
     guest.await_boot_after(0)?;
@@ -26,9 +27,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "daemon-reload"])?;
     let begun = trio.watch.now();
     host.shutdown()?;
-    let here = |span: &super::Span| span.vm == before.vm && span.host == before.host;
-    let ended = trio.watch.spans().into_iter().find(here).and_then(|span| span.to);
-    figure("the guest has stopped", begun, ended.context("the guest is still running")?);
+    figure("the guest has stopped", begun, trio.end_of(&before)?);
     figure("the host is off", begun, trio.watch.now());
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
     figure("the guest runs elsewhere", begun, after.from);
@@ -40,7 +39,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(!events.contains("lease-extended") && !events.contains("failover-paused"), "{events}");
 
     host.boot()?;
-    super::super::cluster::await_voters(host, 3)?;
+    await_voters(host, 3)?;
     await_back(trio.other_than(host)?)?;
     let console = host.journal(&guest.unit())?;
     let down = format!("blixard-guest {name} down");
@@ -64,7 +63,6 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         "the lease watchdog stopped before the guest: {order}"
     );
     ensure!(queried < at("Stopped blixardd.service")?, "the daemon stopped before the guest: {order}");
-    let runs = trio.watch.spans().into_iter().filter(here).count();
-    ensure!(runs == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());
+    trio.check_not_restarted(&before)?;
     trio.check_never_twice()
 }

@@ -3,10 +3,10 @@
 use anyhow::{Context as _, ensure};
 
 use super::runners::{self, LOCAL_VOLUME, Runner};
-use super::{Trio, await_healthy, await_ready, figure};
+use super::{Trio, await_healthy, figure};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, await_ready, start_cluster};
 
 /// Adds an `x` to its volume at each start, and prints them all.
 const DATABASE: Runner<'_> = Runner {
@@ -18,13 +18,10 @@ const DATABASE: Runner<'_> = Runner {
 const VMS: [Runner<'_>; 3] = [DATABASE, Runner::sleeper("web"), Runner::sleeper("cache")];
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [founder, other] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
-    founder.install_blixard_with(&binaries, &bootstrap_config(founder, Kind::AllRoles))?;
-    founder.run_ok(&["blixard", "cluster", "init"])?;
-    join(other, &binaries, founder, Kind::AllRoles)?;
-    let trio = Trio::watching(hosts.clone(), &[])?;
+    let hosts = start_cluster(context, [Kind::AllRoles, Kind::AllRoles])?;
+    let [founder, other] = &hosts;
+
+    let trio = Trio::watching(&hosts, &[])?;
     runners::write(other, &VMS)?;
     runners::deploy_on(founder, &hosts, founder, &VMS[..2])?;
     runners::deploy_on(founder, &hosts, other, &VMS)?;

@@ -11,11 +11,11 @@ use crate::scenario::guest::Guest;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
+    let hosts = context.hosts::<3>()?;
+    let [first, second, third] = &hosts;
     let fencing = format!("[fencing]\n{NO_EXTENSION}");
     first.install_blixard_with(&binaries, &format!("[node]\nname = \"{}\"\n{fencing}", first.name()))?;
-    let trio = Trio::watching(hosts.clone(), &[])?;
+    let trio = Trio::watching(&hosts, &[])?;
     let flake = fixture::prepare(first, Fixture::Guests)?;
     first.run_ok(&["blixard", "deploy", &format!("{flake}#hello")])?;
     let hello = Guest { host: first, name: "hello" };

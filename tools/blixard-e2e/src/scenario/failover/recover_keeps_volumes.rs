@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::super::cluster::{Kind, await_voters, bootstrap_config, join, token};
+use super::super::cluster::{Kind, await_ready, await_voters, bootstrap_config, init, join, token};
 use super::await_healthy;
 use super::runners::{self, LOCAL_VOLUME, Runner};
 use crate::host::Host;
@@ -20,10 +20,8 @@ const fn database(name: &str) -> Runner<'_> {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [server, host, fresh] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
-    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::AllRoles))?;
-    server.run_ok(&["blixard", "cluster", "init"])?;
+    let [server, host, fresh] = &context.hosts()?;
+    init(server, &binaries, Kind::AllRoles, "")?;
     join(host, &binaries, server, Kind::Host)?;
     let members = [server.clone(), host.clone()];
     runners::deploy_on(server, &members, host, &[database("db")])?;
@@ -47,7 +45,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         steps.iter().find(|step| step.contains("token create")).context("no step creates a token")?;
     rejoin(host, fresh, &fresh.await_success(create)?)?;
 
-    super::await_ready(fresh, host)?;
+    await_ready(fresh, host)?;
     await_healthy(fresh, "db")?;
     fresh.await_success("blixard vm logs db | grep found=ledgers")?;
     host.shell("grep -q ledgers /var/lib/blixard/vms/default/later/data.img").map(drop)

@@ -2,6 +2,7 @@
 
 use crate::host::Host;
 pub(super) use crate::runners::{Runner, deploy, write};
+use crate::scenario::cluster::await_ready;
 use crate::scenario::guest::Guest;
 
 /// Spec attributes for one local volume.
@@ -20,7 +21,7 @@ pub(super) fn deploy_on(
         let mut others = hosts.iter().filter(|host| host.name() != target.name());
         others.try_for_each(|host| caller.run_ok(&["blixard", "node", verb, host.name()]).map(drop))
     };
-    super::await_ready(caller, target)?;
+    await_ready(caller, target)?;
     set_others("cordon")?;
     deploy(caller, runners)?;
     set_others("uncordon")

@@ -5,28 +5,21 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::runners::{self, LOCAL_VOLUME, Runner};
-use super::{LIMIT, Trio, await_healthy, await_ready, figure, status};
+use super::{Trio, await_healthy, figure, status};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, await_ready, await_voters, start_cluster};
 use crate::test_cluster::TestCluster;
-use crate::wait::{self, Seen};
 
 const STATELESS: [&str; 4] = ["web-1", "web-2", "web-3", "web-4"];
 const DATABASE: &str = "database";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let hosts = context.test_cluster(4)?.hosts().to_vec();
-    let [builder, second, third, host_only] = hosts.as_slice() else { anyhow::bail!("expected four hosts") };
-    builder.install_blixard_with(&binaries, &bootstrap_config(builder, Kind::AllRoles))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
-    for (host, kind) in [(second, Kind::Runs), (third, Kind::Runs), (host_only, Kind::Host)] {
-        join(host, &binaries, builder, kind)?;
-    }
-    await_voters(builder, 3)?;
+    let hosts = start_cluster(context, [Kind::AllRoles, Kind::Runs, Kind::Runs, Kind::Host])?;
+    let [builder, second, third, host_only] = &hosts;
+
     hosts.iter().try_for_each(|host| await_ready(builder, host))?;
-    let trio = Trio::watching(hosts.clone(), &[])?;
+    let trio = Trio::watching(&hosts, &[])?;
     let cluster = context.last_cluster()?;
 
     runners::deploy(builder, &STATELESS.map(Runner::sleeper))?;
@@ -107,8 +100,5 @@ fn short_stall(
 }
 
 fn await_file(host: &Host, path: &str, words: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{words:?} in {path}"), LIMIT / 10, || {
-        let text = host.run(&["cat", path])?.stdout;
-        Ok(if text.contains(words) { Seen::Done(()) } else { Seen::Instead(text) })
-    })
+    host.await_success(&format!("grep -F '{words}' {path}")).map(drop)
 }

@@ -8,7 +8,7 @@ use super::runners::{self, Runner};
 use super::{Span, Trio, await_healthy, status};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, await_voters, init, join_with};
 use crate::scenario::guest::field;
 
 const VM: &str = "web";
@@ -19,13 +19,11 @@ const FENCING: &str = "[fencing]\nrestart_lease_ms = 30000\n";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.test_cluster(2)?.hosts().to_vec();
-    let [voter, other] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
-    voter.install_blixard_with(&binaries, &(bootstrap_config(voter, Kind::AllRoles) + FENCING))?;
-    voter.run_ok(&["blixard", "cluster", "init"])?;
-    other.write("/etc/blixard/join", token(voter, &[])?, 0o600)?;
-    other.install_blixard_with(&binaries, &(config(other, Kind::AllRoles) + FENCING))?;
-    let trio = Trio::watching(hosts.clone(), &[])?;
+    let hosts = context.hosts::<2>()?;
+    let [voter, other] = &hosts;
+    init(voter, &binaries, Kind::AllRoles, FENCING)?;
+    join_with(other, &binaries, voter, Kind::AllRoles, FENCING)?;
+    let trio = Trio::watching(&hosts, &[])?;
     runners::deploy_on(voter, &hosts, other, &[Runner::sleeper(VM)])?;
     let run = trio.await_run(VM)?;
     status::await_armed(voter)?;

@@ -10,13 +10,15 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::runners::{self, LOCAL_VOLUME, Runner};
-use super::{GUESTS, LIMIT, Trio, await_healthy, await_ready, await_renewed, lease_of, status};
+use super::{GUESTS, LIMIT, Trio, await_healthy, await_renewed, lease_of, status};
 use crate::fixture::{self, Fixture};
 use crate::forge::Forge;
 use crate::host::{Binaries, Host};
 use crate::release::{self, Release, version_11};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
+use crate::scenario::cluster::{
+    Kind, await_equal_states, await_ready, await_voters, bootstrap_config, config, token,
+};
 use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 use features::Features;
@@ -44,7 +46,7 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     // The first release lacks the features of `features`, and fences VMs with local volumes.
     let is_first = release.commit == release::FIRST;
     let (hosts, old_host) = released_cluster(context, release)?;
-    let trio = Trio::watching(hosts.clone(), &[])?;
+    let trio = Trio::watching(&hosts, &[])?;
     let first = trio.host("n1")?;
     crate::tap_guest::install(&old_host)?;
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {

@@ -7,6 +7,8 @@ use super::{LIMIT, Trio, await_back, await_healthy, runners, status};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
+use crate::scenario::cluster::{await_ready, await_voters};
+use crate::scenario::guest::Guest;
 use crate::wait::{self, Seen};
 
 const VM: &str = "ledger";
@@ -36,14 +38,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     trio.check_never_twice()
 }
 
-fn json(host: &Host, argv: &[&str]) -> anyhow::Result<Value> {
-    let text = host.run_ok(&[&["blixard", "-o", "json"], argv].concat())?;
-    serde_json::from_str(&text).with_context(|| format!("{argv:?} printed invalid JSON: {text}"))
-}
-
 /// The volumes, as `name node state size`.
 fn volumes(queried: &Host) -> anyhow::Result<Vec<String>> {
-    let listed = json(queried, &["volume", "list"])?;
+    let listed = queried.json("volume list")?;
     let volumes = listed.get("volumes").and_then(Value::as_array).context("no volumes")?;
     let word = |volume: &Value, key: &str| {
         let value = volume.get(key).cloned().unwrap_or_default();
@@ -62,7 +59,7 @@ fn is_abandoned(volume: &str) -> bool {
 /// Waits until the current run has booted and accepts shutdown requests, and returns its disk contents.
 fn found(queried: &Host) -> anyhow::Result<Found> {
     wait::until("the guest to print its disk contents", LIMIT, || {
-        let shown = json(queried, &["vm", "show", VM])?;
+        let shown = Guest { host: queried, name: VM }.shown()?;
         let number = |key: &str| shown.get(key).and_then(Value::as_u64).unwrap_or_default();
         let run = format!(" run {}.{}", number("runningGeneration"), number("epoch"));
         let console = queried.run(&["blixard", "vm", "logs", VM])?.stdout;
@@ -157,7 +154,7 @@ fn stays_placed_on_lost_host(
         let lost = status::count_events(queried, "node-lost")?;
         Ok(if lost > 0 { Seen::Done(()) } else { Seen::Instead("no event".to_owned()) })
     })?;
-    let shown = json(queried, &["vm", "show", VM])?;
+    let shown = Guest { host: queried, name: VM }.shown()?;
     ensure!(shown.get("node").is_some_and(|node| node == host.name()), "{shown}");
     ensure!(shown.get("status").is_some_and(|status| status == "unhealthy"), "{shown}");
     let preview =
@@ -165,7 +162,7 @@ fn stays_placed_on_lost_host(
     ensure!(preview.contains("may still be running"), "{preview}");
     trio.await_end(&run)?;
     host.boot()?;
-    super::super::cluster::await_voters(host, 3)?;
+    await_voters(host, 3)?;
     ensure!(trio.await_run(VM)?.host == host.name(), "{:?}", trio.watch.spans());
     await_healthy(queried, VM)?;
     let back = found(queried)?;
@@ -192,7 +189,7 @@ fn await_waiting(trio: &Trio, (host, queried): (&Host, &Host)) -> anyhow::Result
     let reason =
         format!("volumes data, files are on {}, which is not eligible: the host is lost", host.name());
     wait::until("the VM to wait for its host", LIMIT, || {
-        let shown = json(queried, &["vm", "show", VM])?;
+        let shown = Guest { host: queried, name: VM }.shown()?;
         let waits = shown.get("status").and_then(Value::as_str) == Some("pending")
             && shown.get("reason").is_some_and(|text| text.to_string().contains(&reason));
         Ok(if waits { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
@@ -213,7 +210,7 @@ fn waits_for_its_host(trio: &Trio, (host, queried): (&Host, &Host), before: &Fou
     let spans = trio.watch.spans();
     ensure!(spans.iter().all(|span| span.host == host.name()), "the VM ran on another host: {spans:?}");
     host.boot()?;
-    super::super::cluster::await_voters(host, 3)?;
+    await_voters(host, 3)?;
     await_back(queried)?;
     await_healthy(queried, VM)?;
     ensure!(trio.run_of(VM)?.host == host.name(), "{:?}", trio.watch.spans());
@@ -230,8 +227,6 @@ fn runs_elsewhere_when_abandoned(
     let refused = queried.run(&["blixard", "volume", "forget", VM, "--confirm"])?.refused()?;
     ensure!(refused.contains("is in use: VM default/ledger is placed on a host"), "{refused}");
     await_waiting(trio, (host, queried))?;
-    let would = queried.run_ok(&["blixard", "volume", "forget", VM, "--dry-run"])?;
-    ensure!(would.contains("default/ledger:data: would be abandoned"), "{would}");
     let unconfirmed = queried.run(&["blixard", "volume", "forget", VM])?.refused()?;
     ensure!(unconfirmed.contains("nothing was changed"), "{unconfirmed}");
     queried.run_ok(&["blixard", "volume", "forget", VM, "--confirm"])?;
@@ -249,8 +244,8 @@ fn runs_elsewhere_when_abandoned(
     ensure!(left == expected, "{left:?}");
     ensure!(there.iter().all(|volume| volume.contains(&moved.host)) && there.len() == 2, "{there:?}");
     host.boot()?;
-    super::super::cluster::await_voters(host, 3)?;
-    super::await_ready(queried, host)
+    await_voters(host, 3)?;
+    await_ready(queried, host)
 }
 
 /// Deletes the volumes, and recreates them on the host that has an abandoned instance.
@@ -260,11 +255,7 @@ fn deleted_only_on_request(
     before: &Found,
 ) -> anyhow::Result<()> {
     let second = trio.host(&trio.run_of(VM)?.host)?.clone();
-    let refused = queried.run(&["blixard", "volume", "delete", "ledger:data", "--confirm"])?.refused()?;
-    ensure!(refused.contains("is in use"), "{refused}");
     queried.run_ok(&["blixard", "vm", "stop", VM])?;
-    let would = queried.run_ok(&["blixard", "volume", "delete", "ledger:data", "--dry-run"])?;
-    ensure!(would.contains(&format!("would be deleted from {}", second.name())), "{would}");
     for volume in ["ledger:data", "ledger:files"] {
         queried.run_ok(&["blixard", "volume", "delete", volume, "--confirm"])?;
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -38,8 +38,6 @@ impl Span {
 /// A running monitor, stopped on drop.
 pub(super) struct Watch {
     begun: Instant,
-    /// The wall clock time at the start.
-    wall: Duration,
     spans: Arc<Mutex<Vec<Span>>>,
     over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -49,20 +47,15 @@ impl Watch {
     /// Monitors the hosts' VMs. Each of `taps` is tracked like a VM, for as long as a process holds it.
     pub(super) fn over(hosts: &[Host], taps: &[&str]) -> anyhow::Result<Self> {
         let places = hosts.iter().map(|host| Place::of(host, taps)).collect::<anyhow::Result<Vec<_>>>()?;
-        let (begun, wall, over, spans) = (now(), unix_now(), Arc::default(), Arc::default());
+        let (begun, over, spans) = (now(), Arc::default(), Arc::default());
         let (end, seen) = (Arc::clone(&over), Arc::clone(&spans));
         let thread = std::thread::spawn(move || look(begun, &places, &end, &seen));
-        Ok(Self { begun, wall, spans, over, thread: Some(thread) })
+        Ok(Self { begun, spans, over, thread: Some(thread) })
     }
 
     /// Returns the time since the monitor started.
     pub(super) fn now(&self) -> Duration {
         now().duration_since(self.begun)
-    }
-
-    /// Converts a monitor time to Unix time.
-    pub(super) fn wall(&self, at: Duration) -> Duration {
-        self.wall + at
     }
 
     /// Converts a `CLOCK_BOOTTIME` value to a monitor time.
@@ -91,11 +84,6 @@ impl Drop for Watch {
 #[expect(clippy::disallowed_methods, reason = "test hosts run in real time")]
 fn now() -> Instant {
     Instant::now()
-}
-
-#[expect(clippy::disallowed_methods, reason = "the journals of test hosts are in real time")]
-fn unix_now() -> Duration {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
 /// The kernel files that show what a host executes.

@@ -8,7 +8,7 @@ use super::{expect, refused};
 use crate::host::Host;
 use crate::ingress::{self, Guest};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{Kind, init, join};
 
 const PUBLIC: &str = "203.0.113.7";
 const ALLOWED: &str = "10.77.0.103";
@@ -23,15 +23,9 @@ fn in_guest(vm: &str, command: &str) -> String {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, host, outside] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [server, host, outside] = &context.hosts()?;
     [server, host].into_iter().try_for_each(ingress::install_guest)?;
-    server.install_blixard_with(
-        &binaries,
-        &(bootstrap_config(server, Kind::AllRoles) + "[ingress]\nenable = true\n"),
-    )?;
-    server.shell("blixard cluster init")?;
+    init(server, &binaries, Kind::AllRoles, "[ingress]\nenable = true\n")?;
     join(host, &binaries, server, Kind::Host)?;
     server.await_success("[ $(blixard node list | grep -cw ready) = 2 ]")?;
     outside.shell(&format!(

@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::ingress::{self, Client};
 use crate::release::{FIFTH, Release};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config};
+use crate::scenario::cluster::{Kind, config, init};
 use crate::{Workspace, conda, process};
 
 const ENABLED: &str = "\n[ingress]\nenable = true\n";
@@ -18,12 +18,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
     let (binaries, workspace) = (context.binaries()?, Workspace::here()?);
     let release = Release::build(&workspace, FIFTH)?;
-    let [first, second, old] = context.test_cluster(3)?.hosts() else {
-        anyhow::bail!("expected three hosts")
-    };
+    let [first, second, old] = &context.hosts()?;
     let logged = format!("{ENABLED}access_log = true\n[api]\nlisten = \"0.0.0.0:7443\"\n");
-    first.install_blixard_with(&binaries, &(bootstrap_config(first, Kind::AllRoles) + &logged))?;
-    first.shell("blixard cluster init")?;
+    init(first, &binaries, Kind::AllRoles, &logged)?;
     for (host, roles) in [(second, "--role server --role host"), (old, "--role host")] {
         host.write(
             "/etc/blixard/join",

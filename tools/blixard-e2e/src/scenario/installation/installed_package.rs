@@ -65,29 +65,25 @@ fn install(host: &Host) -> anyhow::Result<()> {
     host.shell("useradd --groups blixard operator1; runuser --user operator1 -- blixard status").map(drop)
 }
 
-fn main_pid(host: &Host, unit: &str) -> anyhow::Result<String> {
-    host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", unit])
-}
-
 fn upgrade_keeps_the_guest(guest: Guest<'_>) -> anyhow::Result<()> {
     let host = guest.host;
     host.shell(&format!("echo '# edited' >> {CONFIG}"))?;
     let (before, daemon, lease) =
-        (guest.healthy()?, main_pid(host, "blixardd")?, main_pid(host, "blixard-lease")?);
+        (guest.healthy()?, host.main_pid("blixardd")?, host.main_pid("blixard-lease")?);
     host.run_ok(&INSTALL)?;
-    ensure!(main_pid(host, "blixardd")? != daemon, "the old daemon still runs");
-    ensure!(main_pid(host, "blixard-lease")? == lease, "the lease watchdog was restarted");
+    ensure!(host.main_pid("blixardd")? != daemon, "the old daemon still runs");
+    ensure!(host.main_pid("blixard-lease")? == lease, "the lease watchdog was restarted");
     let after = guest.healthy()?;
     ensure!(after == before, "the guest was restarted: {before:?} before, {after:?} after");
     host.run_ok(&["grep", "# edited", CONFIG]).map(drop)
 }
 
 fn invalid_configuration_keeps_the_daemon(host: &Host) -> anyhow::Result<()> {
-    let daemon = main_pid(host, "blixardd")?;
+    let daemon = host.main_pid("blixardd")?;
     host.write(CONFIG, "[cluster]\nadvertize = \"n1:7440\"\n", 0o644)?;
     let error = host.run(&INSTALL)?.refused()?;
     ensure!(error.contains("advertize"), "the error does not name the key: {error}");
-    ensure!(main_pid(host, "blixardd")? == daemon, "the daemon was stopped");
+    ensure!(host.main_pid("blixardd")? == daemon, "the daemon was stopped");
     host.write(CONFIG, "", 0o644)?;
     host.run_ok(&["dpkg", "--configure", "blixard"]).map(drop)
 }

@@ -5,19 +5,17 @@ use anyhow::ensure;
 use super::{PROFILE, deploy_with_profile, move_nix_to_profile};
 use crate::fixture::{self, Fixture};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, init, join_with};
 use crate::scenario::guest::{Guest, field};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [builder, host] = &context.hosts()?;
     move_nix_to_profile(builder)?;
     move_nix_to_profile(host)?;
     let nix = format!("[nix]\ncommand = \"{PROFILE}/nix\"\nstore_command = \"{PROFILE}/nix-store\"\n");
-    builder.install_blixard_with(&binaries, &(bootstrap_config(builder, Kind::Builds) + &nix))?;
-    builder.run_ok(&["blixard", "cluster", "init"])?;
-    host.write("/etc/blixard/join", token(builder, &[])?, 0o600)?;
-    host.install_blixard_with(&binaries, &(config(host, Kind::Runs) + &nix))?;
+    init(builder, &binaries, Kind::Builds, &nix)?;
+    join_with(host, &binaries, builder, Kind::Runs, &nix)?;
 
     deploy_with_profile(builder, &fixture::prepare(builder, Fixture::Sleepers(1))?)?;
     let shown = Guest { host: builder, name: "sleeper-1" }.await_status("healthy")?;

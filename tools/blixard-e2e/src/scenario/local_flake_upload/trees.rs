@@ -97,13 +97,14 @@ fn large_tree(host: &Host) -> anyhow::Result<()> {
     );
     host.write("/tmp/flake.nix", flake, 0o644)?;
     owner_ok(host, "mkdir large; cd large; cp /tmp/flake.nix .; head -c 209715200 /dev/urandom > data")?;
-    let daemon = || peak(host, "$(systemctl show --property=MainPID --value blixardd.service)");
-    host.shell("echo 5 > /proc/$(systemctl show --property=MainPID --value blixardd.service)/clear_refs")?;
+    let pid = host.main_pid("blixardd")?;
+    let daemon = || host.memory_kib(&pid, "VmHWM");
+    host.shell(&format!("echo 5 > /proc/{pid}/clear_refs"))?;
     let before = daemon()?;
     begin(host, "blixard deploy ./large")?;
     let mut cli = 0;
     let printed = wait::until("the deploy to end", LIMIT, || {
-        cli = cli.max(peak(host, "$(pgrep --exact --newest blixard)").unwrap_or(0));
+        cli = cli.max(host.memory_kib("$(pgrep --exact --newest blixard)", "VmHWM").unwrap_or(0));
         let printed = deploy_log(host)?;
         Ok(if printed.contains("exit ") { Seen::Done(printed) } else { Seen::Instead(printed) })
     })?;
@@ -113,10 +114,4 @@ fn large_tree(host: &Host) -> anyhow::Result<()> {
     ensure!(cli > 0 && cli < CLI_MAX_KIB, "the command line needed {cli} KiB");
     ensure!(growth < DAEMON_GROWTH_MAX_KIB, "the daemon needed {growth} KiB more");
     Ok(())
-}
-
-/// Returns a process's peak memory use, in KiB.
-fn peak(host: &Host, pid: &str) -> anyhow::Result<u64> {
-    let line = host.shell(&format!("grep VmHWM: /proc/{pid}/status"))?;
-    Ok(line.split_whitespace().nth(1).unwrap_or_default().parse()?)
 }

@@ -1,10 +1,10 @@
 //! Helpers for scenarios that watch the traffic of VMs on taps.
 
 use anyhow::ensure;
-use serde_json::Value;
 
 use super::super::cluster::text;
 use crate::host::Host;
+use crate::scenario::guest::Guest;
 
 /// Nix attributes for a VM on the cluster network. `kind` is `constraints` or `preferences`.
 pub(in crate::scenario) fn on_node(kind: &str, host: &Host) -> String {
@@ -16,7 +16,7 @@ pub(in crate::scenario) fn on_node(kind: &str, host: &Host) -> String {
 }
 
 pub(in crate::scenario) fn address_of(caller: &Host, vm: &str) -> anyhow::Result<String> {
-    let shown: Value = serde_json::from_str(&caller.run_ok(&["blixard", "vm", "show", vm, "--json"])?)?;
+    let shown = Guest { host: caller, name: vm }.shown()?;
     Ok(text(&shown, "address").to_owned())
 }
 

@@ -6,7 +6,6 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Context::switch_program()?;
     let systems = context.build_nixos(&["adopt"])?;
     let host = context.nixos_cluster(&systems, &["adopt.host"])?.host(0)?;
-    // Stands in for a binary cache.
-    host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+    systems.load_build_inputs(host)?;
     crate::steps::run(host, "checks/harness/adopt", systems.path("adopt.files")?)
 }

@@ -2,17 +2,16 @@
 
 use anyhow::ensure;
 
-use super::await_ready;
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, await_ready, bootstrap_config, join_with};
 use crate::tap_guest;
 
 const RELAXED: &str = "[fencing]\nprofile = \"relaxed\"\n";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [server, host] = &context.hosts()?;
     host.write("/root/delay.pl", include_str!("delay.pl"), 0o644)?;
     host.shell(&format!(
         "for tap in near far; do ip tuntap add $tap mode tap; done; ip link add lan up arp off type bridge
@@ -23,8 +22,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     server.await_success(&format!("ping -c 1 {} | grep 'time=6.. ms'", host.address()))?;
     server.install_blixard_with(&binaries, &(bootstrap_config(server, Kind::Builds) + RELAXED))?;
     server.shell("blixard cluster init; printf swordfish | blixard secret set password")?;
-    host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-    host.install_blixard_with(&binaries, &(config(host, Kind::Host) + RELAXED))?;
+    join_with(host, &binaries, server, Kind::Host, RELAXED)?;
     await_ready(server, host)?;
 
     tap_guest::install(host)?;

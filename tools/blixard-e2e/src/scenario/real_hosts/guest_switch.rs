@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, await_ready, init, join};
 use crate::steps;
 
 const STEPS: &str = "checks/harness/edit";
@@ -18,8 +18,7 @@ impl Context {
     pub fn host_with_flake(&mut self, set: &str, dir: &str) -> anyhow::Result<&Host> {
         let systems = self.build_nixos(&[set])?;
         let host = self.nixos_cluster(&systems, &[&format!("{set}.host")])?.host(0)?;
-        // Stands in for a binary cache.
-        host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+        systems.load_build_inputs(host)?;
         steps::run(host, dir, &format!("prepare {}", systems.path(&format!("{set}.flake"))?))?;
         Ok(host)
     }
@@ -32,21 +31,15 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
 pub(crate) fn faults(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let test_cluster = context.test_cluster(2)?;
-    let (server, other) = (test_cluster.host(0)?, test_cluster.host(1)?);
+    let [server, other] = &context.hosts()?;
     let run = |names| steps::run(server, "checks/fixtures/switch-faults", names);
     for host in [server, other] {
         host.copy_in(&binaries.guest, "/usr/local/bin/blixard-guest", 0o755)?;
     }
-    server.install_blixard_with(
-        &binaries,
-        &(bootstrap_config(server, Kind::AllRoles) + "[storage]\nkeep_generations = 2\n"),
-    )?;
-    server.shell("blixard cluster init")?;
+    init(server, &binaries, Kind::AllRoles, "[storage]\nkeep_generations = 2\n")?;
     run("start interruptions failures restarts")?;
-    other.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-    other.install_blixard_with(&binaries, &config(other, Kind::Host))?;
-    super::await_ready(server, other)?;
+    join(other, &binaries, server, Kind::Host)?;
+    await_ready(server, other)?;
     run("move")?;
     other.kill()?;
     run("failed_over with_data")

@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 
-use super::{FLAKE, KvmGuest, add_host, await_ready, hosts_with_flake, start_server};
+use super::{FLAKE, KvmGuest, add_host, hosts_with_flake, start_server};
 use crate::emulated::{EmulatedHost, LOAD_KVM, SPARE_DISK};
 use crate::host::Host;
 use crate::ledger;
 use crate::scenario::Context;
-use crate::scenario::cluster::Kind;
+use crate::scenario::cluster::{Kind, await_ready};
 
 /// It is on XFS, whose reflinks allow copies of the running guests.
 const STATE_DIR: &str = "/var/lib/blixard/data";

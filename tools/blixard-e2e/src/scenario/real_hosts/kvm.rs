@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 
-use super::{KvmGuest, add_host, await_ready, hosts_with_flake, start_server};
+use super::{KvmGuest, add_host, hosts_with_flake, start_server};
 use crate::emulated::{EmulatedHost, LOAD_KVM, SPARE_DISK};
 use crate::host::Host;
 use crate::ledger;
 use crate::scenario::Context;
-use crate::scenario::cluster::Kind;
+use crate::scenario::cluster::{Kind, await_ready};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [server, emulator]) = (context.binaries()?, &hosts_with_flake(context)?);

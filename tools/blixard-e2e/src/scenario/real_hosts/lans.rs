@@ -1,7 +1,7 @@
 //! A guest of the guest module on several networks. `checks/fixtures/lans` has the guest and the steps.
 
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
+use crate::scenario::cluster::{Kind, await_ready, init, join_with};
 use crate::steps;
 
 const STEPS: &str = "checks/fixtures/lans";
@@ -10,16 +10,11 @@ const LANS: &str = "[host]\nbridge = \"br0\"\n[network]\nlans = { home = \"home\
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [server, first, second] = &super::hosts_with_flake(context)?;
-    server.install_blixard_with(
-        &binaries,
-        &(bootstrap_config(server, Kind::AllRoles) + "[ingress]\nenable = true\n"),
-    )?;
-    server.shell("blixard cluster init")?;
+    init(server, &binaries, Kind::AllRoles, "[ingress]\nenable = true\n")?;
     for host in [first, second] {
         steps::run(host, STEPS, "wire")?;
-        host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-        host.install_blixard_with(&binaries, &(config(host, Kind::Host) + LANS))?;
-        super::await_ready(server, host)?;
+        join_with(host, &binaries, server, Kind::Host, LANS)?;
+        await_ready(server, host)?;
     }
     steps::run(server, STEPS, "start")?;
     steps::run(first, STEPS, "damage")?;

@@ -9,8 +9,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let systems = context.build_nixos(&["switch"])?;
     let script = context.workspace.root().join("checks/harness/switch/steps.sh");
     let host = context.nixos_cluster(&systems, &["switch.host"])?.host(0)?;
-    // Stands in for a binary cache.
-    host.shell(&format!("nix-store --load-db < {}", systems.path("buildInputs")?))?;
+    systems.load_build_inputs(host)?;
     host.copy_in(&script, "/root/steps.sh", 0o644)?;
     host.run_within(Duration::from_mins(20), &["bash", "steps.sh", systems.path("switch.inputs")?], &[])?
         .ok()

@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 
-use super::{add_host, await_ready, start_server};
+use super::{add_host, start_server};
 use crate::emulated::{EmulatedHost, SPARE_DISK};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
-use crate::scenario::cluster::Kind;
+use crate::scenario::cluster::{Kind, await_ready};
 use crate::scenario::network_repair::traffic::{Pings, address_of, on_node};
 use crate::tap_guest;
 
@@ -22,7 +22,7 @@ const GREEDY_UNIT: &str = "blixard-vm-default-greedy-run.service";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [server, emulator] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [server, emulator] = &context.hosts()?;
     start_server(server, &binaries, Kind::AllRoles)?;
     for host in [server, emulator] {
         tap_guest::install(host)?;

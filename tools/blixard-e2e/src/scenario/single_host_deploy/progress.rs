@@ -2,9 +2,9 @@
 
 use anyhow::ensure;
 
-use super::{await_state, listed};
 use crate::host::Host;
 use crate::runners::{self, Runner};
+use crate::scenario::guest::Guest;
 
 const QUICK: Runner<'static> = Runner::sleeper("quick");
 /// Does not become healthy during the scenario.
@@ -31,7 +31,7 @@ fn timeout_cancels_build(host: &Host) -> anyhow::Result<()> {
     ensure!(printed.contains("error: timed out after 5s"), "{printed}");
     ensure!(!printed.contains("was committed, but"), "{printed}");
     host.await_success("! grep -qsa 'sleep.61[3]' /proc/[0-9]*/cmdline")?;
-    ensure!(listed(host, "quick")?.is_none(), "the cancelled deployment was committed");
+    ensure!(!host.shell("blixard vm list -q")?.contains("quick"), "the cancelled deployment was committed");
     Ok(())
 }
 
@@ -40,8 +40,8 @@ fn no_wait_returns_before_vms_are_healthy(host: &Host) -> anyhow::Result<()> {
     let printed = host.shell(&format!("blixard deploy {flake} --no-wait 2>&1"))?;
     ensure!(printed.contains("committed the deployment of 2 VMs"), "{printed}");
     ensure!(printed.contains("`blixard vm list --watch`"), "{printed}");
-    await_state(host, "quick", "healthy")?;
-    await_state(host, "slow", "running")?;
+    Guest { host, name: "quick" }.await_status("healthy")?;
+    Guest { host, name: "slow" }.await_status("running")?;
 
     let printed = time_out(host, flake)?;
     ensure!(printed.contains("using the cached evaluation"), "--no-wait disconnected too early: {printed}");
