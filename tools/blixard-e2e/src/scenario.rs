@@ -4,10 +4,10 @@
 //! fails by returning an error or panicking. It needs no cleanup, because the context owns its test clusters.
 
 mod accounts;
+mod adapters;
 mod app_health;
 mod automation;
 mod bad_input;
-mod churn;
 mod closures;
 mod cluster;
 mod cluster_health;
@@ -38,12 +38,10 @@ mod local_flake_upload;
 mod manual_rollback;
 mod migration;
 mod network_repair;
-mod nix_adapter;
 mod nix_builds;
 mod nix_evaluates;
 mod nix_package;
 mod nixos_tests;
-mod no_leaks;
 mod observability;
 mod orphan_cleanup;
 mod own_app;
@@ -59,17 +57,16 @@ mod real_nixos;
 mod remote_access;
 mod rolling_update;
 mod runner;
+mod scripted;
 mod second_deploy_is_free;
 mod selection;
 mod services_gone;
 mod shares;
 mod single_host_deploy;
 mod stock_nix_client;
-mod systemd_adapter;
 mod table;
 mod tenant_isolation;
 mod testhost_boots;
-mod true_answers;
 mod tutorial;
 mod vm_lifecycle;
 

@@ -2,14 +2,11 @@
 //! daemon's own server, fetcher and importer against peers given by address.
 
 pub(super) mod corrupt_peer;
-pub(super) mod daemon_killed_mid_import;
 pub(super) mod delta_transfer;
 pub(super) mod disk_use;
-pub(super) mod gc_during_fetch;
-pub(super) mod peer_dies_mid_transfer;
+pub(super) mod faults;
 pub(super) mod relay_transfer;
 pub(super) mod remote_host_fetches;
-pub(super) mod store_full;
 pub(super) mod transfer_limits;
 
 use std::time::Duration;

@@ -10,8 +10,6 @@ pub(super) mod rbd;
 pub(super) mod rehearsal;
 pub(super) mod reinstalled_host;
 pub(super) mod restic_locks;
-pub(super) mod safe_defaults;
-pub(super) mod safe_updates;
 pub(super) mod servers;
 pub(super) mod snapshots;
 pub(super) mod volume_copy;

@@ -1,4 +1,4 @@
-//! A user's own application: `nix run .#dev`, `mkTest` and generated secrets. `checks/harness/app` has the systems.
+//! A user's own application: `nix run .#dev` and `mkTest`. `checks/harness/app` has the systems.
 
 use anyhow::{Context as _, ensure};
 
@@ -33,12 +33,6 @@ pub(crate) fn dev(context: &mut Context) -> anyhow::Result<()> {
 
 pub(crate) fn dev_isolation(context: &mut Context) -> anyhow::Result<()> {
     run_steps(context, &["isolation"])
-}
-
-pub(crate) fn generated_secrets(context: &mut Context) -> anyhow::Result<()> {
-    let host = &context.host()?;
-    host.install_blixard_with(&context.binaries()?, "")?;
-    steps::run(host, "checks/fixtures/generated-secrets", "all")
 }
 
 pub(crate) fn dev_kvm(context: &mut Context) -> anyhow::Result<()> {

@@ -1,18 +1,14 @@
 //! What containers on one bridge lack: a kernel with KVM, a power supply, distance, LANs, ZFS and `nixos-rebuild`.
 
-pub(super) mod adopt;
 pub(super) mod distant_host;
 pub(super) mod guest_switch;
 pub(super) mod hypervisors;
 pub(super) mod kvm;
 pub(super) mod lans;
-pub(super) mod nixos_machine;
-pub(super) mod nixos_switch;
-pub(super) mod podman;
+pub(super) mod nixos;
 pub(super) mod power_cut;
 pub(super) mod real_kernel;
 pub(super) mod share_data;
-pub(super) mod storage_contract;
 
 use std::time::Duration;
 

@@ -78,7 +78,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     step(server, &["hides_names_in_errors"])?;
     step(server, &["hides_names_in_reasons"])?;
     step(server, &["applies_new_policy_at_once"])?;
-    super::no_leaks::run_steps(alone, &binaries, "networks")
+    super::scripted::run_no_leaks(alone, &binaries, "networks")
 }
 
 fn step(node: &Host, arguments: &[&str]) -> anyhow::Result<()> {
