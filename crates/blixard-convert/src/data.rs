@@ -13,7 +13,7 @@ use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::Schedule;
-use blixard_model::{SnapshotName, VmId};
+use blixard_model::{FailureReason, SnapshotName, VmId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -29,6 +29,16 @@ pub fn encode_json(field: &'static str, value: &impl Serialize) -> Result<String
 pub fn decode_json<T: DeserializeOwned>(field: &'static str, json: &str) -> Result<T, ConvertError> {
     // Checkpoints are read from bytes too, so each type's parser is compiled once.
     serde_json::from_slice(json.as_bytes()).map_err(|error| ConvertError::of(field, &error))
+}
+
+/// Removes a failure's cause, and encodes it for a field of its own. Older nodes read only the text.
+pub fn take_cause(failure: &mut FailureReason) -> Option<String> {
+    serde_json::to_string(&failure.replace_cause(None)?).ok()
+}
+
+/// The reverse of [`take_cause`]. It ignores a cause that only a newer node knows.
+pub fn restore_cause(failure: &mut FailureReason, cause: Option<&str>) {
+    failure.replace_cause(cause.and_then(|json| decode_json("failure_cause", json).ok()));
 }
 
 pub(super) fn orders_to(orders: &DataOrders) -> Result<String, ConvertError> {

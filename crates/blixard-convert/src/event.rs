@@ -81,7 +81,7 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::Succeeded { vm: id, epoch } => run("succeeded", id, *epoch),
         EventKind::Failed { vm: id, epoch, reason } => {
             let kind = event.kind.kill_reason().map_or("failed", |_| "stopped");
-            v1::Event { detail: reason.clone(), ..run(kind, id, *epoch) }
+            v1::Event { detail: reason.to_string(), ..run(kind, id, *epoch) }
         }
         EventKind::HostLost { vm: id, epoch } => run("host-lost", id, *epoch),
         EventKind::NodeDeclaredLost { node: id } => node("node-declared-lost", *id),

@@ -73,7 +73,7 @@ pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, Convert
             daemon_id: id(daemon.0),
             vm: vm.to_string(),
             epoch: epoch.0,
-            report: Some(report_to(report)),
+            report: Some(crate::v1::VmReport { failure_cause: None, ..report_to(report) }),
         }),
         Command::SetDesired { vm, desired } => {
             To::SetDesired(envelope::SetDesired { vm: vm.to_string(), desired: desired_to(*desired).into() })
@@ -360,4 +360,4 @@ fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<Cache
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -42,7 +42,7 @@ pub use closure::{ManifestReader, fetch_closure, manifest_parts, manifest_reques
 pub use cluster::{HostLoad, host_loads, node_state, node_view, node_view_with};
 pub use data::{
     backup_status_view, decode_json, decode_repository, encode_json, encode_repository, operation_view,
-    snapshot_view,
+    restore_cause, snapshot_view, take_cause,
 };
 pub use deploy::{accepted, locked_source, offered_source, planned, planned_vms, stage_reached};
 pub use deployment::deployment_view;
@@ -198,7 +198,7 @@ pub(crate) fn health_to(health: &HealthStatus) -> (v1::Health, String) {
     match health {
         HealthStatus::Pending => (v1::Health::Pending, String::new()),
         HealthStatus::Healthy => (v1::Health::Healthy, String::new()),
-        HealthStatus::Unhealthy { reason } => (v1::Health::Unhealthy, reason.clone()),
+        HealthStatus::Unhealthy { reason } => (v1::Health::Unhealthy, reason.to_string()),
     }
 }
 
@@ -206,7 +206,7 @@ fn health_from(health: i32, reason: String) -> Result<HealthStatus, ConvertError
     match v1::Health::try_from(health) {
         Ok(v1::Health::Pending) => Ok(HealthStatus::Pending),
         Ok(v1::Health::Healthy) => Ok(HealthStatus::Healthy),
-        Ok(v1::Health::Unhealthy) => Ok(HealthStatus::Unhealthy { reason }),
+        Ok(v1::Health::Unhealthy) => Ok(HealthStatus::Unhealthy { reason: reason.into() }),
         Ok(v1::Health::Unspecified) | Err(_) => {
             Err(ConvertError::of("health", &format!("unknown health {health}")))
         }
@@ -217,6 +217,7 @@ pub(crate) fn report_to(report: &VmReport) -> v1::VmReport {
     use v1::vm_report::{
         Failed, Fetching, FilesGone, Preparing, Report, Running, Starting, Stopped, Succeeded, VolumeGone,
     };
+    let failure_cause = report.clone().failure_mut().and_then(data::take_cause);
     let report = match report {
         VmReport::Fetching { generation } => Report::Fetching(Fetching { generation: generation.0 }),
         VmReport::Preparing { generation, last_error } => {
@@ -238,19 +239,19 @@ pub(crate) fn report_to(report: &VmReport) -> v1::VmReport {
         VmReport::VolumeGone { volume } => Report::VolumeGone(VolumeGone { name: volume.to_string() }),
         VmReport::Succeeded { generation } => Report::Succeeded(Succeeded { generation: generation.0 }),
         VmReport::Failed { generation, reason } => {
-            Report::Failed(Failed { generation: generation.0, reason: reason.clone() })
+            Report::Failed(Failed { generation: generation.0, reason: reason.to_string() })
         }
         VmReport::HostFailed { generation, reason } => {
-            Report::Hindered(Failed { generation: generation.0, reason: reason.clone() })
+            Report::Hindered(Failed { generation: generation.0, reason: reason.to_string() })
         }
     };
-    v1::VmReport { report: Some(report) }
+    v1::VmReport { report: Some(report), failure_cause }
 }
 
 pub(crate) fn report_from(report: Option<v1::VmReport>) -> Result<VmReport, ConvertError> {
     use v1::vm_report::Report;
-    let report = report.and_then(|report| report.report).ok_or_else(|| ConvertError::missing("report"))?;
-    Ok(match report {
+    let v1::VmReport { report, failure_cause } = report.unwrap_or_default();
+    let mut report = match report.ok_or_else(|| ConvertError::missing("report"))? {
         Report::Fetching(fetching) => {
             VmReport::Fetching { generation: GenerationNumber(fetching.generation) }
         }
@@ -277,10 +278,15 @@ pub(crate) fn report_from(report: Option<v1::VmReport>) -> Result<VmReport, Conv
             VmReport::Succeeded { generation: GenerationNumber(succeeded.generation) }
         }
         Report::Failed(failed) => {
-            VmReport::Failed { generation: GenerationNumber(failed.generation), reason: failed.reason }
+            VmReport::Failed { generation: GenerationNumber(failed.generation), reason: failed.reason.into() }
         }
-        Report::Hindered(failed) => {
-            VmReport::HostFailed { generation: GenerationNumber(failed.generation), reason: failed.reason }
-        }
-    })
+        Report::Hindered(failed) => VmReport::HostFailed {
+            generation: GenerationNumber(failed.generation),
+            reason: failed.reason.into(),
+        },
+    };
+    if let Some(failure) = report.failure_mut() {
+        data::restore_cause(failure, failure_cause.as_deref());
+    }
+    Ok(report)
 }

@@ -168,7 +168,7 @@ pub(crate) fn running(generation: u64, health: HealthStatus) -> VmReport {
 }
 
 pub(crate) fn failed(generation: u64, reason: &str) -> VmReport {
-    VmReport::Failed { generation: GenerationNumber(generation), reason: reason.to_owned() }
+    VmReport::Failed { generation: GenerationNumber(generation), reason: reason.into() }
 }
 
 pub(crate) fn desired(name: &str, desired: Desired) -> Command {

@@ -6,7 +6,7 @@ use blixard_core::host::console_tail::Excerpt;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogQuery};
 use blixard_core::time::UnixMillis;
 use blixard_model::unit::RunUnitName;
-use blixard_model::{VmId, chain};
+use blixard_model::{FailureReason, VmId, chain};
 use futures_util::TryStreamExt;
 
 use crate::Host;
@@ -15,22 +15,23 @@ use crate::Host;
 const LINES_READ: u32 = 64;
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns `reason` followed by the excerpt of the console's last lines since `since`, if there are any.
-pub(crate) async fn append_to(reason: String, host: &Host, vm: &VmId, since: UnixMillis) -> String {
+/// Appends the excerpt of the console's last lines since `since`, if there are any.
+pub(crate) async fn append_to(reason: &mut FailureReason, host: &Host, vm: &VmId, since: UnixMillis) {
     let mut output = match tokio::time::timeout(JOURNAL_TIMEOUT, output(host.journal.as_ref(), vm)).await {
         Ok(Ok(output)) => output,
         Ok(Err(error)) => {
             tracing::warn!(%vm, error = chain(&error), "cannot read the VM's console output");
-            return reason;
+            return;
         }
         Err(_) => {
             tracing::warn!(%vm, "timed out reading the VM's console output");
-            return reason;
+            return;
         }
     };
     output.retain(|line| line.at >= since);
-    let excerpt = Excerpt::of(vm.clone(), host.hello.node, &output);
-    reason + &excerpt.map_or_default(|excerpt| excerpt.to_string())
+    if let Some(excerpt) = Excerpt::of(vm.clone(), host.hello.node, &output) {
+        reason.push_str(&excerpt.to_string());
+    }
 }
 
 async fn output(journal: &dyn Journal, vm: &VmId) -> Result<Vec<LogLine>, JournalError> {

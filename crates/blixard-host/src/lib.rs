@@ -134,7 +134,7 @@ pub trait ServerAccess: Send + Sync + 'static {
 
     /// Waits until the leader changes. The connection to a leader that lost power does not close by itself.
     async fn moved(&self) {
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_api::v1::OperationReport;
-use blixard_convert::encode_json;
+use blixard_convert::{encode_json, take_cause};
 use blixard_core::data::state::{Image, OperationPhase, SnapshotKey};
 use blixard_core::fencing::assignment::data::{DataOrders, GrowingVolume, OperationOrder, Step};
 use blixard_core::model::command::DataReport;
@@ -291,9 +291,12 @@ impl Worker {
     }
 
     async fn try_report(&self, report: &DataReport) -> Result<(), Status> {
+        let mut report = report.clone();
+        let failure_cause = report.failure_mut().and_then(take_cause);
         let request = OperationReport {
             daemon_id: self.host.hello.daemon.0.to_vec().into(),
-            report: encode_json("report", report)?,
+            report: encode_json("report", &report)?,
+            failure_cause,
         };
         in_time(async { self.host.servers.operations().await?.report(request).await.map(drop) }).await
     }

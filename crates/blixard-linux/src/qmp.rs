@@ -68,7 +68,9 @@ impl Qmp {
             work(&mut session).await.map(Some)
         };
         let result = tokio::time::timeout(limit, call).await.unwrap_or_else(|late| Err(late.into()));
-        let result = result.map_err(|error| HypervisorError::Failed { reason: error.to_string() })?;
+        let result = result.map_err(|error| {
+            error.downcast().unwrap_or_else(|other| HypervisorError::Failed { reason: other.to_string() })
+        })?;
         result.ok_or(HypervisorError::NoSocket)
     }
 }

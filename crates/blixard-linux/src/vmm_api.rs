@@ -17,12 +17,10 @@ use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
 use blixard_core::ports::pause::Pauses;
 use blixard_core::ports::sandbox::{Input, Sandbox};
-use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::{Notify, oneshot};
-use tokio::task::JoinSet;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::control_socket;

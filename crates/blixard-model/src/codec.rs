@@ -3,9 +3,8 @@
 //! They keep some concepts in labels, slashes and sentences. Only this module and [`legacy`](crate::legacy) know how, which
 //! `cargo xtask tidy` checks. A new concept gets an ordinary field instead.
 
-pub mod exit;
+pub mod console;
 pub mod host;
-pub mod reason;
 pub mod storage;
 pub mod surge;
 

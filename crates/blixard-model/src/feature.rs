@@ -134,6 +134,7 @@ features! {
         ShortQuarantine: "ending the wait after a recovery once every node has rejoined or is off",
         NamedShortage: "the node's name in the rejection of a VM that does not fit",
         TypedSpecs: "specs without labels and slashes for their typed fields, and commands as JSON",
+        TypedFailures: "recording the cause of a failure apart from its text",
         RunWhileStopped: "`task run` for a stopped task without a schedule",
     }
 }

@@ -4,6 +4,7 @@
 //! Decoding reads it exactly as those releases do, because `apply` depends on it, and encoding the result gives the
 //! same bytes. Newer keys pass through unchanged.
 
+pub(crate) mod failure;
 pub mod labels;
 mod shares;
 

@@ -1,6 +1,6 @@
 //! Describes operations, snapshots and backups.
 
-use blixard_model::codec::exit::split_console;
+use blixard_model::codec::console::split_console;
 use blixard_model::definition::DIRECTORY_SIZE_MIB;
 
 use super::{Label as _, age, one_line, size, utc};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_api::v1::Stage;
 use blixard_api::v1::deploy_event::StageReached;
 use blixard_api::view::{Label as _, count, indent_below, one_line};
-use blixard_model::codec::exit::split_console;
+use blixard_model::codec::console::split_console;
 use serde::Serialize;
 
 use super::progress::{Operation, is_good};

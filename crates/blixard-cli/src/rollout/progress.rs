@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_api::v1::deploy_event::{Accepted, BuildLog, Building, Evaluated, Event, Planned, StageReached};
 use blixard_api::v1::{DeployedVm, Stage, VmAddress, VmChange};
 use blixard_api::view::{Label as _, count, lines, one_line};
-use blixard_model::codec::exit::split_console;
+use blixard_model::codec::console::split_console;
 use blixard_model::derivation_name;
 use tokio::time::Instant;
 

@@ -3,11 +3,14 @@
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::fencing::assignment::Expectations;
 use blixard_core::fencing::assignment::data::DataOrders;
+use blixard_core::model::command::Command;
 use blixard_core::model::{Diagnosis, HealthStatus, HostPolicy, SharedStorage};
-use blixard_model::{ClosureRef, Definition, Sha256Hash};
+use blixard_model::{ClosureRef, Definition, FailureCause, FailureReason, Sha256Hash};
 use prost::Message;
 
 use super::*;
+use crate::legacy::tests::envelope;
+use crate::{decode_envelope, encode_envelope_as};
 
 /// Encodes a message to bytes and decodes it again.
 fn wire<M: Message + Default>(message: &M) -> M {
@@ -161,7 +164,7 @@ fn grant_round_trips_and_distinguishes_absent_from_zero_lease() {
 #[test]
 fn report_round_trips() {
     let generation = GenerationNumber(7);
-    let unhealthy = HealthStatus::Unhealthy { reason: "no answer".to_owned() };
+    let unhealthy = HealthStatus::Unhealthy { reason: "no answer".into() };
     for report in [
         VmReport::Fetching { generation },
         VmReport::Starting { generation },
@@ -171,8 +174,8 @@ fn report_round_trips() {
         VmReport::Stopped,
         VmReport::FilesGone,
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
-        VmReport::Failed { generation, reason: "boom".to_owned() },
-        VmReport::HostFailed { generation, reason: "boom".to_owned() },
+        VmReport::Failed { generation, reason: "boom".into() },
+        VmReport::HostFailed { generation, reason: "boom".into() },
         VmReport::Diagnosed {
             generation,
             diagnosis: Box::new(Diagnosis {
@@ -196,6 +199,22 @@ fn report_round_trips() {
 }
 
 #[test]
+fn cause_of_a_failure_reaches_only_a_log_of_version_13() {
+    let reason = FailureReason::new(FailureCause::Exited(3), "ended");
+    let report = VmReport::Failed { generation: GenerationNumber(7), reason };
+    let sent = HostReport { sequence: 3, vm: vm("shop/web"), epoch: Epoch(4), report };
+    let HostReport { sequence, vm, epoch, report } =
+        decode_host_report(wire(&encode_host_report(&sent))).unwrap();
+    let command = Command::Report { node: NodeId(2), daemon: DaemonId([1; 16]), sequence, vm, epoch, report };
+    let logged = [Encoding::Legacy, Encoding::Current].map(|encoding| {
+        let bytes = encode_envelope_as(&envelope(command.clone()), encoding).unwrap();
+        let Command::Report { mut report, .. } = decode_envelope(&bytes).unwrap().command else { panic!() };
+        report.failure_mut().unwrap().exit_status()
+    });
+    assert_eq!(logged, [None, Some(3)]);
+}
+
+#[test]
 fn empty_messages_are_not_treated_as_instructions() {
     // A grant without content must not decode as an empty assignment set, which would stop every VM on the host.
     assert_eq!(decode_grant(v1::Grant::default()), Err(ConvertError::missing("content")));
@@ -215,7 +234,8 @@ fn empty_messages_are_not_treated_as_instructions() {
 fn unknown_health_value_is_rejected() {
     for health in [0, 4, -1] {
         let running = v1::vm_report::Running { generation: 1, health, reason: String::new() };
-        let report = v1::VmReport { report: Some(v1::vm_report::Report::Running(running)) };
+        let report =
+            v1::VmReport { report: Some(v1::vm_report::Report::Running(running)), failure_cause: None };
         let report = v1::Report { vm: "web".to_owned(), report: Some(report), ..v1::Report::default() };
         assert_eq!(decode_host_report(report).unwrap_err().field, "health");
     }

@@ -106,13 +106,13 @@ fn reports() -> Vec<VmReport> {
         VmReport::Starting { generation },
         health(HealthStatus::Pending),
         health(HealthStatus::Healthy),
-        health(HealthStatus::Unhealthy { reason: reason() }),
-        health(HealthStatus::Unhealthy { reason: String::new() }),
+        health(HealthStatus::Unhealthy { reason: reason().into() }),
+        health(HealthStatus::Unhealthy { reason: "".into() }),
         VmReport::Stopped,
         VmReport::FilesGone,
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
-        VmReport::Failed { generation: GenerationNumber(0), reason: reason() },
-        VmReport::HostFailed { generation, reason: reason() },
+        VmReport::Failed { generation: GenerationNumber(0), reason: reason().into() },
+        VmReport::HostFailed { generation, reason: reason().into() },
         VmReport::Prefetched { generation, last_error: Some(reason()) },
         VmReport::Preparing { generation, last_error: None },
         VmReport::Preparing { generation, last_error: Some(reason()) },
@@ -320,7 +320,7 @@ fn version_10_commands(others: &[Command]) -> Vec<Command> {
     deploys.cloned().map(Command::Rehearse).chain(others).collect()
 }
 
-fn envelope(command: Command) -> Envelope {
+pub(crate) fn envelope(command: Command) -> Envelope {
     Envelope { request: RequestId([9; 16]), at: UnixMillis(1_700_000_000_000), by: None, command }
 }
 

@@ -127,7 +127,7 @@ impl ClusterState {
             return Err(Refused::Committed { operation: id });
         }
         let result = match failure {
-            Some(reason) => OperationResult::Failed(cut(reason)),
+            Some(reason) => OperationResult::Failed(cut(reason).into()),
             None => OperationResult::Cancelled("a user cancelled it".to_owned()),
         };
         let (vm, is_backup) = (operation.vm.clone(), self.is_tracked_backup(operation));
@@ -163,8 +163,8 @@ impl ClusterState {
                 self.record_import(node, volume, context);
                 Ok(())
             }
-            DataReport::Measured { volume, size_mib } => {
-                Ok(self.record_share_size(volume, node, *size_mib, context)?)
+            DataReport::Measured { volume, size_mib, files } => {
+                Ok(self.record_share_size(volume, node, *size_mib, *files, context)?)
             }
             DataReport::Filling { vm, size_mib } => {
                 Ok(self.grow_filling_volume(vm, node, *size_mib, context)?)

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use blixard_model::{
-    DaemonId, Epoch, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeId,
-    VolumeName,
+    DaemonId, Epoch, FailureReason, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName,
+    VmId, VolumeId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -164,10 +164,11 @@ pub enum DataReport {
     Portable(BTreeSet<String>),
     /// A disk has been imported, and replaces the volume's data at the VM's next start.
     Imported(VolumeId),
-    /// The space that the files of a share take. Sent only from state machine version 13.
+    /// The space that the files of a share take, and their number. Sent only from state machine version 13.
     Measured {
         volume: VolumeId,
         size_mib: u64,
+        files: u64,
     },
     /// The guest has nearly filled its growing volume, which has this size. Sent only from state machine version 13.
     Filling {
@@ -183,7 +184,16 @@ pub enum PhaseStatus {
     /// Why the phase makes no progress.
     Waiting(String),
     Done(PhaseResult),
-    Failed(String),
+    Failed(FailureReason),
+}
+
+impl DataReport {
+    pub fn failure_mut(&mut self) -> Option<&mut FailureReason> {
+        match self {
+            Self::Phase { status: PhaseStatus::Failed(failure), .. } => Some(failure),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -257,7 +257,7 @@ fn stage(
                 HealthStatus::Pending => Stage::Checking(*node),
                 HealthStatus::Healthy if state.is_task(vm) => Stage::Runs(*node),
                 HealthStatus::Healthy => Stage::Healthy(*node),
-                HealthStatus::Unhealthy { reason } => Stage::Failed(reason.clone()),
+                HealthStatus::Unhealthy { reason } => Stage::Failed(reason.to_string()),
             }
         }
         Run::Placed { node, phase: Phase::Fetching { generation }, .. } if *generation == wanted => {

@@ -17,7 +17,7 @@ pub fn describe_failure(
     let Run::Unplaced { why: Unplaced::Failed { reason, at, host_failed, .. } } = &vm.run else {
         return String::new();
     };
-    let reason = &if *host_failed { with_node_names(state, reason) } else { reason.clone() };
+    let reason = &if *host_failed { with_node_names(state, reason) } else { reason.to_string() };
     let next = match waiting {
         None => return reason.clone(),
         Some(WaitingOn::Backoff { failures, until }) => {

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use blixard_model::{
-    Epoch, GenerationNumber, GitopsName, Incarnation, NodeId, NodeName, OperationId, ReceiverName, Revision,
-    SecretId, SnapshotName, TenantName, VmId, VolumeName,
+    Epoch, FailureReason, GenerationNumber, GitopsName, Incarnation, NodeId, NodeName, OperationId,
+    ReceiverName, Revision, SecretId, SnapshotName, TenantName, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -97,7 +97,7 @@ pub enum EventKind {
     /// A task has finished successfully.
     Succeeded { vm: VmId, epoch: Epoch },
     /// A VM has failed.
-    Failed { vm: VmId, epoch: Epoch, reason: String },
+    Failed { vm: VmId, epoch: Epoch, reason: FailureReason },
     /// The host of a VM was marked as lost.
     HostLost { vm: VmId, epoch: Epoch },
     /// An operator declared a node lost.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use blixard_model::{VmId, VolumeId, VolumeName};
+use blixard_model::{FailureReason, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use super::hypervisor::HypervisorError;
@@ -143,7 +143,7 @@ pub enum CopyError {
     #[error("cannot copy the volumes of the running guest: {reason}; try again")]
     Mirror { reason: String },
     #[error("{reason}")]
-    Move { reason: String },
+    Move { reason: FailureReason },
     #[error("cannot use the RBD image {image}: {reason}")]
     Ceph { image: String, reason: String },
     #[error("{program} is not installed on this node; install {package}, and restart blixardd")]
@@ -186,7 +186,17 @@ impl From<HypervisorError> for CopyError {
     fn from(error: HypervisorError) -> Self {
         match error {
             HypervisorError::NoSocket => Self::NoSocket,
+            HypervisorError::NoDisk { .. } => Self::Mirror { reason: error.to_string() },
             HypervisorError::Failed { reason } => Self::Mirror { reason },
+        }
+    }
+}
+
+impl From<CopyError> for FailureReason {
+    fn from(error: CopyError) -> Self {
+        match error {
+            CopyError::Move { reason } => reason,
+            other => Self::other(blixard_model::chain(&other)),
         }
     }
 }

@@ -55,6 +55,9 @@ pub enum HypervisorError {
     /// The VM has exited, or its hypervisor offers no interface that Blixard knows.
     #[error("the hypervisor has no control socket")]
     NoSocket,
+    /// The guest does not use this image as a raw disk.
+    #[error("QEMU has no raw disk {image}")]
+    NoDisk { image: String },
     /// The socket is busy or unusable, or the response is invalid.
     #[error("cannot use the hypervisor's control socket: {reason}")]
     Failed { reason: String },

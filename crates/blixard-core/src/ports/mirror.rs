@@ -150,6 +150,3 @@ pub trait Mirrors: ChangedBlocks + LiveDisks {
     /// Removes the guest's mirrors, if it has any.
     async fn remove(&self, guest: RunningGuest) -> Result<(), HypervisorError>;
 }
-
-/// Begins the reason why a mirror cannot start, if the hypervisor has not opened its image.
-pub const NO_DISK: &str = "QEMU has no raw disk";

@@ -19,6 +19,13 @@ pub struct PlaceUsage {
     pub overlaps: Option<String>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShareSize {
+    pub mib: u64,
+    /// Also directories and links, because each takes an inode.
+    pub files: u64,
+}
+
 #[async_trait]
 pub trait Places: Send + Sync + 'static {
     /// Records which files are the data of the volumes from earlier releases. It skips those that are not mounted.
@@ -31,8 +38,8 @@ pub trait Places: Send + Sync + 'static {
     /// It does not return while a file server hangs.
     async fn usage(&self) -> Vec<PlaceUsage>;
 
-    /// The space that the files of a share take, in MiB. It visits each file.
-    async fn measure(&self, volume: VolumeId, share: Image) -> Result<u64, VolumeError>;
+    /// It visits each file of the share.
+    async fn measure(&self, volume: VolumeId, share: Image) -> Result<ShareSize, VolumeError>;
 
     /// Why a volume with this `image`, which need not exist, could not be copied without the mirrors of QEMU while its guest
     /// runs.

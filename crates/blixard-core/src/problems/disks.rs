@@ -1,12 +1,13 @@
 //! The disks of nodes and the volumes of guests that are filling up, and the volumes that overlap.
 
 use std::cmp::Reverse;
+use std::fmt;
 
 use blixard_model::codec::HasBacking as _;
 use blixard_model::{NodeId, VmId};
 
 use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Space, Subject};
-use crate::model::Vm;
+use crate::model::{Vm, Volume};
 use crate::ports::places::PlaceUsage;
 
 /// A disk with this much free space, or this many free inodes, is not reported, however large it is.
@@ -30,16 +31,32 @@ fn fill(available: u64, size: u64, ample: u64) -> Fill {
     }
 }
 
-/// How full a file system is, and what it has left of the scarcer resource.
-fn shortage(space: &Space) -> (Fill, String) {
-    let of_bytes = fill(space.available_bytes, space.size_bytes, AMPLE_BYTES);
-    match space.inodes.map(|inodes| (fill(inodes.available, inodes.total, AMPLE_INODES), inodes.available)) {
-        Some((of_inodes, available)) if of_inodes > of_bytes => (of_inodes, format!("{available} inodes")),
-        _ => (of_bytes, format!("{} MiB", space.available_bytes >> 20)),
+/// The free amount of a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Free {
+    Bytes(u64),
+    Inodes(u64),
+}
+
+impl fmt::Display for Free {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bytes(bytes) => write!(out, "{} MiB", bytes >> 20),
+            Self::Inodes(inodes) => write!(out, "{inodes} inodes"),
+        }
     }
 }
 
-fn fullest<'a>(all: impl Iterator<Item = &'a Space>) -> Option<((Fill, String), &'a Space)> {
+/// How full a file system is, and what it has left of the scarcer resource.
+fn shortage(space: &Space) -> (Fill, Free) {
+    let of_bytes = fill(space.available_bytes, space.size_bytes, AMPLE_BYTES);
+    match space.inodes.map(|inodes| (fill(inodes.available, inodes.total, AMPLE_INODES), inodes.available)) {
+        Some((of_inodes, available)) if of_inodes > of_bytes => (of_inodes, Free::Inodes(available)),
+        _ => (of_bytes, Free::Bytes(space.available_bytes)),
+    }
+}
+
+fn fullest<'a>(all: impl Iterator<Item = &'a Space>) -> Option<((Fill, Free), &'a Space)> {
     // Directories of one file system are equally full, and the first is the most general.
     all.map(|space| (shortage(space), space)).min_by_key(|((fill, _), _)| Reverse(*fill))
 }
@@ -47,8 +64,8 @@ fn fullest<'a>(all: impl Iterator<Item = &'a Space>) -> Option<((Fill, String), 
 pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
     for (id, node) in &view.state.nodes {
         let name = &node.name;
-        let short = |left: &str, place: &str| {
-            let shares = largest_shares(view, *id)
+        let short = |left: Free, place: &str| {
+            let shares = largest_shares(view, *id, left)
                 .map_or_default(|shares| format!("; its largest shares are {shares}"));
             let summary = format!("has only {left} free {place}{shares}");
             Problem::new(
@@ -61,11 +78,9 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
         let of_log = view.disk_problem(*id).zip(view.observed.free_bytes.get(id));
         match (of_log, fullest(measured.get(id).into_iter().flat_map(|measurement| &measurement.disks))) {
             (Some((severity, bytes)), _) => {
-                found.add(
-                    short(&format!("{} MiB", bytes >> 20), "on the disk of its Raft log").with(severity),
-                );
+                found.add(short(Free::Bytes(*bytes), "on the disk of its Raft log").with(severity));
             }
-            (_, Some(((Fill::Full, left), disk))) => found.add(short(&left, &format!("in {}", disk.name))),
+            (_, Some(((Fill::Full, left), disk))) => found.add(short(left, &format!("in {}", disk.name))),
             (_, Some(((Fill::Fine, _), _))) => {}
             _ => found.undecided(Kind::Disk, name),
         }
@@ -77,20 +92,25 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
 }
 
 /// The shares in a host's state directory, because only they can take any amount of its space and inodes.
-fn largest_shares(view: &ClusterView<'_>, node: NodeId) -> Option<String> {
+fn largest_shares(view: &ClusterView<'_>, node: NodeId, scarce: Free) -> Option<String> {
     const LISTED: usize = 3;
+    let unit = if matches!(scarce, Free::Inodes(_)) { "files" } else { "MiB" };
+    let size_of = |share: &Volume| match scarce {
+        Free::Bytes(_) => share.measured_mib,
+        Free::Inodes(_) => share.measured_files,
+    };
     let mut shares = Vec::new();
     for (vm, volumes) in &view.state.volumes {
         let here = volumes
             .iter()
             .filter(|(_, volume)| volume.node == node && volume.backing().is_managed_directory());
-        shares.extend(here.filter_map(|(name, volume)| Some((Reverse(volume.measured_mib?), vm, name))));
+        shares.extend(here.filter_map(|(name, volume)| Some((Reverse(size_of(volume)?), vm, name))));
     }
     shares.sort();
     let listed: Vec<_> = shares
         .iter()
         .take(LISTED)
-        .map(|(Reverse(size_mib), vm, name)| format!("{vm}:{name} ({size_mib} MiB)"))
+        .map(|(Reverse(size), vm, name)| format!("{vm}:{name} ({size} {unit})"))
         .collect();
     (!listed.is_empty()).then(|| listed.join(", "))
 }
@@ -174,7 +194,7 @@ mod tests {
             let inodes = crate::ports::meter::Inodes::of(available, total);
             shortage(&Space { available_bytes: 50 << 20, size_bytes: 100 << 20, inodes, ..Space::default() })
         };
-        assert_eq!(left(3, 600), (Fill::Full, "3 inodes".to_owned()));
+        assert_eq!(left(3, 600), (Fill::Full, Free::Inodes(3)));
         assert_eq!([left(0, 0).0, left(200_000, 90_000_000).0], [Fill::Fine; 2]);
     }
 }

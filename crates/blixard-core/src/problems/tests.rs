@@ -25,7 +25,12 @@ impl Cluster {
         findings.filter(|(topic, _)| topic.kind == kind).filter_map(|(_, problem)| problem).collect()
     }
 
-    fn observed(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<String> {
+    pub(crate) fn observed(
+        &self,
+        kind: Kind,
+        observed: &Observation,
+        measured: &Measurements,
+    ) -> Vec<String> {
         self.found(kind, observed, measured).into_iter().map(|problem| problem.summary).collect()
     }
 
@@ -189,7 +194,7 @@ fn killed_guest_is_a_problem_until_a_clean_stop() {
 #[test]
 fn vm_is_a_problem_while_unhealthy_or_stranded() {
     let mut cluster = cluster();
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Unhealthy { reason: "slow".to_owned() })));
+    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Unhealthy { reason: "slow".into() })));
     cluster.clears(Kind::Vm, "VM default/web is unhealthy: slow", healthy());
     cluster.ok(lost(1));
     cluster.clears(Kind::StrandedVms, "1 VM of node n1", back(1));
@@ -309,7 +314,7 @@ fn domain_needs_a_proxy_and_a_certificate() {
 fn failed_deployment_is_a_problem_until_the_next() {
     let mut cluster = serving(spec(100));
     cluster.deploy("web", "b", spec(100));
-    cluster.ok(report(1, "web", 1, running(2, HealthStatus::Unhealthy { reason: "slow".to_owned() })));
+    cluster.ok(report(1, "web", 1, running(2, HealthStatus::Unhealthy { reason: "slow".into() })));
     cluster.ok(Command::Rollout(RolloutCommand::Advance));
     assert!(cluster.problems(Kind::Rollout).concat().contains("2 is being reverted"));
     cluster.ok(healthy());

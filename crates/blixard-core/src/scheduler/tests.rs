@@ -319,7 +319,7 @@ fn host_failures_retry_indefinitely_with_capped_backoff() {
     let mut cluster = failed_times(7);
     let host_failed = |epoch| {
         let (generation, reason) = (GenerationNumber(1), "no node has it".to_owned());
-        report(1, "web", epoch, VmReport::HostFailed { generation, reason })
+        report(1, "web", epoch, VmReport::HostFailed { generation, reason: reason.into() })
     };
     cluster.ok(place("web", 1, 8));
     cluster.ok(host_failed(8));
@@ -349,7 +349,7 @@ fn host_failures_do_not_count_towards_limit() {
     for epoch in 2..=20 {
         cluster.ok(place("web", 1, epoch));
         let (generation, reason) = (GenerationNumber(1), "the disk is full".to_owned());
-        cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
+        cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason: reason.into() }));
     }
     for epoch in 21..=23 {
         cluster.ok(place("web", 1, epoch));

@@ -1,5 +1,6 @@
 //! The status of a VM.
 
+use blixard_model::FailureCause;
 use blixard_model::VmId;
 
 use crate::deploy::progress::runs_on;
@@ -100,10 +101,11 @@ fn reported_status(
                 // The rollback is last, because it may end with console lines.
                 (VmStatus::Healthy, problems.into_iter().chain(rollback).collect::<Vec<_>>().join("; "))
             }
-            HealthStatus::Unhealthy { reason } => match health.pause_cause() {
-                Some(cause) => (VmStatus::Paused, cause.to_owned()),
-                None => (VmStatus::Unhealthy, reason.clone()),
-            },
+            // The status replaces the first word of the text.
+            HealthStatus::Unhealthy { reason } if health.is_paused() => {
+                (VmStatus::Paused, reason.trim_prefix(&FailureCause::Paused.words()).to_owned())
+            }
+            HealthStatus::Unhealthy { reason } => (VmStatus::Unhealthy, reason.to_string()),
         },
         Run::Unplaced { .. } if !wanted => {
             (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())

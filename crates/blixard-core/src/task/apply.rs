@@ -191,8 +191,9 @@ impl ClusterState {
         }
         let reason = format!("timed out after {}s", self.timeout_of(id).unwrap_or_default().div_ceil(1000));
         let Some(vm) = self.vms.get_mut(id) else { return };
-        vm.run =
-            Run::Unplaced { why: Unplaced::Failed { reason, at, generation: vm.target, host_failed: false } };
+        vm.run = Run::Unplaced {
+            why: Unplaced::Failed { reason: reason.into(), at, generation: vm.target, host_failed: false },
+        };
         (vm.failures, vm.task.idle) = (vm.failures.max(1), false);
     }
 

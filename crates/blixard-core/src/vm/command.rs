@@ -1,6 +1,6 @@
 //! A host's reports about its VMs.
 
-use blixard_model::{GenerationNumber, VolumeName};
+use blixard_model::{FailureReason, GenerationNumber, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Diagnosis, HealthStatus};
@@ -38,8 +38,19 @@ pub enum VmReport {
     /// A task has finished successfully, and no process is left.
     Succeeded { generation: GenerationNumber },
     /// The VM exited or could not be started, and no process is left.
-    Failed { generation: GenerationNumber, reason: String },
+    Failed { generation: GenerationNumber, reason: FailureReason },
     /// The host could not run the VM, for example because of a missing closure, a D-Bus failure or a full disk. No
     /// process is left.
-    HostFailed { generation: GenerationNumber, reason: String },
+    HostFailed { generation: GenerationNumber, reason: FailureReason },
+}
+
+impl VmReport {
+    pub fn failure_mut(&mut self) -> Option<&mut FailureReason> {
+        match self {
+            Self::Failed { reason, .. }
+            | Self::HostFailed { reason, .. }
+            | Self::Running { health: HealthStatus::Unhealthy { reason }, .. } => Some(reason),
+            _ => None,
+        }
+    }
 }

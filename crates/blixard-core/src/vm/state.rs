@@ -23,7 +23,8 @@ pub(crate) mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::{
-    ClosureRef, DeploymentId, Epoch, GenerationNumber, NodeId, Revision, Sha256Hash, StorePath, VmId,
+    ClosureRef, DeploymentId, Epoch, FailureReason, GenerationNumber, NodeId, Revision, Sha256Hash,
+    StorePath, VmId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -448,7 +449,7 @@ pub enum Unplaced {
     /// The VM exited, or could not be started.
     Failed {
         /// Why the VM failed, as reported by its host.
-        reason: String,
+        reason: FailureReason,
         at: UnixMillis,
         generation: GenerationNumber,
         /// Whether the host was at fault. Such a VM is retried without limit.
@@ -481,7 +482,7 @@ pub enum HealthStatus {
     Healthy,
     /// The VM did not become healthy by its deadline.
     Unhealthy {
-        reason: String,
+        reason: FailureReason,
     },
 }
 

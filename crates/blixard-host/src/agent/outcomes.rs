@@ -1,7 +1,7 @@
 //! Records the outcome of an action in the VM's slot.
 
 use blixard_core::host::reconcile::{Action, PrefetchOutcome, Started, StopCause, Work};
-use blixard_core::model::cut_reason;
+use blixard_core::model::{REASON_MAX_BYTES, cut_reason};
 use blixard_model::VmId;
 use tokio::task::JoinError;
 
@@ -79,7 +79,7 @@ impl Agent {
             }
             Outcome::Ended(mut ended) => {
                 // Truncate the VM's exit reason now, so that it equals the reason that the leader acknowledges.
-                ended.reason.truncate(cut_reason(&ended.reason).len());
+                ended.reason = ended.reason.truncated(REASON_MAX_BYTES);
                 slot.started_at = None;
                 slot.memory.running = None;
                 slot.memory.lacking = None;

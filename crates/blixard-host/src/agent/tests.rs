@@ -116,7 +116,7 @@ async fn shutdown_with(intent: Intent, guest: HungGuest) -> (Duration, Ended) {
 #[tokio::test(start_paused = true)]
 async fn forced_stop_interrupts_graceful_shutdown() {
     let (elapsed, ended) = shutdown_with(Intent::Kill, HungGuest::default()).await;
-    assert_eq!((elapsed.as_secs(), ended.reason.as_str()), (1, "stopped on request"));
+    assert_eq!((elapsed.as_secs(), &*ended.reason), (1, "stopped on request"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -65,7 +65,7 @@ impl Traces {
                 }
             }
             Outcome::Ended(ended) => {
-                let error = (ended.exit != Exit::Succeeded).then_some(ended.reason.as_str());
+                let error = (ended.exit != Exit::Succeeded).then_some(&*ended.reason);
                 let error = error.map(|reason| if reason.is_empty() { "stopped" } else { reason });
                 self.close(vm, &[Stage::Stop, Stage::Start, Stage::Health], error);
             }

@@ -11,7 +11,7 @@ use blixard_core::host::reconcile::{Ended, Exit, StopCause};
 use blixard_core::host::shares::with_shares;
 use blixard_core::host::unit::{UnitLease, reserved, run_unit};
 use blixard_core::ports::units::UnitError;
-use blixard_model::{Epoch, VmId, VolumeName, chain};
+use blixard_model::{Epoch, FailureReason, VmId, VolumeName, chain};
 use tokio_util::sync::CancellationToken;
 
 use super::stop::{end_epoch, stop};
@@ -59,7 +59,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Outcome {
             return retry_later().await;
         }
     }
-    let Failure { exit, reason, unused } = match try_start(&host, &vm, &order).await {
+    let StartFailure { exit, reason, unused } = match try_start(&host, &vm, &order).await {
         Ok(Attempt::Started) => {
             tracing::info!(%vm, %epoch, %generation, "started VM");
             return Outcome::Started { epoch, generation, lease: order.lease.map(|lease| lease.name) };
@@ -79,11 +79,12 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Outcome {
     }
     volumes::release(&host, &vm).await;
     volumes::remove_unused(&host, &vm, epoch, unused).await;
-    let reason = console_tail::append_to(reason, &host, &vm, since).await;
+    let mut reason = FailureReason::other(reason);
+    console_tail::append_to(&mut reason, &host, &vm, since).await;
     Outcome::Ended(Ended { epoch, generation, exit, reason })
 }
 
-async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt, Failure> {
+async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt, StartFailure> {
     let StartOrder { epoch, run, lease, cancel, is_reserved } = order;
     if closure::prepare(host, vm, run.generation, &run.closure).await? == Rooted::Missing {
         return Ok(Attempt::Lacking);
@@ -118,11 +119,11 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let new_volumes = volumes::prepare(host, vm, *epoch, run).await?;
     unit::start(host.units.as_ref(), unit, cancel)
         .await
-        .map_err(|error| Failure::of_unit(&error, new_volumes))
+        .map_err(|error| StartFailure::of_unit(&error, new_volumes))
 }
 
 /// Why a VM failed to start.
-struct Failure {
+struct StartFailure {
     /// Whether the host or the VM is at fault.
     exit: Exit,
     reason: String,
@@ -130,13 +131,13 @@ struct Failure {
     unused: Vec<VolumeName>,
 }
 
-impl From<HostFailure> for Failure {
+impl From<HostFailure> for StartFailure {
     fn from(HostFailure(reason): HostFailure) -> Self {
         Self { exit: Exit::HostFailed, reason, unused: Vec::new() }
     }
 }
 
-impl Failure {
+impl StartFailure {
     /// The unit failed to start after the volumes were created. After a host failure, the servers forget the new
     /// volumes and may place the VM anywhere. So if a new volume must be kept, this counts as a failure of the VM,
     /// which keeps it on this host.

@@ -25,7 +25,7 @@ pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMill
     }
     let StopCause::Ended(mut ended) = cause else { return Outcome::Stopped };
     if !ended.was_requested() && !matches!(ended.exit, Exit::Succeeded | Exit::Unhealthy) {
-        ended.reason = console_tail::append_to(ended.reason, &host, &vm, since).await;
+        console_tail::append_to(&mut ended.reason, &host, &vm, since).await;
     }
     Outcome::Ended(ended)
 }

@@ -14,7 +14,7 @@ use blixard_api::v1::{self, MoveCallResponse, MoveFrame};
 use blixard_convert::{decode_json, encode_json};
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Pace};
-use blixard_model::{NodeId, OperationId, Sha256Hash, chain};
+use blixard_model::{FailureReason, NodeId, OperationId, Sha256Hash, chain};
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -168,7 +168,7 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
             Some(cause) => format!("cannot reach the target: {}", chain(cause)),
             None => format!("the target has failed: {}", status.message()),
         };
-        CopyError::Move { reason }
+        CopyError::Move { reason: FailureReason::other(reason) }
     })
 }
 

@@ -8,7 +8,7 @@ use blixard_core::fencing::assignment::data::{OperationOrder, Transfer};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
 use blixard_core::ports::copies::Job;
 use blixard_core::ports::moves::{self, Moves};
-use blixard_model::{VmId, chain};
+use blixard_model::{FailureReason, VmId, chain};
 use tokio::time::timeout;
 
 use super::Worker;
@@ -37,7 +37,7 @@ impl Worker {
         let (target, full) = mover.moves.receive(Job::new(vm, order));
         let reception = mover.links.expect(order.key.operation, part.peer, target);
         let reason = format!("{}: {}", self.host.name, chain(&full.await));
-        let report = report_of(order, order.phase, PhaseStatus::Failed(reason));
+        let report = report_of(order, order.phase, PhaseStatus::Failed(FailureReason::other(reason)));
         let is_reported = timeout(REPORT_LEAD, self.report(&report)).await.is_ok();
         drop(reception);
         if !is_reported {
@@ -47,7 +47,7 @@ impl Worker {
 
     pub(super) async fn transfer(&self, mover: &Mover, vm: &VmId, order: &OperationOrder, part: &Transfer) {
         let Err(reason) = self.try_transfer(mover, vm, order, part).await else { return };
-        tracing::warn!(%vm, operation = %order.key.operation, reason, "a move has failed");
+        tracing::warn!(%vm, operation = %order.key.operation, %reason, "a move has failed");
         // The last phase was not reported as done, so the move cannot commit, and the guest need not wait for a quorum.
         if let Err(error) = self.copies.tidy(vm.clone(), None, true).await {
             tracing::warn!(%vm, error = chain(&error), "cannot clean up after a move");
@@ -61,18 +61,16 @@ impl Worker {
         vm: &VmId,
         order: &OperationOrder,
         part: &Transfer,
-    ) -> Result<(), String> {
+    ) -> Result<(), FailureReason> {
         if part.epoch.is_none() {
-            self.check_stopped(vm).await?;
+            self.check_stopped(vm).await.map_err(FailureReason::other)?;
         }
         let mut transfer =
             mover.moves.transfer(Job::new(vm, order), mover.links.open(order.key.operation, part.peer));
         let phases = part.method.transfer_phases();
         for &phase in phases {
-            let result: PhaseResult = self
-                .with_progress(order, phase, |progress| transfer.run(phase, progress))
-                .await
-                .map_err(|error| chain(&error))?;
+            let result: PhaseResult =
+                self.with_progress(order, phase, |progress| transfer.run(phase, progress)).await?;
             if phases.last() == Some(&phase) {
                 self.end_source(
                     vm,
@@ -80,7 +78,8 @@ impl Worker {
                     part,
                     &mut *transfer,
                 )
-                .await?;
+                .await
+                .map_err(FailureReason::other)?;
             }
             tracing::info!(%vm, operation = %order.key.operation, ?phase, "finished a phase of a move");
             self.report(&report_of(order, phase, PhaseStatus::Done(result))).await;

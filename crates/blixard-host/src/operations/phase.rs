@@ -10,7 +10,7 @@ use blixard_core::data::state::{CopyProgress, OperationPhase, Rename};
 use blixard_core::fencing::assignment::data::{OperationOrder, Step};
 use blixard_core::model::command::{DataReport, PhaseResult, PhaseStatus};
 use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
-use blixard_model::{OperationId, VmId, chain};
+use blixard_model::{FailureReason, OperationId, VmId, chain};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Code;
@@ -41,7 +41,7 @@ impl Worker {
                 }
                 Err(reason) => {
                     tracing::warn!(%vm, %operation, ?phase, reason, "a phase of an operation has failed");
-                    self.report(&report(PhaseStatus::Failed(reason))).await;
+                    self.report(&report(PhaseStatus::Failed(FailureReason::other(reason)))).await;
                 }
             }
             if phase != OperationPhase::Installing {

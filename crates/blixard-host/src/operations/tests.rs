@@ -243,7 +243,7 @@ async fn committed_phase_is_repeated_and_precedes_the_deletion_of_its_snapshot()
 #[tokio::test]
 async fn refused_secret_fails_the_download() {
     let mut host = Running::with(&orders(OperationPhase::Copying, Step::Download("0".repeat(64)))).await;
-    assert_eq!(host.status().await, PhaseStatus::Failed("the secret is not set".to_owned()));
+    assert_eq!(host.status().await, PhaseStatus::Failed("the secret is not set".into()));
 }
 
 #[tokio::test]

@@ -13,14 +13,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::InPause;
-use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors, NO_DISK};
+use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors};
 use blixard_core::ports::sandbox::{Input, Sandbox};
-use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use tokio::sync::{Notify, oneshot};
-use tokio::task::JoinSet;
+use tokio::sync::Notify;
 
 use super::{Qmp, QmpSession};
 use crate::pause_guard::{PAUSE_MAX, PauseTasks, guard, too_long};
@@ -153,7 +151,7 @@ fn find<'a>(disks: &'a [Disk], directory: &str, image: &str) -> io::Result<(&'a 
         let node = disk.inserted.as_ref().filter(|node| node.drv == "raw" && paths.contains(&node.file))?;
         Some((if disk.device.is_empty() { &node.name } else { &disk.device }, node))
     });
-    found.ok_or_else(|| io::Error::other(format!("{NO_DISK} {image}")))
+    found.ok_or_else(|| io::Error::other(HypervisorError::NoDisk { image: image.to_owned() }))
 }
 
 #[derive(Deserialize)]

@@ -21,7 +21,7 @@ use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::moves::{MoveTarget, Moves, Transfer};
 use blixard_core::ports::volumes::{IMPORT_SUFFIX, ImageOrigin, VolumeImage};
-use blixard_model::{Sha256Hash, VmId};
+use blixard_model::{FailureReason, Sha256Hash, VmId};
 
 use super::DiskCopies;
 use crate::Work;
@@ -35,7 +35,7 @@ const MARKER: &str = "moving";
 const RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 fn failure(reason: impl Into<String>) -> CopyError {
-    CopyError::Move { reason: reason.into() }
+    CopyError::Move { reason: FailureReason::other(reason) }
 }
 
 #[async_trait]

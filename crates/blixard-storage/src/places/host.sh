@@ -147,7 +147,11 @@ copy() {
 update() { transfer --inplace --no-whole-file "$@"; }
 
 # du fails if a running guest removes a file, but still prints the sum.
-measure() { du --summarize --one-file-system --block-size=1M to 2>/dev/null | cut -f 1 || true; }
+measure() {
+    for unit in --block-size=1M --inodes; do
+        du --summarize --one-file-system "$unit" to 2>/dev/null | cut -f 1 || true
+    done
+}
 
 # The archive is on standard input.
 extract() {

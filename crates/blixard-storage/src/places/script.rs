@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
+use blixard_core::ports::places::ShareSize;
 use blixard_core::ports::sandbox::{Access, Input, Mount, MountMode, Privilege};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_model::Backing;
@@ -194,13 +195,14 @@ impl Script {
         self.shell(&words, &share.to_string_lossy(), confined(Some(from), to, None)).await.map(drop)
     }
 
-    pub(crate) async fn size_mib(&self, share: &Path) -> Result<u64, VolumeError> {
+    pub(crate) async fn measure(&self, share: &Path) -> Result<ShareSize, VolumeError> {
         let path = share.to_string_lossy();
         let printed = self.shell(&["measure"], &path, confined(None, share, None)).await?;
-        printed
-            .first()
-            .and_then(|line| line.parse().ok())
-            .ok_or_else(|| refused(&path, "its size is unknown"))
+        let numbers: Vec<u64> = printed.iter().filter_map(|line| line.parse().ok()).collect();
+        match numbers[..] {
+            [mib, files] => Ok(ShareSize { mib, files }),
+            _ => Err(refused(&path, "its size is unknown")),
+        }
     }
 
     pub(crate) async fn seed(&self, snapshot: &Path) -> Result<(), VolumeError> {

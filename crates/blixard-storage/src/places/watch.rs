@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use blixard_core::data::state::{Image, Images};
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::meter::{Inodes, Space};
-use blixard_core::ports::places::{PlaceUsage, Places};
+use blixard_core::ports::places::{PlaceUsage, Places, ShareSize};
 use blixard_core::ports::volumes::{Loss, VolumeError};
 use blixard_model::codec::HasBacking;
 use blixard_model::{Backing, VmId, VolumeId, VolumeName, chain};
@@ -184,19 +184,19 @@ impl Places for DiskVolumes {
         tokio::task::spawn_blocking(measure).await.unwrap_or_default()
     }
 
-    async fn measure(&self, volume: VolumeId, share: Image) -> Result<u64, VolumeError> {
+    async fn measure(&self, volume: VolumeId, share: Image) -> Result<ShareSize, VolumeError> {
         let path = self.share_path(&volume.vm, &volume.name, &share.image, share.instance);
-        let size_mib = self.script.size_mib(&path).await?;
+        let size = self.script.measure(&path).await?;
         if share.backing().is_managed_directory() {
             let VolumeId { vm, name } = volume.clone();
             let record =
-                move |state_dir: &Path| Register::read(state_dir, &vm)?.set_share_mib(&name, size_mib);
+                move |state_dir: &Path| Register::read(state_dir, &vm)?.set_share_mib(&name, size.mib);
             // A full disk must not hide the size of the share that has filled it.
             if let Err(error) = self.with_vm_lock(&volume.vm, record).await {
                 tracing::warn!(%volume, error = chain(&error), "cannot record the size of a share");
             }
         }
-        Ok(size_mib)
+        Ok(size)
     }
 
     async fn live_copy_obstacle(&self, image: String) -> Option<CopyError> {

@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use blixard_api::view::{age, sanitize, utc};
-use blixard_model::codec::exit::split_console;
+use blixard_model::codec::console::split_console;
 use maud::{Markup, html};
 
 #[expect(clippy::disallowed_methods, reason = "the time is only displayed")]

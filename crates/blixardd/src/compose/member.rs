@@ -170,6 +170,7 @@ mod tests {
             identity: None,
             before_import: None,
             measured_mib: None,
+            measured_files: None,
             last_use: None,
             rbd: None,
             node: FIRST_NODE,

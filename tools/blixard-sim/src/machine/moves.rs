@@ -40,7 +40,7 @@ pub(crate) struct Mover {
 }
 
 fn failure<T>(reason: &str) -> Result<T, CopyError> {
-    Err(CopyError::Move { reason: reason.to_owned() })
+    Err(CopyError::Move { reason: reason.into() })
 }
 
 fn unused<T: Send + 'static>() -> BoxFuture<'static, Result<T, CopyError>> {
@@ -146,7 +146,7 @@ impl Moves for Mover {
     }
 
     async fn fetch(&self, _: Job, _: Arc<dyn MoveTarget>) -> Result<(), CopyError> {
-        Err(CopyError::Move { reason: "the simulation has no copies between VMs".to_owned() })
+        Err(CopyError::Move { reason: "the simulation has no copies between VMs".into() })
     }
 
     fn transfer(&self, job: Job, _: Arc<dyn MoveTarget>) -> Box<dyn Transfer> {

@@ -35,11 +35,9 @@ const SIGNS: &[(&[&str], &str)] = &[
         &["image.ends_with('/", "image.starts_with('/", "image.strip_suffix('/", "image.trim_end_matches('/"],
         "`Backing`",
     ),
-    (&["guest cannot be copied", "CPU has another vendor", "\"paused: "], "`codec::reason`"),
-    (
-        &["\"exited with status \"", "\"killed without a clean shutdown: ", "; last console output:"],
-        "`codec::exit`",
-    ),
+    (&["guest cannot be copied", "CPU has another vendor", "\"paused: "], "`FailureCause`"),
+    (&["\"exited with status \"", "\"killed without a clean shutdown: "], "`FailureCause`"),
+    (&["; last console output:"], "`codec::console`"),
 ];
 
 /// A path below a user's directories, which resembles a label.

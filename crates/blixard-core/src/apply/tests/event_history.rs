@@ -25,7 +25,7 @@ fn routine_events_displace_no_failure_from_version_10() {
     for (version, kept) in [(StateMachineVersion::V9, 0), (StateMachineVersion::V10, 1)] {
         let mut cluster = Cluster::with_hosts(&[]);
         cluster.state.machine_version = version;
-        let failure = running(HealthStatus::Unhealthy { reason: "timeout".to_owned() });
+        let failure = running(HealthStatus::Unhealthy { reason: "timeout".into() });
         record(&mut cluster, &failure, 1);
         record(&mut cluster, &running(HealthStatus::Healthy), 3 * EVENTS_KEPT);
         let state = &cluster.state;

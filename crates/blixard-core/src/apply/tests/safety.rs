@@ -61,7 +61,7 @@ fn reports() -> impl Strategy<Value = VmReport> {
 }
 
 fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "no answer".to_owned() }
+    HealthStatus::Unhealthy { reason: "no answer".into() }
 }
 
 fn deployments() -> impl Strategy<Value = Command> {

@@ -42,7 +42,7 @@ impl ClusterState {
     /// Called once the VM has no placement.
     pub(super) fn commit_restore(&mut self, id: &VmId, context: ApplyContext) {
         if let Err(rejection) = self.try_commit_restore(id, context) {
-            self.end_operation(id, OperationResult::Failed(rejection.stored_summary()), context);
+            self.end_operation(id, OperationResult::Failed(rejection.stored_summary().into()), context);
         }
     }
 
@@ -120,6 +120,7 @@ impl ClusterState {
                 identity: operation.identities.get(name).copied().or_else(|| self.new_identity(id)),
                 before_import: None,
                 measured_mib: known.and_then(|record| record.measured_mib),
+                measured_files: known.and_then(|record| record.measured_files),
                 last_use: known.and_then(|record| record.last_use.clone()),
             };
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);

@@ -84,7 +84,7 @@ impl ClusterState {
         operation.kind = OperationKind::Move(Box::new(moved));
         self.data.operations.insert(id.clone(), operation);
         if let Some(reason) = failure {
-            self.end_operation(id, OperationResult::Failed(reason), context);
+            self.end_operation(id, OperationResult::Failed(reason.into()), context);
         } else if is_complete {
             self.advance_move(id, context);
         }
@@ -116,7 +116,7 @@ impl ClusterState {
             (VmReport::Stopped, _) => format!("{target} has lost its lease"),
             _ => return Some(Outcome::Unchanged),
         };
-        self.end_operation(id, OperationResult::Failed(cut(&failure)), context);
+        self.end_operation(id, OperationResult::Failed(cut(&failure).into()), context);
         Some(context.changed())
     }
 
@@ -204,7 +204,7 @@ impl ClusterState {
             Some((_, Some(reason))) => {
                 let reason =
                     format!("the VM is on {} now, but is not healthy: {reason}", self.name_of(moved.to));
-                OperationResult::Failed(cut(&reason))
+                OperationResult::Failed(cut(&reason).into())
             }
             Some((vm, None)) if vm.last_report_sequence == 0 || !self.runs_healthy(vm) => return false,
             Some(_) | None => OperationResult::Succeeded,
@@ -251,6 +251,7 @@ impl ClusterState {
                 identity: None,
                 before_import: None,
                 measured_mib: None,
+                measured_files: None,
                 last_use: None,
                 disposition,
             };
@@ -307,7 +308,9 @@ impl ClusterState {
             Some(_) if self.rollouts.surges.get(id) == Some(&Surge::Move { from }) => return false,
             Some(vm) if vm.moves_from == Some(from) => match vm.failure() {
                 _ if vm.run.host() == Some(from) => return false,
-                Some(reason) => OperationResult::Failed(cut(&format!("the VM is not healthy: {reason}"))),
+                Some(reason) => {
+                    OperationResult::Failed(cut(&format!("the VM is not healthy: {reason}")).into())
+                }
                 None if phase == OperationPhase::Booting => return false,
                 None => {
                     self.enter_phase(id, OperationPhase::Booting, context);

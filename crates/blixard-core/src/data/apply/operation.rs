@@ -48,7 +48,7 @@ impl ClusterState {
                 }
             }
             (_, OperationResult::Failed(reason)) if self.is_tracked_backup(&operation) => {
-                self.record_backup(Some(id), Err(reason.clone()), context);
+                self.record_backup(Some(id), Err(reason.to_string()), context);
             }
             (OperationKind::Snapshot { name }, _)
                 if !has_succeeded && operation.is_committed() && !is_in_doubt =>
@@ -94,7 +94,11 @@ impl ClusterState {
             PhaseStatus::Waiting(reason) => operation.error = Some(cut(reason)),
             PhaseStatus::Failed(reason) if operation.is_committed() => operation.error = Some(cut(reason)),
             PhaseStatus::Failed(reason) => {
-                self.end_operation(id, OperationResult::Failed(cut(reason)), context);
+                self.end_operation(
+                    id,
+                    OperationResult::Failed(reason.truncated(super::REASON_MAX_BYTES)),
+                    context,
+                );
             }
             PhaseStatus::Done(result) => self.finish_phase(id, result, context),
         }

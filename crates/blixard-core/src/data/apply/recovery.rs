@@ -115,6 +115,7 @@ impl ClusterState {
             identity: identity.or_else(|| self.new_identity(id)),
             before_import: None,
             measured_mib: None,
+            measured_files: None,
             last_use: None,
         };
         if is_only {

@@ -3,7 +3,7 @@
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::VolumeKind;
-use blixard_model::{DeploymentId, GenerationNumber, NodeId, Revision, Settings, VmId};
+use blixard_model::{DeploymentId, FailureReason, GenerationNumber, NodeId, Revision, Settings, VmId};
 
 use super::ApplyContext;
 use crate::data::rules::{Rehearsal, clone_settings};
@@ -125,7 +125,11 @@ impl ClusterState {
             if is_there && !is_lost {
                 return false;
             }
-            let result = operation.error.clone().map_or(OperationResult::Succeeded, OperationResult::Failed);
+            let result = operation
+                .error
+                .clone()
+                .map(FailureReason::from)
+                .map_or(OperationResult::Succeeded, OperationResult::Failed);
             self.end_operation(id, result, context);
             return true;
         }
@@ -153,7 +157,7 @@ impl ClusterState {
             Run::Placed {
                 phase: Phase::Running { health: HealthStatus::Unhealthy { reason }, .. }, ..
             }
-            | Run::Unplaced { why: Unplaced::Failed { reason, .. } } => Some(Err(reason.clone())),
+            | Run::Unplaced { why: Unplaced::Failed { reason, .. } } => Some(Err(reason.to_string())),
             _ => None,
         }
     }

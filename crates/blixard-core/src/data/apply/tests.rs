@@ -278,7 +278,7 @@ fn committed_operation_is_a_problem_while_it_fails() {
     let mut cluster = cluster();
     cluster.ok(snapshot("a"));
     cluster.finish(OperationPhase::Copying);
-    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".into())));
     let done = cluster.phase_report(PhaseStatus::Done(PhaseResult::default()));
     cluster.clears(Kind::Operation, "cannot finish snapshot 1: full", done);
 }

@@ -63,6 +63,7 @@ impl ClusterState {
         id: &VolumeId,
         node: NodeId,
         size_mib: u64,
+        files: u64,
         context: ApplyContext,
     ) -> Result<(), DataRejection> {
         /// The size of the largest volume, so that no sum overflows.
@@ -72,7 +73,9 @@ impl ClusterState {
         let share =
             record.filter(|record| is_supported && record.node == node && record.backing().is_directory());
         let size_mib = size_mib.min(SIZE_MAX_MIB);
-        let before = share.ok_or(DataRejection::Outdated)?.measured_mib.replace(size_mib);
+        let share = share.ok_or(DataRejection::Outdated)?;
+        share.measured_files = Some(files);
+        let before = share.measured_mib.replace(size_mib);
         let tenant = id.vm.tenant();
         let exceeded = self.disk_quota_mib(tenant).filter(|quota_mib| self.disk_use_mib(tenant) > *quota_mib);
         let is_started = self.vms.get(&id.vm).is_some_and(|vm| vm.desired == Desired::Running);
@@ -137,6 +140,7 @@ impl ClusterState {
                         identity: self.new_identity(id),
                         before_import: None,
                         measured_mib: None,
+                        measured_files: None,
                         last_use: None,
                     },
                 )

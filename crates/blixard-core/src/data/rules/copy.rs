@@ -94,7 +94,7 @@ impl ClusterState {
             Some(Some(OperationResult::Cancelled(_))) => {
                 Some(OperationResult::Cancelled(reason("was cancelled")))
             }
-            _ => Some(OperationResult::Failed(reason("has failed"))),
+            _ => Some(OperationResult::Failed(reason("has failed").into())),
         }
     }
 }

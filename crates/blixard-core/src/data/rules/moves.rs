@@ -1,9 +1,8 @@
 //! Whether a VM can move to a host, by which method, and what ends its move early.
 
 use blixard_model::codec::HasBacking;
-use blixard_model::codec::reason::MoveFailure;
 use blixard_model::definition::{Hypervisor, MovePolicy, VolumeKind};
-use blixard_model::{Definition, NodeId, VmId, VolumeName};
+use blixard_model::{Definition, FailureCause, NodeId, VmId, VolumeName};
 
 use crate::data::state::{
     Comparison, CopySource, Images, Move, MoveMethod, Operation, OperationKind, OperationPhase,
@@ -154,17 +153,16 @@ impl ClusterState {
     /// Whether a QEMU guest is known not to allow a copy while it runs.
     fn lacks_mirrors(&self, id: &VmId, spec: &Definition) -> bool {
         self.has(Feature::MoveMethods)
-            && (spec.runner.lacks_qmp || self.failed_moves(id, MoveFailure::NoLiveCopy).next().is_some())
+            && (spec.runner.lacks_qmp || self.failed_moves(id, FailureCause::NoLiveCopy).next().is_some())
     }
 
     /// The retained moves of the VM's generation that have failed with this cause.
-    fn failed_moves(&self, id: &VmId, cause: MoveFailure) -> impl Iterator<Item = &Move> {
+    fn failed_moves(&self, id: &VmId, cause: FailureCause) -> impl Iterator<Item = &Move> {
         let generation = self.vms.get(id).map(|vm| vm.target);
         let operations =
             self.data.ended.iter().filter(move |ended| ended.vm == *id && ended.generation == generation);
-        operations.filter_map(move |ended| {
-            cause.is_cause_of(ended.end.as_ref()?.result.reason()?).then_some(ended.as_move()?)
-        })
+        operations
+            .filter_map(move |ended| ended.end.as_ref()?.result.has_cause(cause).then_some(ended.as_move()?))
     }
 
     /// Why a VM cannot move between two hosts without a restart. The text continues "because".
@@ -185,7 +183,7 @@ impl ClusterState {
             let is_portable = spec.runner.portable_cpu.is_some()
                 && self.has(Feature::MoveMethods)
                 && [source, target].iter().all(|host| host.machine_version.has(Feature::MoveMethods))
-                && self.failed_moves(id, MoveFailure::CpuDiffers).all(|failed| failed.to != to);
+                && self.failed_moves(id, FailureCause::CpuDiffers).all(|failed| failed.to != to);
             let (from, to) = (self.name_of(from), self.name_of(to));
             if source.cpu.is_empty() || target.cpu.is_empty() {
                 Some(format!("the CPU model of {from} or {to} is unknown"))
@@ -196,7 +194,7 @@ impl ClusterState {
             }
         };
         bound_to_host(spec)
-            .or_else(|| self.lacks_mirrors(id, spec).then(|| MoveFailure::NoLiveCopy.encode().to_owned()))
+            .or_else(|| self.lacks_mirrors(id, spec).then(|| FailureCause::NoLiveCopy.words()))
             .or_else(|| facts(from).zip(facts(to)).and_then(differs))
             .or_else(|| self.known_closure_obstacle(id, from, to))
     }
@@ -236,7 +234,7 @@ impl ClusterState {
             return cancelled("the cluster was recovered");
         }
         if let Some(reason) = self.host_conflict(operation, moved) {
-            return Some(OperationResult::Failed(reason));
+            return Some(OperationResult::Failed(reason.into()));
         }
         if !self.has_volumes_of(operation) {
             return cancelled("a volume was deleted or abandoned");
@@ -264,8 +262,7 @@ impl ClusterState {
             OperationPhase::Switching => None,
             OperationPhase::Stopping if is_placed => None,
             OperationPhase::Stopping => Some(OperationResult::Failed(
-                "the guest did not shut down in time, or has crashed; stop the VM, and move it then"
-                    .to_owned(),
+                "the guest did not shut down in time, or has crashed; stop the VM, and move it then".into(),
             )),
             _ if is_placed && vm.restart == Restart::No => None,
             _ => cancelled(super::obstacle::why_ending(vm)),

@@ -17,14 +17,14 @@ impl ClusterState {
         }
         if let Some(node) = operation.node {
             let Some(host) = self.nodes.get(&node) else {
-                return Some(OperationResult::Failed("its host was removed".to_owned()));
+                return Some(OperationResult::Failed("its host was removed".into()));
             };
             // A restore may have replaced only some images, and the VM of a trial cannot run elsewhere anyway.
             let waits = operation.is_trial
                 || operation.is_rename()
                 || operation.is_restore() && operation.is_committed();
             if host.presence != Presence::Present && !waits && operation.phase != OperationPhase::Removing {
-                return Some(OperationResult::Failed(format!("its host {} is lost", host.name)));
+                return Some(OperationResult::Failed(format!("its host {} is lost", host.name).into()));
             }
         }
         let reason = self.conflict(operation)?;

@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 
 use blixard_model::codec::HasBacking;
 use blixard_model::{
-    Backing, Epoch, GenerationNumber, NodeId, OperationId, RepositoryName, SnapshotName, VmId, VolumeName,
+    Backing, Epoch, FailureCause, FailureReason, GenerationNumber, NodeId, OperationId, RepositoryName,
+    SnapshotName, VmId, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -203,7 +204,7 @@ pub struct OperationEnd {
 #[serde(rename_all = "kebab-case")]
 pub enum OperationResult {
     Succeeded,
-    Failed(String),
+    Failed(FailureReason),
     Cancelled(String),
 }
 
@@ -211,14 +212,19 @@ impl OperationResult {
     pub fn reason(&self) -> Option<&str> {
         match self {
             Self::Succeeded => None,
-            Self::Failed(reason) | Self::Cancelled(reason) => Some(reason),
+            Self::Failed(reason) => Some(reason),
+            Self::Cancelled(reason) => Some(reason),
         }
+    }
+
+    pub fn has_cause(&self, cause: FailureCause) -> bool {
+        matches!(self, Self::Failed(failure) if failure.has_cause(cause))
     }
 
     /// The form for events, which viewers may read.
     pub(crate) fn without_console(&self) -> Self {
         match self {
-            Self::Failed(reason) => Self::Failed(crate::vm::state::exit::without_console(reason)),
+            Self::Failed(reason) => Self::Failed(crate::vm::state::exit::without_console(reason).into()),
             other => other.clone(),
         }
     }

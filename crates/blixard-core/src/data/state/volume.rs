@@ -58,6 +58,9 @@ pub struct Volume {
     /// The space that the files of a share took when its host last measured them. Set from state machine version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured_mib: Option<u64>,
+    /// Their number at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured_files: Option<u64>,
     /// Set when its VM is deleted, from state machine version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_use: Option<LastUse>,

@@ -16,7 +16,7 @@ use crate::scheduler::plan;
 use crate::time::UnixMillis;
 
 fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "no answer".to_owned() }
+    HealthStatus::Unhealthy { reason: "no answer".into() }
 }
 
 /// Applies `before`, deploys generation 2 of `web`, applies `after`, and checks the stage.

@@ -1,6 +1,6 @@
 //! How a VM's run on this host ended, and the report that follows from it.
 
-use blixard_model::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, FailureReason, GenerationNumber};
 
 use crate::host::reconcile::StopCause;
 use crate::model::VmReport;
@@ -13,7 +13,7 @@ pub struct Ended {
     /// The VM generation that ran, or 0 if the VM was stopped on request.
     pub generation: GenerationNumber,
     pub exit: Exit,
-    pub reason: String,
+    pub reason: FailureReason,
 }
 
 /// How a VM's run on this host ended.
@@ -43,16 +43,21 @@ impl Ended {
     }
 
     fn stopped(epoch: Epoch, reason: &str) -> Self {
-        Self { epoch, generation: STOPPED_ON_REQUEST, exit: Exit::Failed, reason: reason.to_owned() }
+        Self {
+            epoch,
+            generation: STOPPED_ON_REQUEST,
+            exit: Exit::Failed,
+            reason: FailureReason::other(reason),
+        }
     }
 
     pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
-        Self { epoch, generation, exit: Exit::Failed, reason }
+        Self { epoch, generation, exit: Exit::Failed, reason: FailureReason::other(reason) }
     }
 
     /// Creates the record of a VM run that could not start because of the host or another node.
     pub fn host_failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
-        Self { epoch, generation, exit: Exit::HostFailed, reason }
+        Self { epoch, generation, exit: Exit::HostFailed, reason: FailureReason::other(reason) }
     }
 
     /// Creates the record of a VM run that a previous daemon ended. Its result is no longer known.

@@ -1,7 +1,7 @@
 //! Decides whether a running VM is healthy, according to its spec.
 
-use blixard_model::Epoch;
 use blixard_model::definition::VmKind;
+use blixard_model::{Epoch, FailureReason};
 
 use super::lifecycle::stop;
 use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
@@ -22,6 +22,12 @@ pub(super) enum Health {
     Unknown(Option<BootMillis>),
 }
 
+impl HealthStatus {
+    pub(super) fn unhealthy(text: impl Into<String>) -> Self {
+        Self::Unhealthy { reason: FailureReason::other(text) }
+    }
+}
+
 /// Evaluates the health of a VM whose systemd unit is running the expected generation.
 pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, now: BootMillis) -> Health {
     let policy = &run.spec.health;
@@ -35,15 +41,15 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
             let again = again.map_or(deadline, |at| at.min(deadline));
             return Health::Known(HealthStatus::Pending, Some(again));
         }
-        let reason = reported_reason(run, unit, memory).unwrap_or(reason).to_owned();
-        Health::Known(HealthStatus::Unhealthy { reason }, again)
+        let reason = reported_reason(run, unit, memory).unwrap_or(reason);
+        Health::Known(HealthStatus::unhealthy(reason), again)
     };
     let same = |spell: &ActiveSpell| spell.main_pid == unit.main_pid && spell.restarts == unit.restarts;
     let spell = memory.active.filter(same).filter(|_| unit.state == UnitState::Active);
     let Some(spell) = spell else {
         // The guest's console shows nothing of this, and systemd forgets it at the restart.
         if let Some(exit @ ProcessExit::OutOfMemory) = unit.last_exit {
-            return Health::Known(HealthStatus::Unhealthy { reason: exit.to_string() }, None);
+            return Health::Known(HealthStatus::unhealthy(exit.to_string()), None);
         }
         return not_yet("did not start before the health deadline", None);
     };
@@ -72,25 +78,20 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
         _ if memory.runs_other_checks(run) => Health::RunChecks,
         // The guest has booted long ago, so new checks get no time to begin passing.
         Checks::Failed { reason } if memory.is_unproven(run) => {
-            Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)
+            Health::Known(HealthStatus::unhealthy(reason), None)
         }
         Checks::Passed if memory.is_unproven(run) && uses_default_check(policy) => {
             required_ports(run, memory)
         }
         Checks::Waiting => {
-            let missed = reported_reason(run, unit, memory).map(str::to_owned);
-            Health::Known(
-                missed.map_or(HealthStatus::Pending, |reason| HealthStatus::Unhealthy { reason }),
-                None,
-            )
+            let missed = reported_reason(run, unit, memory);
+            Health::Known(missed.map_or(HealthStatus::Pending, HealthStatus::unhealthy), None)
         }
         Checks::Passed => Health::Known(HealthStatus::Healthy, None),
         Checks::NotAsked => Health::RunChecks,
         Checks::Started => Health::Unknown(None),
         Checks::Failed { reason } => not_yet(reason, None),
-        Checks::Unhealthy { reason, .. } => {
-            Health::Known(HealthStatus::Unhealthy { reason: reason.clone() }, None)
-        }
+        Checks::Unhealthy { reason, .. } => Health::Known(HealthStatus::unhealthy(reason), None),
     }
 }
 
@@ -107,7 +108,7 @@ fn required_ports(run: &RunIntent, memory: &VmMemory) -> Health {
             return Health::Unknown(None);
         };
         if let Some(reason) = diagnosis.port_problem(port) {
-            return Health::Known(HealthStatus::Unhealthy { reason }, None);
+            return Health::Known(HealthStatus::unhealthy(reason), None);
         }
     }
     Health::Known(HealthStatus::Healthy, None)
@@ -120,10 +121,7 @@ fn reported_reason<'a>(run: &RunIntent, unit: &ObservedUnit, memory: &'a VmMemor
         Some((
             epoch,
             VmReport::Running { generation, health: health @ HealthStatus::Unhealthy { reason } },
-        )) if unit.epoch == Some(*epoch)
-            && *generation == run.generation
-            && health.pause_cause().is_none() =>
-        {
+        )) if unit.epoch == Some(*epoch) && *generation == run.generation && !health.is_paused() => {
             Some(reason)
         }
         _ => None,
@@ -147,7 +145,7 @@ pub(super) fn restart(
     if now < due {
         return Step::Wait(Some(due));
     }
-    let reason = format!("unhealthy: {reason}");
+    let reason = FailureReason::other(format!("unhealthy: {reason}"));
     let ended = Ended { epoch, generation: run.generation, exit: Exit::Unhealthy, reason };
     Step::Do(stop(epoch, Some(unit), StopCause::Ended(ended)))
 }

@@ -1,6 +1,6 @@
 //! Plans the next step of one VM from its assignment and its unit: fetch, start, report or stop.
 
-use blixard_model::{Epoch, GenerationNumber};
+use blixard_model::{Epoch, FailureCause, FailureReason, GenerationNumber};
 
 use super::health::{Health, health, restart};
 use super::{
@@ -12,6 +12,7 @@ use crate::model::{HealthStatus, VmReport};
 use crate::ports::hypervisor::Pause;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::time::BootMillis;
+use crate::vm::state::exit::ProcessExit;
 
 /// The next step of a VM that is idle and is not being deleted.
 pub(super) fn step(
@@ -140,11 +141,15 @@ pub(super) fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUn
                 Some(exit) => format!("{exit}; systemd's result is `{result}`"),
                 None => format!("the VM exited with result `{result}`"),
             };
-            Ended::failed(epoch, generation, reason)
+            let cause = unit.last_exit.map_or(FailureCause::Other, ProcessExit::cause);
+            Ended { epoch, generation, exit: Exit::Failed, reason: FailureReason::new(cause, reason) }
         }
-        UnitState::Completed => {
-            Ended { epoch, generation, exit: Exit::Succeeded, reason: "the task completed".to_owned() }
-        }
+        UnitState::Completed => Ended {
+            epoch,
+            generation,
+            exit: Exit::Succeeded,
+            reason: FailureReason::other("the task completed"),
+        },
         UnitState::Deactivating | UnitState::Activating | UnitState::Active => return Step::Wait(None),
     };
     Step::Do(Action::Stop(StopCause::Ended(ended)))

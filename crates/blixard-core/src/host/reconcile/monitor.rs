@@ -87,7 +87,7 @@ impl Monitor {
             None | Some(HealthStatus::Pending) => return Self::default(),
             Some(HealthStatus::Healthy) => Checks::Passed,
             Some(HealthStatus::Unhealthy { reason }) => {
-                Checks::Unhealthy { reason: reason.clone(), since: now, was_healthy: true }
+                Checks::Unhealthy { reason: reason.to_string(), since: now, was_healthy: true }
             }
         };
         Self { verdict, has_passed: true, ..Self::default() }

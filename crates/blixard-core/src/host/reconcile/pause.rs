@@ -1,8 +1,8 @@
 //! What follows when a hypervisor pauses or resumes its guest.
 //!
-//! A pause is reported as ill health with a reason of a fixed form, which the servers of every release accept.
+//! A pause is reported as ill health, which the servers of every release accept.
 
-use blixard_model::codec::reason::{decode_pause, encode_pause};
+use blixard_model::{FailureCause, FailureReason};
 
 use super::{Checks, Started, VmMemory, Work};
 use crate::model::HealthStatus;
@@ -12,15 +12,16 @@ use crate::time::BootMillis;
 impl HealthStatus {
     /// The health of a paused guest.
     pub fn paused(cause: Pause) -> Self {
-        Self::Unhealthy { reason: encode_pause(cause) }
+        Self::Unhealthy {
+            reason: FailureReason::new(
+                FailureCause::Paused,
+                format!("{}{cause}", FailureCause::Paused.words()),
+            ),
+        }
     }
 
-    /// Why the guest is paused, if it is.
-    pub fn pause_cause(&self) -> Option<&str> {
-        match self {
-            Self::Unhealthy { reason } => decode_pause(reason),
-            Self::Pending | Self::Healthy => None,
-        }
+    pub fn is_paused(&self) -> bool {
+        matches!(self, Self::Unhealthy { reason } if reason.has_cause(FailureCause::Paused))
     }
 }
 
@@ -33,7 +34,7 @@ impl VmMemory {
 
     /// Whether an earlier daemon reported a pause, which this one has neither confirmed nor seen ending.
     pub(super) fn has_inherited_pause(&self) -> bool {
-        self.inherited_health().is_some_and(|health| health.pause_cause().is_some())
+        self.inherited_health().is_some_and(HealthStatus::is_paused)
     }
 
     /// Records the hypervisor's state, and returns whether it has changed. A guest that resumes is checked afresh, and

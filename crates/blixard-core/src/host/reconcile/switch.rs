@@ -107,7 +107,7 @@ pub(super) fn step(
     // No rollback follows if a generation that has been healthy fails. A boot is the way back to it.
     let is_proven = run.orders.switch.as_ref().is_some_and(|order| order.is_proven);
     let failed = |reason: &str| {
-        let health = HealthStatus::Unhealthy { reason: format!("the switch failed: {reason}") };
+        let health = HealthStatus::unhealthy(format!("the switch failed: {reason}"));
         if is_proven {
             restart(epoch, unit)
         } else {

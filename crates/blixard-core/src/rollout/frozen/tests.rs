@@ -226,7 +226,7 @@ impl World {
                 Intent::Run(run) if record.is_switching() => {
                     let failure = runner
                         .contains("bad")
-                        .then(|| HealthStatus::Unhealthy { reason: "the switch failed".to_owned() });
+                        .then(|| HealthStatus::Unhealthy { reason: "the switch failed".into() });
                     running(run.generation.0, failure.unwrap_or(HealthStatus::Healthy))
                 }
                 Intent::Run(run)
@@ -242,7 +242,7 @@ impl World {
                         .health
                         .units
                         .first()
-                        .map(|unit| HealthStatus::Unhealthy { reason: unit.clone() });
+                        .map(|unit| HealthStatus::Unhealthy { reason: unit.as_str().into() });
                     running(run.generation.0, failure.unwrap_or(HealthStatus::Healthy))
                 }
                 Intent::Run(run) if record.run.generation() != Some(run.generation) => {

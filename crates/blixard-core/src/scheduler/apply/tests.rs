@@ -146,7 +146,7 @@ fn no_rollback_to_generation_unfit_for_host() {
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     cluster.ok(place("web", 2, 2));
     let reason = "no answer".to_owned();
-    cluster.ok(report(2, "web", 2, running(3, HealthStatus::Unhealthy { reason })));
+    cluster.ok(report(2, "web", 2, running(3, HealthStatus::Unhealthy { reason: reason.into() })));
     assert_eq!(cluster.vm("web").target.0, 3);
 }
 

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::codec::reason::MoveFailure;
 use blixard_model::definition::MovePolicy;
-use blixard_model::{NodeId, VmId};
+use blixard_model::{FailureCause, NodeId, VmId};
 
 use super::{DrainBlocker, DrainPlan};
 use crate::data::state::{MoveMethod, Operation, OperationPhase, OperationResult};
@@ -43,7 +42,7 @@ pub fn request(
             return false;
         };
         matches!(failed.phase, OperationPhase::Starting | OperationPhase::Migrating)
-            || MoveFailure::CpuDiffers.is_cause_of(reason)
+            || reason.has_cause(FailureCause::CpuDiffers)
     });
     let live = (cannot_migrate && policy == MovePolicy::Auto).then_some(false);
     let chosen =

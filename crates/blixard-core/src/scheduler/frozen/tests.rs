@@ -65,9 +65,7 @@ impl Random {
             vm.failures = u32::from(self.one_in(4));
             let at = UnixMillis(0);
             let why = match self.below(3) {
-                0 => {
-                    Unplaced::Failed { reason: String::new(), at, generation: vm.target, host_failed: false }
-                }
+                0 => Unplaced::Failed { reason: "".into(), at, generation: vm.target, host_failed: false },
                 1 => Unplaced::Lost { node: NodeId(1) },
                 _ => Unplaced::New,
             };

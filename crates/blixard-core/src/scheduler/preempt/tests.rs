@@ -68,7 +68,7 @@ fn failed_vm_does_not_preempt_on_retry() {
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     cluster.ok(place("vip", 1, 1));
     let reason = "it ended".to_owned();
-    let failed = VmReport::Failed { generation: GenerationNumber(1), reason };
+    let failed = VmReport::Failed { generation: GenerationNumber(1), reason: reason.into() };
     cluster.ok(report(1, "vip", 1, failed));
     cluster.ok(place("low", 1, 2));
     cluster.ok(report(1, "low", 2, running(1, HealthStatus::Healthy)));

@@ -73,7 +73,7 @@ fn rolled_back(free: usize) -> Cluster {
     let filler = |number| definition(&format!("vm{number}"), "a", in_mode(NetworkMode::Cluster, 1));
     cluster.ok(deploy((free..253).map(filler).collect()));
     for name in ["one", "two"] {
-        let unhealthy = HealthStatus::Unhealthy { reason: "no response".to_owned() };
+        let unhealthy = HealthStatus::Unhealthy { reason: "no response".into() };
         cluster.ok(report(1, name, 1, running(2, unhealthy)));
         cluster.ok(report(1, name, 1, failed(2, "exited")));
         assert_eq!((cluster.vm(name).target.0, cluster.vm(name).run.host()), (1, None));

@@ -9,8 +9,8 @@ use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
 use crate::model::{
     ClusterState, Diagnosis, EventKind, Feature, HealthHistory, HealthStatus, InstanceName,
-    PORTS_CHECKED_MAX, Phase, Preparing, Restart, Run, RunDiagnosis, Switch, Unplaced, Vm, VmReport,
-    cut_reason,
+    PORTS_CHECKED_MAX, Phase, Preparing, REASON_MAX_BYTES, Restart, Run, RunDiagnosis, Switch, Unplaced, Vm,
+    VmReport, cut_reason,
 };
 use crate::scheduler::apply::PrefetchResult;
 
@@ -115,7 +115,12 @@ impl ClusterState {
                 }
                 let exhausted = *generation == vm.target && self.is_exhausted(id, host_failed);
                 let (at, generation) = (context.at, *generation);
-                let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
+                let why = Unplaced::Failed {
+                    reason: reason.truncated(REASON_MAX_BYTES),
+                    at,
+                    generation,
+                    host_failed,
+                };
                 let outcome = self.end(id, epoch, why, context);
                 Ok(if exhausted { self.roll_back(id, cut_reason(reason), outcome, context) } else { outcome })
             }
@@ -311,7 +316,9 @@ fn is_late(vm: &Vm, report: &VmReport) -> bool {
 
 fn bounded(health: &HealthStatus) -> HealthStatus {
     match health {
-        HealthStatus::Unhealthy { reason } => HealthStatus::Unhealthy { reason: cut(reason) },
+        HealthStatus::Unhealthy { reason } => {
+            HealthStatus::Unhealthy { reason: reason.truncated(REASON_MAX_BYTES) }
+        }
         HealthStatus::Pending | HealthStatus::Healthy => health.clone(),
     }
 }

@@ -31,7 +31,7 @@ fn unplaced(why: Unplaced) -> Run {
 fn reports_advance_placement_phase() {
     let mut cluster = web_on_host_1();
     let generation = GenerationNumber(1);
-    let unhealthy = HealthStatus::Unhealthy { reason: "no answer".to_owned() };
+    let unhealthy = HealthStatus::Unhealthy { reason: "no answer".into() };
     for (said, reached) in [
         (None, Phase::Assigned),
         (Some(starting(1)), Phase::Starting { generation }),
@@ -148,7 +148,7 @@ fn consecutive_failures_reset_when_healthy() {
         cluster.at = UnixMillis(epoch);
         cluster.ok(report(1, "web", epoch, failed(1, "boom")));
         let why = Unplaced::Failed {
-            reason: "boom".to_owned(),
+            reason: "boom".into(),
             at: UnixMillis(epoch),
             generation: GenerationNumber(1),
             host_failed: false,
@@ -259,7 +259,7 @@ fn long_reasons_are_truncated_at_character_boundary() {
     let long = "é".repeat(5000);
     let cut = "é".repeat(2048);
     let mut cluster = web_on_host_1();
-    let health = |reason: &str| HealthStatus::Unhealthy { reason: reason.to_owned() };
+    let health = |reason: &str| HealthStatus::Unhealthy { reason: reason.into() };
     cluster.ok(report(1, "web", 1, running(1, health(&long))));
     let Run::Placed { phase: Phase::Running { health: kept, .. }, .. } = &cluster.vm("web").run else {
         panic!()
@@ -268,7 +268,7 @@ fn long_reasons_are_truncated_at_character_boundary() {
     assert_eq!(cluster.ok(report(1, "web", 1, running(1, health(&long)))), Outcome::Unchanged);
     cluster.ok(report(1, "web", 1, failed(1, &long)));
     let Run::Unplaced { why: Unplaced::Failed { reason, .. } } = &cluster.vm("web").run else { panic!() };
-    assert_eq!(*reason, cut);
+    assert_eq!(*reason, cut.into());
 }
 
 #[test]

@@ -1,6 +1,4 @@
-//! How a VM's run ended, as its host encodes that in the reason of a failure.
-//!
-//! The reason begins with the exit, so that older servers store it too. Views parse the status from there.
+//! How a VM's run ended.
 //!
 //! A guest that was killed because it did not shut down on request is reported as `Failed` with generation 0, which no
 //! VM has. Every released server applies that as the end of the epoch, stores the reason, and counts no failure.
@@ -8,12 +6,53 @@
 //! The state also has the recent exits of a service that had finished booting. Each restart may succeed, so its status
 //! does not show them.
 
-use blixard_model::GenerationNumber;
-use blixard_model::codec::exit::{decode_status, first_line, is_kill_report};
+use std::fmt;
+
+use blixard_model::codec::console::first_line;
+use blixard_model::{FailureCause, FailureReason, GenerationNumber};
 
 use crate::model::{EventKind, HealthStatus, Phase, Run, Unplaced, Vm};
 use crate::time::UnixMillis;
-pub use blixard_model::codec::exit::{CONSOLE_TAIL, ProcessExit, kill_report, split_console};
+pub use blixard_model::codec::console::{CONSOLE_TAIL, split_console};
+
+/// How a process ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessExit {
+    Status(i32),
+    Signal(i32),
+    OutOfMemory,
+}
+
+impl ProcessExit {
+    pub const fn cause(self) -> FailureCause {
+        match self {
+            Self::Status(status) => FailureCause::Exited(status),
+            Self::Signal(_) | Self::OutOfMemory => FailureCause::Other,
+        }
+    }
+}
+
+impl fmt::Display for ProcessExit {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(_) => out.write_str(&self.cause().words()),
+            Self::OutOfMemory => out.write_str(
+                "killed for lack of memory: its host had none left, or its hypervisor needs more \
+                 `resources.overheadMib`",
+            ),
+            Self::Signal(6) => out.write_str("killed by signal 6 (SIGABRT)"),
+            Self::Signal(9) => out.write_str("killed by signal 9 (SIGKILL)"),
+            Self::Signal(11) => out.write_str("killed by signal 11 (SIGSEGV)"),
+            Self::Signal(15) => out.write_str("killed by signal 15 (SIGTERM)"),
+            Self::Signal(signal) => write!(out, "killed by signal {signal}"),
+        }
+    }
+}
+
+/// The failure that a host reports for a guest that it has killed.
+pub fn kill_report(why: &str) -> FailureReason {
+    FailureReason::new(FailureCause::Killed, FailureCause::Killed.words() + why)
+}
 
 /// Maximum length of the failure reason in the record of a run or a deployment, in characters.
 const RECORDED_REASON_MAX: usize = 200;
@@ -28,7 +67,7 @@ impl Vm {
     pub fn exit_status(&self) -> Option<i32> {
         match &self.run {
             Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
-            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => decode_status(reason),
+            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => reason.exit_status(),
             _ => None,
         }
     }
@@ -53,7 +92,7 @@ impl EventKind {
     /// Why the guest was killed, if this event records a stop that was a kill.
     pub fn kill_reason(&self) -> Option<&str> {
         match self {
-            Self::Failed { reason, .. } if is_kill_report(reason) => Some(reason),
+            Self::Failed { reason, .. } if reason.has_cause(FailureCause::Killed) => Some(reason),
             _ => None,
         }
     }
@@ -69,7 +108,7 @@ impl Vm {
         let Run::Placed { phase: Phase::Running { generation, health }, .. } = &self.run else { return };
         if *generation == of
             && *health != HealthStatus::Pending
-            && health.pause_cause().is_none()
+            && !health.is_paused()
             && self.should_keep_placement()
         {
             self.exits.insert(0, (of, at));

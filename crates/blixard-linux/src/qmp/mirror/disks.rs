@@ -7,7 +7,6 @@ use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::mirror::{DiskFiles, InPause, LiveDisks, MirrorProgress};
 use serde::de::IgnoredAny;
 use serde_json::json;
-use tokio::sync::oneshot;
 
 use super::{Disk, Job, Node, POLL_INTERVAL, QmpMirrors, TIMEOUT, find};
 use crate::qmp::QmpSession;

@@ -2,10 +2,10 @@
 
 use blixard_api::v1::operation_peer_service_server::OperationPeerService;
 use blixard_api::v1::{OpenRepository, OperationReport, OperationReportResponse, OperationRepositoryRequest};
-use blixard_convert::{decode_json, encode_repository, random_id};
+use blixard_convert::{decode_json, encode_repository, random_id, restore_cause};
 use blixard_core::model::command::{Command, DataCommand, DataReport};
 use blixard_core::model::rejection::{DataRejection, Rejection};
-use blixard_model::{DaemonId, OperationId};
+use blixard_model::{DaemonId, Feature, OperationId};
 use tonic::{Request, Response, Status};
 
 use super::refused;
@@ -27,11 +27,16 @@ impl OperationPeerService for OperationPeerApi {
     ) -> Result<Response<OperationReportResponse>, Status> {
         // `apply` checks the session, so a stale view of the caller's certificate does no harm.
         let node = self.server.calling_member(request.extensions())?;
-        let OperationReport { daemon_id, report } = request.get_ref();
+        let OperationReport { daemon_id, report, failure_cause } = request.get_ref();
         if report.len() > REPORT_MAX {
             return Err(Status::invalid_argument(format!("a report has at most {REPORT_MAX} bytes")));
         }
-        let (daemon, report) = (DaemonId(random_id("daemon_id", daemon_id)?), decode_json("report", report)?);
+        let daemon = DaemonId(random_id("daemon_id", daemon_id)?);
+        let mut report: DataReport = decode_json("report", report)?;
+        if let Some(failure) = report.failure_mut() {
+            let is_stored = self.server.state.read(|state| state.has(Feature::TypedFailures));
+            restore_cause(failure, if is_stored { failure_cause.as_deref() } else { None });
+        }
         // Only a recovered cluster can lack the record of an image.
         if matches!(report, DataReport::Inventory(_))
             && self.server.state.read(|state| state.incarnation().0 == 1)

@@ -28,7 +28,7 @@ fn healthy() -> VmReport {
 }
 
 fn unhealthy(reason: &str) -> VmReport {
-    VmReport::Running { generation: FIRST, health: HealthStatus::Unhealthy { reason: reason.to_owned() } }
+    VmReport::Running { generation: FIRST, health: HealthStatus::Unhealthy { reason: reason.into() } }
 }
 
 /// A second host gets VMs only once the first one enforces its lease.
@@ -160,7 +160,7 @@ async fn problems_are_ordered_by_severity_then_cause() {
         &bench,
         "shop/mail",
         3,
-        VmReport::Failed { generation: FIRST, reason: "exited with status 3".to_owned() },
+        VmReport::Failed { generation: FIRST, reason: "exited with status 3".into() },
     );
     bench.deployed("shop/huge", 5000);
     bench.deployed("shop/about-to-be-placed", 64);

@@ -132,7 +132,7 @@ fn members() -> Vec<Command> {
 /// The lifecycles of a service, a VM with a volume, a VM that keeps running in a partition, and a task.
 fn instances() -> Vec<Command> {
     let (generation, vm) = (GenerationNumber(1), |vm: &str| vm.parse().unwrap());
-    let failed = |reason: &str| VmReport::Failed { generation, reason: reason.to_owned() };
+    let failed = |reason: &str| VmReport::Failed { generation, reason: reason.into() };
     let running = |health| VmReport::Running { generation, health };
     let (name, image) = ("data".to_owned(), "data.img".to_owned());
     let data = Volume::new(&name, &image, 100);
@@ -199,7 +199,7 @@ fn encoded(json: &serde_json::Value) -> (Definition, blixard_model::settings::Ro
 }
 
 fn unhealthy(generation: u64) -> VmReport {
-    let health = HealthStatus::Unhealthy { reason: "no answer".to_owned() };
+    let health = HealthStatus::Unhealthy { reason: "no answer".into() };
     VmReport::Running { generation: GenerationNumber(generation), health }
 }
 

@@ -11,10 +11,9 @@ use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{CopyError, Job, ProgressSink};
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::GuestState;
-use blixard_core::ports::mirror::{MirrorScope, MirrorSpeed, MirrorTarget, NO_DISK};
+use blixard_core::ports::mirror::{MirrorScope, MirrorSpeed, MirrorTarget};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
-use blixard_model::codec::reason::MoveFailure;
-use blixard_model::{VolumeId, VolumeName};
+use blixard_model::{FailureCause, FailureReason, VolumeId, VolumeName};
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
@@ -75,17 +74,23 @@ impl Transfer for SendingHost {
 fn hypervisor(error: HypervisorError) -> CopyError {
     match error {
         HypervisorError::NoSocket => failure("the VM's hypervisor has exited"),
+        HypervisorError::NoDisk { .. } => failure(format!("cannot move the running guest: {error}")),
         HypervisorError::Failed { reason } => failure(format!("cannot move the running guest: {reason}")),
     }
 }
 
+/// A failure that decides the method of the next move.
+fn decisive(cause: FailureCause, detail: &str) -> CopyError {
+    CopyError::Move { reason: FailureReason::new(cause, cause.words() + detail) }
+}
+
 fn unmirrored(error: HypervisorError) -> CopyError {
-    let cause = match &error {
-        HypervisorError::NoSocket => "its hypervisor has no QMP socket",
-        HypervisorError::Failed { reason } if reason.starts_with(NO_DISK) => reason,
+    let why = match &error {
+        HypervisorError::NoSocket => "its hypervisor has no QMP socket".to_owned(),
+        HypervisorError::NoDisk { .. } => error.to_string(),
         HypervisorError::Failed { .. } => return error.into(),
     };
-    failure(format!("{}: {cause}; another move stops it for the copy", MoveFailure::NoLiveCopy.encode()))
+    decisive(FailureCause::NoLiveCopy, &format!(": {why}; another move stops it for the copy"))
 }
 
 impl SendingHost {
@@ -112,10 +117,8 @@ impl SendingHost {
             self.target.call(MoveCall::Begin { sizes: sizes.clone(), allocated_bytes }, Vec::new()).await?;
         // QEMU only warns about a missing feature, and the guest would crash when it uses that.
         if theirs.iter().any(|limit| !limits.contains(limit)) {
-            return Err(failure(format!(
-                "{}; choose an older `microvm.cpu`, or move it with `--restart`",
-                MoveFailure::CpuDiffers.encode()
-            )));
+            let remedy = "; choose an older `microvm.cpu`, or move it with `--restart`";
+            return Err(decisive(FailureCause::CpuDiffers, remedy));
         }
         let (mut done, total) = (0, sizes.values().sum());
         for (name, size) in sizes.iter().filter(|(name, _)| !attached.contains(*name)) {

@@ -75,7 +75,7 @@ fn snapshot_needs_no_quota_and_goes_with_a_healthy_update() {
 #[test]
 fn failed_update_keeps_only_the_abandoned_data() {
     let mut cluster = on_trial();
-    cluster.boot("db", 1, HealthStatus::Unhealthy { reason: "no answer".to_owned() });
+    cluster.boot("db", 1, HealthStatus::Unhealthy { reason: "no answer".into() });
     cluster.halt("db");
     // The runner of generation 1 opens no overlay.
     assert!(!cluster.orders(1).operations[&vm("db")].defers_copy);

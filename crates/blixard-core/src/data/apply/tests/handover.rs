@@ -97,7 +97,7 @@ impl Cluster {
             if is_healthy {
                 HealthStatus::Healthy
             } else {
-                HealthStatus::Unhealthy { reason: "broken".to_owned() }
+                HealthStatus::Unhealthy { reason: "broken".into() }
             },
         );
         self.ok(Command::Rollout(RolloutCommand::Advance));

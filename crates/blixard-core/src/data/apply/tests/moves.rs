@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use blixard_model::Epoch;
-use blixard_model::codec::reason::MoveFailure;
+use blixard_model::FailureCause;
 use blixard_model::definition::{MovePolicy, RunnerFacts, ShareProtocol};
 use blixard_model::settings::Rollout;
 
@@ -210,7 +210,7 @@ fn policy_and_devices_decide_the_method() {
 #[test]
 fn failure_before_the_commit_leaves_the_vm_on_its_source() {
     for phase in LIVE {
-        let broken = || PhaseStatus::Failed("the link is down".to_owned());
+        let broken = || PhaseStatus::Failed("the link is down".into());
         let reached = in_phase(phase);
         let mut failures = vec![
             (reached.move_report(1, broken()), "the link is down"),
@@ -334,7 +334,7 @@ fn drain_moves_volumes_only_on_request_and_retries_later() {
     cluster.ok(begin(OperationRequest::Move(request)));
     cluster.move_until(Migrating);
     assert_eq!(requests(&cluster), []);
-    cluster.ok(cluster.move_report(1, PhaseStatus::Failed("the guest is too busy".to_owned())));
+    cluster.ok(cluster.move_report(1, PhaseStatus::Failed("the guest is too busy".into())));
     let staying = drain::plan(&cluster.state, cluster.at).staying;
     assert_matches!(staying[&vm("db")], DrainBlocker::Retry { .. }, "{staying:?}");
     cluster.at.0 += 60_000;
@@ -357,7 +357,7 @@ fn drain_of_a_stateless_vm_is_recorded_as_an_operation() {
 fn attempt(cluster: &mut Cluster, reason: &str) -> MoveMethod {
     cluster.ok(move_to(2, None));
     let method = cluster.operation().as_move().unwrap().method;
-    cluster.ok(cluster.move_report(1, PhaseStatus::Failed(reason.to_owned())));
+    cluster.ok(cluster.move_report(1, PhaseStatus::Failed(reason.into())));
     method
 }
 
@@ -367,10 +367,10 @@ fn guest_without_mirrors_moves_while_stopped() {
     let mut plain = running_with(Definition { runner, ..database() });
     assert_eq!(attempt(&mut plain, "any"), MoveMethod::Offline);
     let mut cluster = running_with(movable());
-    let methods = ["the link is down", MoveFailure::NoLiveCopy.encode(), "any"]
+    let methods = ["the link is down", &FailureCause::NoLiveCopy.words(), "any"]
         .map(|reason| attempt(&mut cluster, reason));
     assert_eq!(methods, [MoveMethod::Live, MoveMethod::Live, MoveMethod::Offline]);
-    cluster.refuses(move_to(2, Some(true)), MoveFailure::NoLiveCopy.encode());
+    cluster.refuses(move_to(2, Some(true)), &FailureCause::NoLiveCopy.words());
 }
 
 #[test]
@@ -383,7 +383,7 @@ fn portable_cpu_moves_live_until_the_target_is_unfit() {
         let mut cluster = running_with(spec);
         cluster.ok(session(2, 2, NodeFacts { cpu: "another".to_owned(), ..facts(1024) }));
         assert_eq!(
-            [MoveFailure::CpuDiffers.encode(), "any"].map(|reason| attempt(&mut cluster, reason)),
+            [&FailureCause::CpuDiffers.words(), "any"].map(|reason| attempt(&mut cluster, reason)),
             [first, MoveMethod::Restart]
         );
     }

@@ -11,7 +11,7 @@ fn rehearse(spec: Definition) -> Command {
 
 #[test]
 fn clone_boots_beside_its_copy_and_is_removed() {
-    for health in [HealthStatus::Healthy, HealthStatus::Unhealthy { reason: "no table".to_owned() }] {
+    for health in [HealthStatus::Healthy, HealthStatus::Unhealthy { reason: "no table".into() }] {
         let mut cluster = cluster();
         let before = (cluster.vm("db").clone(), cluster.state.volumes.clone());
         cluster.ok(rehearse(database()));

@@ -49,7 +49,7 @@ fn restore_stops_the_vm_last_and_keeps_the_replaced_images() {
     assert!(!cluster.vm("db").should_keep_placement());
     cluster.halt("db");
     assert_eq!(cluster.operation().volumes[&"data".parse().unwrap()].size_mib, 200);
-    cluster.ok(cluster.phase_report(PhaseStatus::Failed("the disk is read-only".to_owned())));
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("the disk is read-only".into())));
     cluster.ok(lost(1));
     assert_eq!(cluster.waiting("db").unwrap(), "waiting for restore 2");
     cluster.finish(OperationPhase::Installing);

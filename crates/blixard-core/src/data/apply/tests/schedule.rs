@@ -57,7 +57,7 @@ fn upload_continues_when_its_vm_stops() {
 fn failed_backup_is_shown_and_retried_later() {
     let mut cluster = protected();
     cluster.tick(60);
-    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".into())));
     assert_eq!((cluster.tick(74), cluster.health(74), cluster.tick(75)), (0, BackupHealth::Failed, 1));
     cluster.finish(OperationPhase::Copying);
     cluster.finish(OperationPhase::Uploading);

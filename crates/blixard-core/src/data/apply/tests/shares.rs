@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::model::command::{FenceCommand, MoveRequest};
 use crate::model::{DataChange, DirectoryUse, EventKind, InPartition};
+use crate::ports::meter::Inodes;
+use crate::problems::{Kind, NodeMeasurement, Observation, Space};
 
 fn portable(node: u64, directories: &[&str]) -> Command {
     let report = DataReport::Portable(directories.iter().map(|&directory| directory.to_owned()).collect());
@@ -109,7 +111,7 @@ fn share_that_grows_beyond_the_quota_stops_its_vm() {
         let mut cluster = with_state();
         cluster.ok(policy(r#"{"tenants":{"default":{"quota":{"diskMib":50}}}}"#));
         for &size_mib in sizes {
-            let report = DataReport::Measured { volume: "db:a".parse().unwrap(), size_mib };
+            let report = DataReport::Measured { volume: "db:a".parse().unwrap(), size_mib, files: 1 };
             cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
         }
         cluster.vm("db").desired
@@ -128,9 +130,29 @@ fn relative_share_counts_against_its_host_without_a_quota() {
     cluster.prove("app", true);
     let (volume, _) = cluster.orders(1).measured.pop_first().unwrap();
     let before_mib = cluster.state.usage(NodeId(1)).disk_mib;
-    let report = DataReport::Measured { volume, size_mib: 46 };
+    let report = DataReport::Measured { volume, size_mib: 46, files: 1 };
     cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
     assert_eq!(cluster.state.usage(NodeId(1)).disk_mib - before_mib, 45);
+}
+
+#[test]
+fn full_disk_names_the_shares_that_take_what_it_lacks() {
+    let mut cluster = sharing(Some(&[]), false, json!({}));
+    for (name, size_mib, files) in [("films", 90, 3), ("mails", 2, 5000)] {
+        let share = json!({ "shares": [{ "tag": "b", "source": "files", "protocol": "9p", "state": true }] });
+        cluster.push(&[(name, "one", share)]);
+        cluster.prove(name, true);
+        let report = DataReport::Measured { volume: format!("{name}:b").parse().unwrap(), size_mib, files };
+        cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    }
+    let summary = |available_bytes, free_inodes| {
+        let inodes = Inodes::of(free_inodes, 6000);
+        let disk = Space { name: "/var".to_owned(), available_bytes, size_bytes: 100 << 20, inodes };
+        let measured = [(NodeId(1), NodeMeasurement { disks: vec![disk], ..NodeMeasurement::default() })];
+        cluster.observed(Kind::Disk, &Observation::default(), &measured.into()).concat()
+    };
+    assert!(summary(0, 6000).ends_with("default/films:b (90 MiB), default/mails:b (2 MiB)"));
+    assert!(summary(50 << 20, 0).ends_with("default/mails:b (5000 files), default/films:b (3 files)"));
 }
 
 #[test]

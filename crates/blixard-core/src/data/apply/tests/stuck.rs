@@ -22,7 +22,7 @@ fn commit_restore(cluster: &mut Cluster) {
 }
 
 fn fail(cluster: &mut Cluster) {
-    cluster.ok(cluster.phase_report(PhaseStatus::Failed("the disk is full".to_owned())));
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("the disk is full".into())));
 }
 
 fn stuck() -> Cluster {
@@ -105,7 +105,7 @@ fn restore_ends_the_failure_of_its_vm() {
         1,
         "db",
         1,
-        VmReport::HostFailed { generation: GenerationNumber(1), reason: "replaced".to_owned() },
+        VmReport::HostFailed { generation: GenerationNumber(1), reason: "replaced".into() },
     ));
     commit_restore(&mut cluster);
     cluster.finish(OperationPhase::Installing);

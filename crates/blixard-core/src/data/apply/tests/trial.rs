@@ -8,7 +8,7 @@ use crate::vm::rules::retention::forgettable;
 const WITH_DATA: &str = r#"{"rollbackData":true}"#;
 
 fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "no answer".to_owned() }
+    HealthStatus::Unhealthy { reason: "no answer".into() }
 }
 
 /// Generation 2 has been deployed, and its snapshot taken.
@@ -67,7 +67,7 @@ fn new_generation_does_not_start_without_its_snapshot() {
     assert!(cluster.vm("db").rollback.as_ref().unwrap().reason.contains("n1 has 80 MiB left"));
     failing.deploy_protected("two", WITH_DATA);
     failing.halt("db");
-    failing.ok(failing.phase_report(PhaseStatus::Failed("full".to_owned())));
+    failing.ok(failing.phase_report(PhaseStatus::Failed("full".into())));
     assert_eq!((cluster.vm("db").target.0, failing.vm("db").target.0, failing.waiting("db")), (1, 1, None));
 }
 
@@ -75,7 +75,7 @@ fn new_generation_does_not_start_without_its_snapshot() {
 fn old_generation_does_not_start_without_its_restore() {
     let mut cluster = on_trial();
     cluster.boot("db", 1, unhealthy());
-    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".to_owned())));
+    cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".into())));
     assert_eq!(cluster.vm("db").desired, Desired::Stopped);
     cluster.halt("db");
     let rollback = crate::model::command::RolloutCommand::RollbackVm {

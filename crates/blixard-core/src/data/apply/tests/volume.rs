@@ -427,7 +427,7 @@ fn deletion_applies_to_named_instance_only() {
 fn uncreated_volume_does_not_pin_vm() {
     let host_failure = |start, generation| {
         let (generation, reason) = (GenerationNumber(generation), "no mkfs.ext4".to_owned());
-        report_of(1, daemon(1, start), "db", 1, VmReport::HostFailed { generation, reason })
+        report_of(1, daemon(1, start), "db", 1, VmReport::HostFailed { generation, reason: reason.into() })
     };
     let host_failed = |generation| host_failure(1, generation);
     let starts = || report(1, "db", 1, starting(1));

@@ -150,7 +150,7 @@ fn unchanged_deployment_clears_fetch_failure_from_version_3() {
         cluster.ok(Command::Deploy(signed(BUILDER)));
         cluster.ok(place("web", 2, 1));
         let (generation, reason) = (cluster.vm("web").target, "no other node has the closure".to_owned());
-        cluster.ok(report(2, "web", 1, VmReport::HostFailed { generation, reason }));
+        cluster.ok(report(2, "web", 1, VmReport::HostFailed { generation, reason: reason.into() }));
         cluster.ok(Command::Deploy(signed(BUILDER)));
         let failed = matches!(cluster.vm("web").run, Run::Unplaced { why: Unplaced::Failed { .. } });
         assert_eq!((!failed, cluster.vm("web").tries() == 0), (cleared, cleared), "{version}");

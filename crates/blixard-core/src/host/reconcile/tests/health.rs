@@ -91,7 +91,7 @@ fn vm_is_unhealthy_after_deadline_but_can_recover() {
     check_at(11_000, assigned(false, false), up(), memory(Some(9000)), &not_long);
     check_at(12_000, assigned(false, false), up(), memory(Some(9000)), HEALTHY);
     let reason = "did not stay up long enough before the health deadline".to_owned();
-    let known = told(memory(Some(9000)), HealthStatus::Unhealthy { reason });
+    let known = told(memory(Some(9000)), HealthStatus::Unhealthy { reason: reason.into() });
     check_at(11_000, assigned(false, false), up(), known, "wait until 12000");
 }
 
@@ -140,7 +140,7 @@ fn unhealthy_since(since: u64, was_healthy: bool) -> Checks {
 
 /// Memory of a VM whose status "unhealthy: refused" the servers have acknowledged.
 fn known_unhealthy(checks: Checks) -> VmMemory {
-    told(VmMemory { checks, ..memory(Some(2000)) }, HealthStatus::Unhealthy { reason: "refused".to_owned() })
+    told(VmMemory { checks, ..memory(Some(2000)) }, HealthStatus::Unhealthy { reason: "refused".into() })
 }
 
 fn with_spec(change: impl FnOnce(&mut blixard_model::Definition)) -> Assignment {

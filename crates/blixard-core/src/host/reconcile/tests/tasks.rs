@@ -21,7 +21,7 @@ fn completed_task_is_reported_and_not_restarted() {
     // Also by a daemon that was down when the task ended.
     check(Some(task(1, 1)), Some(completed(1, 1)), nothing(), gone);
     let (epoch, generation) = (Epoch(1), GenerationNumber(1));
-    let over = Ended { epoch, generation, exit: Exit::Succeeded, reason: String::new() };
+    let over = Ended { epoch, generation, exit: Exit::Succeeded, reason: "".into() };
     let memory = VmMemory { ended: Some(over), ..nothing() };
     check(Some(task(1, 1)), None, memory.clone(), "report at 1: succeeded 1");
     let said = acknowledged(memory, 1, VmReport::Succeeded { generation });

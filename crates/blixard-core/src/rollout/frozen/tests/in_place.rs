@@ -82,7 +82,7 @@ fn failing_option_of_a_check_is_rolled_back() {
     let options = HttpOptions { status: Some(204), ..HttpOptions::default() };
     deploy.rollout.check_options.insert(vm("web"), [(0, options)].into());
     world.cluster.ok(Command::Deploy(deploy));
-    let unhealthy = HealthStatus::Unhealthy { reason: "status 200".to_owned() };
+    let unhealthy = HealthStatus::Unhealthy { reason: "status 200".into() };
     world.cluster.ok(report(world.host("web-0"), "web-0", 1, running(2, unhealthy)));
     world.pass(5000);
     assert_eq!(world.result(2), Some(DeploymentResult::Reverted));

@@ -77,7 +77,7 @@ fn failed_vm_gets_the_value_at_once_and_reverts_nothing() {
         node,
         "db",
         epoch,
-        running(1, HealthStatus::Unhealthy { reason: "login".to_owned() }),
+        running(1, HealthStatus::Unhealthy { reason: "login".into() }),
     ));
     world.cluster.ok(set("key", "bad"));
     world.pass(5000);

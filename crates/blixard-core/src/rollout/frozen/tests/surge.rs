@@ -87,7 +87,7 @@ fn failure_of_the_host_gets_a_second_attempt() {
     let mut world = World::with(&[single("a")]);
     world.deploy(&[single("b")]);
     world.pass(500);
-    let failure = VmReport::HostFailed { generation: GenerationNumber(2), reason: "no peer".to_owned() };
+    let failure = VmReport::HostFailed { generation: GenerationNumber(2), reason: "no peer".into() };
     world.cluster.ok(report(world.host("web--surge"), "web--surge", 2, failure));
     world.pass(30_000);
     assert_eq!((world.result(2), world.least_backends), (Some(DeploymentResult::Succeeded), 1));

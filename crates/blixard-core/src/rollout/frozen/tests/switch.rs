@@ -109,7 +109,7 @@ impl World {
 }
 
 fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "broken".to_owned() }
+    HealthStatus::Unhealthy { reason: "broken".into() }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::model::{Desired, EventKind, HealthStatus, VmReport};
 use crate::vm::rules::retry::FAILURES_MAX;
 
 fn unhealthy(generation: u64) -> VmReport {
-    running(generation, HealthStatus::Unhealthy { reason: "no answer".to_owned() })
+    running(generation, HealthStatus::Unhealthy { reason: "no answer".into() })
 }
 
 /// `web` was healthy with the first spec, and its target is now the second.
@@ -156,7 +156,7 @@ fn host_failures_roll_back_by_the_health_deadline() {
             assert_eq!(target(&cluster), 2, "version {version}, deadline {deadline_ms}");
             cluster.ok(place("web", 1, epoch));
             let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
-            cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
+            cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason: reason.into() }));
         }
         let after = (target(&cluster), cluster.vm("web").tries());
         assert_eq!(after, (1, 0), "version {version}, deadline {deadline_ms}");

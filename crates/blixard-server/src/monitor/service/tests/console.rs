@@ -36,7 +36,7 @@ async fn console_lines_need_the_role_operator_in_their_tenant() {
     for tail in [CONSOLE_TAIL, "; its console said last:\n"] {
         let bench = cluster();
         let reason = format!("exited with status 3{tail}hunter2");
-        run(&bench, "shop/web", 2, VmReport::Failed { generation: FIRST, reason });
+        run(&bench, "shop/web", 2, VmReport::Failed { generation: FIRST, reason: reason.into() });
         let with = |role| {
             let roles = [("shop".parse().unwrap(), role), ("blog".parse().unwrap(), TenantRole::Deployer)];
             responses(&bench, Caller::unaudited(None, Grants { roles: roles.into(), ..Grants::default() }))

@@ -43,7 +43,7 @@ async fn drained_node_may_reboot_without_a_message() {
 async fn console_output_stays_out_of_a_problem() {
     let bench = cluster();
     let reason = format!("exited with status 3{CONSOLE_TAIL}password");
-    run(&bench, "web", 2, VmReport::Failed { generation: FIRST, reason: reason.clone() });
+    run(&bench, "web", 2, VmReport::Failed { generation: FIRST, reason: reason.as_str().into() });
     let mut inputs = Inputs::of(&bench);
     let record = inputs.state.rollouts.deployments.values_mut().next().unwrap();
     record.failure = Some(Failure::Vm { vm: "web".parse().unwrap(), cause: Cause::Reported(reason) });

@@ -51,7 +51,7 @@ fn moves(labels: &Value) -> Vec<Command> {
     let request = OperationRequest::Move(MoveRequest { to: NodeId(2), live: None, is_drain: false });
     let begin = || Command::Data(DataCommand::Begin { vm: "db".parse().unwrap(), request: request.clone() });
     let fail = |operation, reason: &str| {
-        let status = PhaseStatus::Failed(reason.to_owned());
+        let status = PhaseStatus::Failed(reason.into());
         let report =
             DataReport::Phase { operation: OperationId(operation), phase: OperationPhase::Preparing, status };
         Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1), report })

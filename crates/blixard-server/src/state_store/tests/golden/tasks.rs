@@ -20,7 +20,7 @@ fn version_9_task_log_matches_golden_digests() {
     let run = || Command::Task(TaskCommand::Run { vm: vm(), arguments: Vec::new() });
     let cancel = || Command::Task(TaskCommand::Cancel { vm: vm() });
     let fire = |due| Command::Task(TaskCommand::Fire { vm: vm(), generation, due: UnixMillis(due) });
-    let failed = VmReport::Failed { generation, reason: "exited with status 3".to_owned() };
+    let failed = VmReport::Failed { generation, reason: "exited with status 3".into() };
     let setup = vec![run(), announce(1), announce(2), session, nightly("a"), cancel()];
     let due = vec![fire(100), fire(100), place("nightly", 2, 1), place("nightly", 1, 1), fire(200), run()];
     let ends = vec![

@@ -63,7 +63,7 @@ fn version_10_log_matches_golden_digests() {
         healthy("app-1", 1),
         // The surplus replica stays after a failure, and goes after a success.
         vec![flake("b", 1)],
-        runs("store", 2, HealthStatus::Unhealthy { reason: "no answer".to_owned() }),
+        runs("store", 2, HealthStatus::Unhealthy { reason: "no answer".into() }),
         healthy("store", 1),
         vec![flake("a", 1), advance()],
         keys_and_network(),
@@ -109,7 +109,7 @@ fn version_10_changes_match_golden_digests() {
         vec![report(1, 9, "app-0", 1, VmReport::Stopped), group("b")],
         runs("app-0--surge", 2, 3, HealthStatus::Healthy),
         vec![set("CCCC"), place("app-0--surge", 1, 3)],
-        runs("app-0", 3, 4, HealthStatus::Unhealthy { reason: "no answer".to_owned() }),
+        runs("app-0", 3, 4, HealthStatus::Unhealthy { reason: "no answer".into() }),
         vec![scale(2), scale(0), advance()],
     ];
     let digests = made_of(log.concat());
@@ -179,7 +179,7 @@ fn version_10_operations_match_golden_digests() {
         report(1, 2, "db", 1, VmReport::Stopped),
         done(2, Installing),
         backup(),
-        phase(3, Copying, PhaseStatus::Failed("full".to_owned())),
+        phase(3, Copying, PhaseStatus::Failed("full".into())),
         backup(),
         done(4, Copying),
         done(4, Uploading),

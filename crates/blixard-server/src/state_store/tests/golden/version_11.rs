@@ -67,7 +67,7 @@ fn version_11_switch_matches_golden_digests() {
     ]);
     let reports = [
         begun(2),
-        running(2, HealthStatus::Unhealthy { reason: "broken".to_owned() }),
+        running(2, HealthStatus::Unhealthy { reason: "broken".into() }),
         begun(1),
         running(1, HealthStatus::Healthy),
     ];

@@ -64,7 +64,7 @@ fn version_9_log_matches_golden_digests() {
         healthy("app-1", 2),
         vec![flake("c", 3)],
         healthy("store", 3),
-        runs("store", 3, HealthStatus::Unhealthy { reason: "no answer".to_owned() }),
+        runs("store", 3, HealthStatus::Unhealthy { reason: "no answer".into() }),
         vec![control(3, Control::Abort), control(3, Control::Abort), flake("b", 1)],
         vec![Command::Rollout(RolloutCommand::Rollback { to: Some(1) })],
         vec![Command::Rollout(RolloutCommand::RollbackVm { vm: "app".parse().unwrap(), generation: None })],

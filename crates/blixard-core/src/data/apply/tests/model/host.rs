@@ -188,7 +188,7 @@ impl World {
         match (starts, is_broken) {
             (true, _) => vec![starting(number), running(number, HealthStatus::Pending)],
             _ if is_slow => Vec::new(),
-            (_, true) => vec![running(number, HealthStatus::Unhealthy { reason: "broken".to_owned() })],
+            (_, true) => vec![running(number, HealthStatus::Unhealthy { reason: "broken".into() })],
             (_, false) => vec![running(number, HealthStatus::Healthy)],
         }
     }
@@ -216,7 +216,7 @@ impl World {
             self.host(node).identities.extend(arrived);
             PhaseStatus::Done(crate::fixture::equal_closure())
         } else {
-            PhaseStatus::Failed("full".to_owned())
+            PhaseStatus::Failed("full".into())
         };
         self.report_data(node, DataReport::Phase { operation: open.id, phase: open.phase, status });
     }
