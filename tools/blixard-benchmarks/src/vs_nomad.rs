@@ -14,6 +14,7 @@ use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
 use blixard_e2e::runners::{self, Runner};
+use blixard_e2e::scenario::{Kind, await_ready, init, join_with};
 use blixard_e2e::step;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
@@ -227,22 +228,9 @@ fn partition(test_cluster: &TestCluster) -> anyhow::Result<[f64; 2]> {
 }
 
 fn form_cluster(servers: &[Host], binaries: &Binaries) -> anyhow::Result<()> {
+    const API: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
     let (first, others) = servers.split_first().context("no servers")?;
-    let config = |host: &Host| {
-        format!(
-            "[node]\nname = \"{name}\"\n[api]\nlisten = \"{address}:7443\"\n\
-             [cluster]\nlisten = \"{address}:7440\"\nadvertise = \"{address}:7440\"\n",
-            name = host.name(),
-            address = host.address(),
-        )
-    };
-    first.install_blixard_with(binaries, &config(first))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
-    for host in others {
-        let token = first.run_ok(&["blixard", "cluster", "token", "create"])?;
-        host.write("/etc/blixard/join", token.trim(), 0o600)?;
-        host.install_blixard_with(binaries, &(config(host) + "join_file = \"/etc/blixard/join\"\n"))?;
-    }
-    first.await_success(&format!("[ $(blixard node list | grep -cw ready) = {} ]", servers.len()))?;
-    Ok(())
+    init(first, binaries, Kind::AllRoles, API)?;
+    others.iter().try_for_each(|host| join_with(host, binaries, first, Kind::AllRoles, API))?;
+    servers.iter().try_for_each(|host| await_ready(first, host))
 }

@@ -65,6 +65,14 @@ impl<'a> Runner<'a> {
     }
 }
 
+/// Spec attributes that keep a VM on one host.
+pub fn pinned_to(host: &Host) -> String {
+    format!(
+        r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{}" ]; }} ];"#,
+        host.name()
+    )
+}
+
 /// Writes a flake with these VMs on the host, and returns its path.
 pub fn write(host: &Host, runners: &[Runner<'_>]) -> anyhow::Result<&'static str> {
     let mut flake = format!("{{ outputs = {{ self }}: let runner = {FUNCTION}; in {{\n");

@@ -80,7 +80,7 @@ use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
 use crate::{Workspace, artifacts, checkouts};
 
-pub use cluster::grow;
+pub use cluster::{Kind, await_ready, grow, init, join_with};
 pub use data::rbd::time_failovers;
 pub use failover::figures::time_host_deaths;
 pub use runner::{Skipped, Tally, Verdict, run};

@@ -5,6 +5,7 @@
 use anyhow::{Context as _, anyhow};
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::runners::{self, Runner};
+use blixard_e2e::scenario::{Kind, await_ready, init, join_with};
 use serde_json::Value;
 
 /// The gateway of the default address range.
@@ -76,7 +77,11 @@ pub(super) fn with_blixard<'a>(
     services: u16,
 ) -> anyhow::Result<Ours<'a>> {
     let [first, second] = hosts;
-    form_cluster(hosts, binaries)?;
+    // Each VM requests a core.
+    let settings = "[host]\ncpu_overcommit = 16\n";
+    init(first, binaries, Kind::AllRoles, settings)?;
+    join_with(second, binaries, first, Kind::Host, settings)?;
+    hosts.iter().try_for_each(|host| await_ready(first, host))?;
     let clients = [("sender", first), ("near", first), ("far", second)];
     let mut specs: Vec<_> = clients.iter().map(|(name, host)| ((*name).to_owned(), spec(host))).collect();
     let ports = FIRST_PUBLISHED_PORT..FIRST_PUBLISHED_PORT + services;
@@ -109,31 +114,8 @@ pub(super) fn with_blixard<'a>(
     })
 }
 
-fn form_cluster(hosts: [&Host; 2], binaries: &Binaries) -> anyhow::Result<()> {
-    let [first, second] = hosts;
-    // Each VM requests a core.
-    let config = |host: &Host, roles: &str| {
-        format!(
-            "[node]\nname = \"{name}\"\nroles = [{roles}]\n[host]\ncpu_overcommit = 16\n\
-             [cluster]\nlisten = \"{address}:7440\"\nadvertise = \"{address}:7440\"\n",
-            name = host.name(),
-            address = host.address(),
-        )
-    };
-    first.install_blixard_with(binaries, &config(first, r#""server", "host", "builder""#))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
-    let token = first.run_ok(&["blixard", "cluster", "token", "create", "--role", "host"])?;
-    second.write("/etc/blixard/join", token.trim(), 0o600)?;
-    second.install_blixard_with(
-        binaries,
-        &(config(second, r#""host""#) + "join_file = \"/etc/blixard/join\"\n"),
-    )?;
-    first.await_success("[ $(blixard node list | grep -cw ready) = 2 ]").map(drop)
-}
-
 fn spec(host: &Host) -> String {
-    let constraint = format!(r#"label = "blixard/node"; operator = "in"; values = [ "{}" ];"#, host.name());
-    format!("identity = {{ }}; network = {{ }}; placement.constraints = [ {{ {constraint} }} ];")
+    format!("identity = {{ }}; network = {{ }}; {}", runners::pinned_to(host))
 }
 
 /// Waits until Blixard has created a VM's links, and connects a guest to its tap.

@@ -25,7 +25,7 @@ pub(super) const LIMIT: Duration = Duration::from_mins(2);
 
 /// The roles of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum Kind {
     /// Server, host and builder.
     AllRoles,
     /// Server only.
@@ -67,7 +67,7 @@ pub(super) fn token(server: &Host, arguments: &[&str]) -> anyhow::Result<String>
 }
 
 /// Installs Blixard on a machine, and creates a cluster there. `settings` are further tables of its configuration.
-pub(super) fn init(host: &Host, binaries: &Binaries, kind: Kind, settings: &str) -> anyhow::Result<()> {
+pub fn init(host: &Host, binaries: &Binaries, kind: Kind, settings: &str) -> anyhow::Result<()> {
     host.install_blixard_with(binaries, &(bootstrap_config(host, kind) + settings))?;
     host.run_ok(&["blixard", "cluster", "init"]).map(drop)
 }
@@ -77,8 +77,8 @@ pub(super) fn join(host: &Host, binaries: &Binaries, server: &Host, kind: Kind) 
     join_with(host, binaries, server, kind, "")
 }
 
-/// Like [`join`], with further tables of the configuration.
-pub(super) fn join_with(
+/// Joins a machine to the cluster, with further tables of its configuration.
+pub fn join_with(
     host: &Host,
     binaries: &Binaries,
     server: &Host,
@@ -110,7 +110,7 @@ pub(super) fn start_cluster<const COUNT: usize>(
 }
 
 /// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.
-pub(super) fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
+pub fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
     queried.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name())).map(drop)
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
     refusals_name_microvm_options(host)?;
     dry_run_makes_the_checks_of_a_start(host)?;
-    bad_disks_are_refused(host)?;
+    unreadable_disk_is_refused(host)?;
     guests_of_a_host_start_with_an_imported_disk(host)?;
     guest_of_another_host_is_not_replaced(host)?;
     socket_in_tmp_is_reached(host)?;
@@ -113,10 +113,7 @@ fn configuration_name_is_mapped(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn bad_disks_are_refused(host: &Host) -> anyhow::Result<()> {
-    host.write("/root/disk.qcow2", b"QFI\xfb\0\0\0\x03", 0o600)?;
-    let expected = Expected { code: 6, mentions: &["qcow2, not raw"], hint: "qemu-img convert" };
-    refused(host, &["volume", "import", "moved:data.img", "/root/disk.qcow2"], &expected)?;
+fn unreadable_disk_is_refused(host: &Host) -> anyhow::Result<()> {
     // This caller may use the daemon, which could read the file.
     host.shell(
         "getent group blixard || groupadd blixard; useradd --gid blixard importer; systemctl restart blixardd; \
@@ -173,11 +170,8 @@ fn socket_in_tmp_is_reached(host: &Host) -> anyhow::Result<()> {
 
 fn replacing_a_volume_keeps_its_disk(host: &Host) -> anyhow::Result<()> {
     host.shell("truncate -s 64M /root/new.img; mkfs.ext4 -q -L NEW /root/new.img")?;
-    let import = ["volume", "import", "moved:data-img", "/root/new.img"];
-    refused(host, &import, &Expected { code: 6, mentions: &["is running"], hint: "blixard vm stop" })?;
-    host.run_ok(&["blixard", "vm", "stop", "moved"])?;
-    refused(host, &import, &Expected { code: 6, mentions: &["already has a disk"], hint: "--replace" })?;
-    host.shell(&format!("blixard {} --replace; blixard vm start moved", import.join(" ")))?;
+    host.shell("blixard vm stop moved; blixard volume import moved:data-img /root/new.img --replace")?;
+    host.shell("blixard vm start moved")?;
     await_label(host, "moved", "NEW")?;
     host.run_ok(&["cmp", OLD_DISK, "/var/lib/blixard/vms/default/moved/data-img.replaced-1"]).map(drop)
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::Context;
 use super::cluster::{Kind, await_ready, init, join_with, text};
 use crate::host::Host;
-use crate::runners::{self, Runner};
+use crate::runners::{self, Runner, pinned_to};
 use crate::tap_guest::{self, PORT, SERVER};
 use prometheus::Prometheus;
 
@@ -85,23 +85,18 @@ impl Nodes<'_> {
 
     /// Writes a flake with `busy` on the builder and `web` on the worker. `web` first runs the commands `prelude`.
     fn flake(&self, prelude: &str) -> anyhow::Result<&'static str> {
-        let on = |host: &Host| {
-            let name = host.name();
-            format!(
-                r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{name}" ]; }} ];"#
-            )
-        };
         let spec = format!(
             r#"{} identity = {{ }}; network = {{ }}; ports.http = {{ port = 80; publish = {PORT}; domains = [ "web.test" ]; }}; restart.burst = 1;
             health = {{ activeForMs = 0; checks = [ {{ kind = "http"; port = 80; path = "/"; }} ]; }};"#,
-            on(self.worker)
+            pinned_to(self.worker)
         );
         let (serve, spin) = (
             format!("{prelude}; exec perl {SERVER} one"),
             format!("while :; do [ -e {LOAD_FILE} ] || sleep 1; done"),
         );
         let web = Runner { name: "web", build: "", script: &serve, spec: &spec };
-        let busy = Runner { name: "busy", build: "", script: &spin, spec: &(on(self.builder) + BACKED_UP) };
+        let busy =
+            Runner { name: "busy", build: "", script: &spin, spec: &(pinned_to(self.builder) + BACKED_UP) };
         runners::write(self.builder, &[web, busy])
     }
 }

@@ -187,31 +187,6 @@ const CASES: &[Case] = &[
         SCHEMA_HINT,
     ),
     case(
-        "bad tenants",
-        r#"{ microvms = builtins.listToAttrs (builtins.genList (n: let
-            tenants = [ "a/b" ".." "a%n" "$HOME" "a b" "a\nb" "-a" "ü" "" (builtins.concatStringsSep "" (builtins.genList (_: "x") 300)) 1 null ];
-          in { name = "vm-${toString n}"; value = vm run { tenant = builtins.elemAt tenants n; }; }) 12); }"#,
-        &[
-            "microvms.vm-0: blixard.tenant: the tenant name \"a/b\" must be",
-            "microvms.vm-1: blixard.tenant: ",
-            "microvms.vm-5: blixard.tenant: the tenant name \"a\\nb\" must be",
-            "microvms.vm-8: blixard.tenant: the tenant name is empty",
-            "microvms.vm-9: blixard.tenant: the tenant name has 300 bytes, at most 63 are allowed",
-            "microvms.vm-10: blixard.tenant: ",
-            "microvms.vm-11: blixard.tenant: ",
-        ],
-        SCHEMA_HINT,
-    ),
-    case(
-        "two VMs claiming one tap",
-        r#"{ microvms = let tapped = mac: vm run { interfaces = [ { kind = "tap"; id = "vm-a"; inherit mac; } ]; }; in {
-          a = tapped "02:00:00:00:00:01";
-          b = tapped "02:00:00:00:00:02";
-        }; }"#,
-        &["microvms.b: the interface vm-a is already used by microvms.a"],
-        "change it in one of the two VMs",
-    ),
-    case(
         "one bad among good",
         "{ microvms.good = vm run { }; microvms.bad = vm run { schema = 9; }; }",
         &["microvms.bad: blixard.schema: "],

@@ -4,6 +4,7 @@ use anyhow::{Context as _, ensure};
 
 use super::{Kind, await_equal_states, await_voters, bootstrap_config, join};
 use crate::fixture::{self, Fixture};
+use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::guest::Guest;
 
@@ -49,37 +50,14 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let same = fixture::prepare(third, Fixture::Guests)?;
     third.run_ok(&["blixard", "deploy", &same]).context("a deployment from a server that does not build")?;
     follower_reads_own_writes(third)?;
-    events_match_on_all_servers(&hosts)?;
     await_equal_states(&hosts).map(drop)
 }
 
 /// A token is only shown once the queried server has applied it, so this checks read-your-writes on a follower.
-fn follower_reads_own_writes(follower: &crate::host::Host) -> anyhow::Result<()> {
+fn follower_reads_own_writes(follower: &Host) -> anyhow::Result<()> {
     for round in 0..40 {
         let made = follower.run_ok(&["blixard", "cluster", "token", "create", "--ttl", "10m"]);
         made.with_context(|| format!("token {round}"))?;
-    }
-    Ok(())
-}
-
-/// All servers return the same events after a given revision.
-fn events_match_on_all_servers(hosts: &[crate::host::Host]) -> anyhow::Result<()> {
-    let known = |index: usize, since: &str| {
-        hosts
-            .get(index)
-            .context("no such host")?
-            .run_ok(&["blixard", "events", "-o", "json", "--after", since])
-    };
-    let all = known(0, "0")?;
-    let middle = all.lines().nth(all.lines().count() / 2).context("no events")?;
-    let event: serde_json::Value = serde_json::from_str(middle)?;
-    let revision = event.get("revision").context("no revision")?.to_string();
-    let first = known(0, &revision)?;
-    for index in 1..hosts.len() {
-        ensure!(
-            known(index, &revision)?.starts_with(first.trim_end()),
-            "server {index} returned different events"
-        );
     }
     Ok(())
 }

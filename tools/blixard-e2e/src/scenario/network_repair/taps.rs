@@ -2,16 +2,9 @@
 
 use super::firewall::{await_problem, load};
 use crate::host::Host;
-use crate::runners::{self, Runner};
+use crate::runners::{self, Runner, pinned_to};
 
 const SENDER: &str = "/usr/local/lib/tap-sender.pl";
-
-fn pinned_to(host: &Host) -> String {
-    format!(
-        r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{}" ]; }} ];"#,
-        host.name()
-    )
-}
 
 /// Docker's policy also applies to a bridge, which needs no cluster network.
 pub(super) fn filtered_bridge_is_a_problem(home: &Host) -> anyhow::Result<()> {
