@@ -66,6 +66,34 @@ alice() {
     blixard --socket alice.sock "$@"
 }
 
+# streams ARGUMENT...: runs blixard. Prints its standard output, and then its standard error with the prefix "stderr: ".
+streams() {
+    local status=0
+    blixard "$@" 2>/run/stderr || status=$?
+    sed 's/^/stderr: /' /run/stderr
+    return "$status"
+}
+
+# json ARGUMENT...: runs blixard, and prints its JSON result on one line.
+json() {
+    blixard --json "$@" | paste -s -d ' '
+}
+
+# names ARGUMENT...: prints the result of a list as `[NAME ...]`.
+names() {
+    blixard --quiet "$@" | paste -s -d ' ' | sed 's/.*/[&]/'
+}
+
+# exits STATUS COMMAND...: runs the command, and fails unless it exits with that status.
+exits() {
+    local status=0
+    "${@:2}" || status=$?
+    if ((status != $1)); then
+        echo "exit status $status instead of $1: ${*:2}"
+        return 1
+    fi
+}
+
 # get PORT PATH [HEADER...]: prints the response to an HTTP request on loopback.
 get() {
     exec 3<>"/dev/tcp/127.0.0.1/$1"
