@@ -1,11 +1,12 @@
 //! Tests of whole commands against a scripted fake daemon on a real socket.
+//!
+//! They cover only what a transcript of `crates/blixardd/tests/transcripts/` cannot produce: interruptions, terminals,
+//! broken streams, other versions, and states that last only a moment.
 
 mod access;
 mod cluster;
 mod compatibility;
 mod confirm;
-mod context;
-mod conventions;
 mod daemon;
 mod deploy;
 mod deploy_wait;
@@ -15,43 +16,29 @@ mod documented;
 mod drain;
 mod drain_volumes;
 mod errors;
-mod explain;
-mod failover;
-mod filters;
-mod gc;
 mod group;
 mod guest;
 mod help;
-mod join;
 mod large;
 mod lock;
 mod logs;
-mod missing_file;
 mod moves;
 mod network;
 pub(crate) mod nix;
 mod node;
-mod packaging;
-mod placement;
 mod plan;
 mod proxy;
 mod reference;
 mod restore;
-mod revert;
 mod rollback;
 mod screen;
-mod several;
-mod streams;
 mod terminal;
-mod tips;
 mod top;
-mod ui;
-mod unlisted;
 mod upload;
+mod usage;
 mod vm;
 mod vm_change;
 mod volume;
-mod volume_files;
 mod width;
 
 use std::ffi::OsString;

@@ -1,8 +1,11 @@
-//! `blixard cluster …`, `blixard node remove`, `blixard events` and `blixard watch`.
+//! `cluster`, `events`, `gc` and `rebalance` with unreachable nodes, unfinished work and compacted events.
 
 use blixard_api::v1::watch_response::Answer;
-use blixard_api::v1::{Compacted, Event, MemberReport, MemberRole, MemberStatus, RemoveNodeResponse};
-use blixard_api::v1::{StatusResponse, StorageUse, WatchResponse};
+use blixard_api::v1::{
+    CollectGarbageResponse, Compacted, Event, ForgottenGeneration, HostShare, MemberReport, MemberRole,
+    MemberStatus, RebalanceResponse, RemoveNodeResponse, StatusResponse, StorageUse, TokenInfo, VmMove,
+    WatchResponse,
+};
 
 use super::daemon::{Daemon, Script};
 
@@ -69,17 +72,6 @@ fn events() -> Vec<WatchResponse> {
 }
 
 #[tokio::test]
-async fn token_create_prints_only_token() {
-    let daemon = Daemon::start(Script::default());
-    let made = daemon.blixard("cluster token create --ttl 10m --role server --role builder").await;
-    insta::assert_snapshot!(made, @"
-    blixard1.x
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"token [1, 3] for 600000 ms, id of 16 bytes");
-}
-
-#[tokio::test]
 async fn unreachable_server_is_shown_with_reason() {
     let daemon = Daemon::start(Script { status: status(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("cluster status --digest").await, @"
@@ -96,14 +88,6 @@ async fn unreachable_server_is_shown_with_reason() {
 
 #[tokio::test]
 async fn unfinished_removal_fails_with_reason() {
-    let removed = RemoveNodeResponse { gone: true, ..RemoveNodeResponse::default() };
-    let daemon = Daemon::start(Script { removed, ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("node remove n3").await, @"
-    n3: removed
-    --- stderr
-    waiting up to 1m for n3 to leave the cluster
-    --- exit 0
-    ");
     let waiting_on = "too few of the other servers answer".to_owned();
     let removed = RemoveNodeResponse { waiting_on, ..RemoveNodeResponse::default() };
     let daemon = Daemon::start(Script { removed, ..Script::default() });
@@ -117,7 +101,7 @@ async fn unfinished_removal_fails_with_reason() {
 }
 
 #[tokio::test]
-async fn events_print_one_line_each_and_report_compaction() {
+async fn events_print_one_line_each() {
     let daemon = Daemon::start(Script { watched: events(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("events --after 6").await, @"
     7 2023-11-14T22:13:20Z placed shop/web node a epoch 2
@@ -129,10 +113,16 @@ async fn events_print_one_line_each_and_report_compaction() {
     {"after":"8","incarnation":1,"revision":8,"atMs":1700000000000,"event":"failed","vm":"shop/web","node":"a","nodeId":1,"epoch":2,"generation":null,"detail":"exit\n1","by":"root on a"}
     --- exit 0
     "#);
+    daemon.blixard("events -f --since 120").await;
     insta::assert_snapshot!(daemon.calls(), @"
     watch after Some(6) of 1 known only true
     watch after None of 0 known only false
+    watch after Some(120) of 1 known only false
     ");
+}
+
+#[tokio::test]
+async fn compacted_events_name_the_revision_to_continue_with() {
     let forgotten =
         WatchResponse { answer: Some(Answer::Compacted(Compacted { oldest: 40 })), incarnation: 1 };
     let daemon = Daemon::start(Script { watched: vec![forgotten], ..Script::default() });
@@ -141,88 +131,6 @@ async fn events_print_one_line_each_and_report_compaction() {
     error: events up to revision 40 have been compacted
     hint: get the current state with `blixard vm list`, then continue with `--after 40`
     --- exit 6
-    ");
-    insta::assert_snapshot!(daemon.blixard("watch --since 900").await, @"
-    --- stderr
-    error: revision 900 does not exist: it is in the future, or was lost in a recovery
-    hint: get the current state with `blixard vm list`, then continue with `--after 40`
-    --- exit 6
-    ");
-}
-
-#[tokio::test]
-async fn revisions_include_incarnation_after_recovery() {
-    let watched = events().into_iter().map(|response| WatchResponse { incarnation: 2, ..response }).collect();
-    let daemon = Daemon::start(Script { watched, ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("events --after 2/6").await, @"
-    2/7 2023-11-14T22:13:20Z placed shop/web node a epoch 2
-    2/8 2023-11-14T22:13:20Z failed shop/web node a epoch 2: exit 1 (by root on a)
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"watch after Some(6) of 2 known only true");
-    let ended = WatchResponse { answer: Some(Answer::Compacted(Compacted { oldest: 4 })), incarnation: 2 };
-    let daemon = Daemon::start(Script { watched: vec![ended], ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("watch --after 6").await, @"
-    --- stderr
-    error: the cluster was recovered after revision 6, so later events may be lost
-    hint: get the current state with `blixard vm list`, then continue with `--after 2/4`
-    --- exit 6
-    ");
-}
-
-#[tokio::test]
-async fn list_position_is_accepted_by_after() {
-    let daemon = Daemon::start(Script { recoveries: 1, ..Script::default() });
-    let listed = daemon.blixard("vm list -o json").await;
-    insta::assert_snapshot!(listed, @r#"
-    {
-      "vms": [],
-      "revision": 42,
-      "incarnation": 2,
-      "after": "2/42"
-    }
-    --- exit 0
-    "#);
-    let listed: serde_json::Value = serde_json::from_str(&listed.out).unwrap();
-    let after = listed["after"].as_str().unwrap();
-    assert_eq!(daemon.blixard(&format!("events --after {after}")).await.code, 0);
-    insta::assert_snapshot!(daemon.calls(), @r#"
-    list ""
-    watch after Some(42) of 2 known only true
-    "#);
-}
-
-#[tokio::test]
-async fn events_are_filtered_by_vm_and_node() {
-    let event = |revision, vm: &str, node: u64| {
-        let (at_ms, kind, node_name) = (0, "placed".to_owned(), if node == 1 { "a" } else { "" }.to_owned());
-        let placed = Event {
-            revision,
-            at_ms,
-            kind,
-            vm: vm.to_owned(),
-            node: Some(node),
-            node_name,
-            ..Event::default()
-        };
-        WatchResponse { answer: Some(Answer::Event(placed)), incarnation: 1 }
-    };
-    let all = WatchResponse { answer: Some(Answer::CaughtUp(3)), incarnation: 1 };
-    let watched = vec![event(1, "shop/web", 1), event(2, "default/web", 1), event(3, "shop/web", 2), all];
-    let daemon = Daemon::start(Script { watched, ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("events --vm shop/web").await, @"
-    1 1970-01-01T00:00:00Z placed shop/web node a
-    3 1970-01-01T00:00:00Z placed shop/web node #2
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("watch --node a").await, @"
-    1 1970-01-01T00:00:00Z placed shop/web node a
-    2 1970-01-01T00:00:00Z placed default/web node a
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("watch --node 2 --vm shop/web").await, @"
-    3 1970-01-01T00:00:00Z placed shop/web node #2
-    --- exit 0
     ");
 }
 
@@ -251,26 +159,97 @@ async fn bootstrap_server_is_shown_with_its_name() {
 }
 
 #[tokio::test]
-async fn events_since_filters_by_time() {
-    let daemon = Daemon::start(Script { watched: events(), ..Script::default() });
-    for (since, lines) in [("1h", 0), ("3years", 2), ("2023-11-14T22:13:20Z", 2), ("2023-11-14T22:13:21Z", 0)]
-    {
-        assert_eq!(
-            daemon.blixard(&format!("events --since {since}")).await.out.lines().count(),
-            lines,
-            "{since}"
-        );
+async fn event_of_a_removed_node_is_found_by_its_id() {
+    let mut watched = events();
+    if let Some(Answer::Event(event)) = &mut watched[0].answer {
+        event.node = Some(2);
+        event.node_name.clear();
     }
-    daemon.blixard("events -f --since 120").await;
-    assert!(daemon.calls().ends_with("watch after Some(120) of 1 known only false"));
+    let ran = Daemon::start(Script { watched, ..Script::default() }).blixard("watch --node 2").await;
+    assert_eq!(ran.out, "7 2023-11-14T22:13:20Z placed shop/web node #2 epoch 2\n");
 }
 
 #[tokio::test]
-async fn unknown_node_in_filter_exits_with_5() {
-    let daemon =
-        Daemon::start(Script { watched: events(), nodes: super::node::nodes(), ..Script::default() });
-    for command in ["events", "watch", "vm list"] {
-        assert_eq!(daemon.blixard(&format!("{command} --node nope")).await.code, 5, "{command}");
-        assert_eq!(daemon.blixard(&format!("{command} --node witness")).await.code, 0, "{command}");
+async fn failover_pause_and_resume_warn_about_unreachable_hosts() {
+    let daemon = Daemon::start(Script::default());
+    insta::assert_snapshot!(daemon.blixard("cluster failover pause").await, @"
+    failover paused until `blixard cluster failover resume`
+    --- stderr
+    warning: n3: the pause is not confirmed, so the lease may still expire
+    --- exit 0
+    ");
+    insta::assert_snapshot!(daemon.blixard("cluster failover resume").await, @"
+    failover resumed
+    --- stderr
+    warning: n3: no automatic failover until a new lease deadline is confirmed
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn gc_accepts_large_response() {
+    // 5 MiB exceeds gRPC's default message limit.
+    let root = "x".repeat(1 << 10);
+    let one = ForgottenGeneration { vm: "shop/web".to_owned(), generation: 1, root, nar_size: 0 };
+    let collected =
+        CollectGarbageResponse { forgotten: vec![one; 5 << 10], ..CollectGarbageResponse::default() };
+    let daemon = Daemon::start(Script { collected, ..Script::default() });
+    let ran = daemon.blixard("gc --keep 1").await;
+    assert!(ran.out.contains("and 5119 more like it"), "{}{}", ran.out, ran.err);
+    assert_eq!(ran.code, 0, "{}", ran.err);
+}
+
+#[tokio::test]
+async fn unfinished_rebalance_fails_only_if_it_waits() {
+    let rebalanced = RebalanceResponse {
+        moves: vec![VmMove {
+            vm: "shop/web".to_owned(),
+            from: "a".to_owned(),
+            to: "b".to_owned(),
+            because: "constraint does\nnot match".to_owned(),
+        }],
+        hosts: vec![HostShare { node: "a".to_owned(), now: 900, then: 454 }],
+        unfinished: 1,
+        ..RebalanceResponse::default()
+    };
+    let daemon = Daemon::start(Script { rebalanced, ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("rebalance --max-parallel 2").await, @"
+    VM         FROM   TO   REASON
+    shop/web   a      b    constraint does not match
+
+    NODE   MEMORY BEFORE   AFTER
+    a      90 %            45 %
+    --- stderr
+    waiting up to 30m for the moved VMs to become healthy
+    error: 1 of 1 moves have not finished
+    hint: the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`
+    --- exit 8
+    ");
+    for flag in ["--no-wait", "--stop"] {
+        let ran = daemon.blixard(&format!("rebalance {flag}")).await;
+        assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{flag}");
     }
+    insta::assert_snapshot!(daemon.calls(), @"
+    rebalance dry false stop false, 2 at a time, wait 1800000 ms, id of 16 bytes
+    rebalance dry false stop false, 1 at a time, wait 0 ms, id of 16 bytes
+    rebalance dry false stop true, 1 at a time, wait 0 ms, id of 16 bytes
+    ");
+}
+
+#[tokio::test]
+async fn moves_in_progress_are_not_called_balanced() {
+    let rebalanced = RebalanceResponse { under_way: 3, ..RebalanceResponse::default() };
+    let daemon = Daemon::start(Script { rebalanced, ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("rebalance --dry-run").await, @"
+    nothing else to move; earlier moves in progress: 3
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn used_join_token_is_not_listed_as_expired() {
+    let tokens = vec![TokenInfo { expired: true, used_by: "b".to_owned(), ..TokenInfo::default() }];
+    let listed =
+        Daemon::start(Script { tokens, ..Script::default() }).blixard("cluster token list").await.out;
+    assert!(listed.contains(" used ") && !listed.contains("expired"), "{listed}");
 }

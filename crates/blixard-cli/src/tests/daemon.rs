@@ -4,14 +4,12 @@ mod access;
 mod cluster;
 mod deployment;
 
-use blixard_api::v1;
-use blixard_api::v1::access_service_server::AccessServiceServer;
-use blixard_api::v1::local_service_server::{LocalService, LocalServiceServer};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use blixard_api::v1::access_service_server::AccessServiceServer;
 use blixard_api::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use blixard_api::v1::deploy_service_server::{DeployService, DeployServiceServer};
 use blixard_api::v1::deployment_service_server::DeploymentServiceServer;
@@ -25,21 +23,15 @@ use blixard_api::v1::store_service_server::{StoreService, StoreServiceServer};
 use blixard_api::v1::vm_service_server::{VmService, VmServiceServer};
 use blixard_api::v1::volume_service_server::{VolumeService, VolumeServiceServer};
 use blixard_api::v1::{
-    CollectGarbageRequest, CollectGarbageResponse, CollectStoreRequest, CollectStoreResponse,
+    self, CollectGarbageRequest, CollectGarbageResponse, DeclareLostRequest, DeclareLostResponse,
+    DeleteVmRequest, DeleteVmResponse, DeleteVolumeRequest, DeleteVolumeResponse, DeployEvent, DeployRequest,
+    ExplainVmRequest, ExplainVmResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
+    GetVmRequest, ListNodesRequest, ListNodesResponse, ListVmsRequest, ListVmsResponse, ListVolumesRequest,
+    ListVolumesResponse, LogLine, LogsRequest, RebalanceRequest, RebalanceResponse, RemoveNodeRequest,
+    RemoveNodeResponse, RestartVmRequest, SetAdmissionRequest, SetAdmissionResponse, SetDesiredRequest,
+    StatusRequest, StatusResponse, UploadRequest, UploadResponse, Vm, Volume, WatchRequest, WatchResponse,
+    upload_request, upload_response,
 };
-use blixard_api::v1::{
-    CreateTokenRequest, CreateTokenResponse, DeclareLostRequest, DeclareLostResponse, DeleteVmRequest,
-    DeleteVmResponse, DeployEvent, DeployRequest, ExplainVmRequest, ExplainVmResponse, GetVmRequest,
-    InitRequest, InitResponse, ListNodesRequest, ListNodesResponse, ListVmsRequest, ListVmsResponse, LogLine,
-    LogsRequest, RemoveNodeRequest, RemoveNodeResponse, RestartVmRequest, SetAdmissionRequest,
-    SetAdmissionResponse, SetDesiredRequest, StatusRequest, StatusResponse, UploadRequest, UploadResponse,
-    Vm, WatchRequest, WatchResponse, upload_request, upload_response,
-};
-use blixard_api::v1::{
-    DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest, ForgetVolumesResponse,
-};
-use blixard_api::v1::{ForgottenVolume, ListVolumesRequest, ListVolumesResponse, Volume};
-use blixard_api::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -56,19 +48,12 @@ pub(super) struct Script {
     /// Replaces `vms` with a sequence: each `List` or `Get` reads the next frame, and the last one repeats. A node's VM
     /// count follows the frames, and a request that waits responds once the last frame has been read.
     pub(super) frames: Vec<Vec<Vm>>,
-    /// How often the cluster was recovered.
-    pub(super) recoveries: u64,
     pub(super) volumes: Vec<Volume>,
-    pub(super) export: Vec<Result<blixard_api::v1::ExportVolumeResponse, Status>>,
+    pub(super) export: Vec<Result<v1::ExportVolumeResponse, Status>>,
     pub(super) forgotten: Vec<ForgottenVolume>,
-    /// The response to start, stop and restart.
-    pub(super) changed: Option<Result<Vm, Status>>,
-    pub(super) gone: bool,
     pub(super) tokens: Vec<v1::TokenInfo>,
-    pub(super) state_dirs: std::collections::BTreeMap<String, String>,
+    pub(super) state_dirs: BTreeMap<String, String>,
     pub(super) log: Vec<Result<LogLine, Status>>,
-    /// Whether log lines continue indefinitely after `log`.
-    pub(super) endless: bool,
     pub(super) nodes: ListNodesResponse,
     pub(super) status: StatusResponse,
     pub(super) removed: RemoveNodeResponse,
@@ -125,7 +110,6 @@ impl Daemon {
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))
             .add_service(StoreServiceServer::new(services.clone()))
-            .add_service(LocalServiceServer::new(services.clone()))
             .add_service(DeployServiceServer::new(services));
         let mut server = JoinSet::new();
         server.spawn(router.serve_with_incoming(UnixListenerStream::new(socket)));
@@ -160,6 +144,15 @@ impl Services {
         frames.get(*self.frame.borrow()).or(frames.last()).unwrap_or(&self.script.vms)
     }
 
+    fn events(&self) -> Response<Streamed<DeployEvent>> {
+        Response::new(self.stream(self.script.events.clone()))
+    }
+
+    fn stream<T: Send + 'static>(&self, items: Vec<Result<T, Status>>) -> Streamed<T> {
+        let items = stream::iter(items);
+        if self.script.hang { items.chain(stream::pending()).boxed() } else { items.boxed() }
+    }
+
     fn next_frame(&self) {
         self.frame.send_modify(|frame| *frame += 1);
     }
@@ -171,11 +164,7 @@ impl Services {
 
     fn vm(&self, name: &str) -> Result<Vm, Status> {
         let vm = self.vms().iter().find(|vm| vm.vm == name);
-        let unknown = || {
-            let status = Status::not_found(format!("VM {name} not found"));
-            blixard_api::hint::with_hint(status, "list the VMs with `blixard vm list`")
-        };
-        vm.cloned().ok_or_else(unknown)
+        vm.cloned().ok_or_else(|| Status::not_found(format!("VM {name} does not exist")))
     }
 }
 
@@ -189,8 +178,7 @@ impl VmService for Services {
         let mut vms = self.vms().to_vec();
         self.next_frame();
         vms.retain(|vm| tenant.is_empty() || vm.vm.starts_with(&format!("{tenant}/")));
-        let incarnation = 1 + self.script.recoveries;
-        Ok(Response::new(ListVmsResponse { vms, revision: 42, incarnation }))
+        Ok(Response::new(ListVmsResponse { vms, revision: 42, incarnation: 1 }))
     }
 
     async fn get(&self, request: Request<GetVmRequest>) -> Result<Response<Vm>, Status> {
@@ -201,38 +189,28 @@ impl VmService for Services {
         vm.map(Response::new)
     }
 
-    async fn explain(
-        &self,
-        request: Request<ExplainVmRequest>,
-    ) -> Result<Response<ExplainVmResponse>, Status> {
-        self.record(format!("explain {}", request.get_ref().vm));
-        self.reject_group(&request.get_ref().vm)?;
+    async fn explain(&self, _: Request<ExplainVmRequest>) -> Result<Response<ExplainVmResponse>, Status> {
         Ok(Response::new(self.script.explained.clone()))
     }
 
     async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Result<Response<Vm>, Status> {
         let request = request.into_inner();
         let desired = request.desired();
-        if request.force {
-            self.record("force".to_owned());
-        }
+        let force = if request.force { "by force " } else { "" };
         let id = request.request_id.len();
-        self.record(format!("set {} {desired:?} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
+        self.record(format!(
+            "set {} {desired:?} {force}wait {} ms, id of {id} bytes",
+            request.vm, request.wait_ms
+        ));
         self.frame.subscribe().wait_for(|frame| *frame >= self.script.frames.len()).await.unwrap();
-        match &self.script.changed {
-            Some(answer) => answer.clone().map(Response::new),
-            None => self.vm(&request.vm).map(Response::new),
-        }
+        self.vm(&request.vm).map(Response::new)
     }
 
     async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
         let request = request.into_inner();
         let id = request.request_id.len();
         self.record(format!("restart {} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
-        match &self.script.changed {
-            Some(answer) => answer.clone().map(Response::new),
-            None => self.vm(&request.vm).map(Response::new),
-        }
+        self.vm(&request.vm).map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {
@@ -244,7 +222,7 @@ impl VmService for Services {
         let kept_on = if request.discard_files { String::new() } else { host };
         Ok(Response::new(DeleteVmResponse {
             warnings: Vec::new(),
-            gone: self.script.gone,
+            gone: false,
             kept_on,
             state_dirs: self.script.state_dirs.clone(),
         }))
@@ -254,9 +232,6 @@ impl VmService for Services {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
         let request = request.into_inner();
-        if let Some(since_ms) = request.since_ms {
-            self.record(format!("since {since_ms}"));
-        }
         assert!(request.earlier_hosts);
         self.reject_group(&request.vm)?;
         self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
@@ -264,28 +239,14 @@ impl VmService for Services {
         let is_earlier =
             |line: &LogLine| line.kind() != v1::LogLineKind::Warning && Some(line.at_ms) < request.since_ms;
         log.retain(|line| !line.as_ref().is_ok_and(is_earlier));
-        let lines = stream::iter(log);
-        if self.script.hang {
-            return Ok(Response::new(lines.chain(stream::pending()).boxed()));
-        }
-        if !self.script.endless {
-            return Ok(Response::new(lines.boxed()));
-        }
-        let more =
-            stream::repeat_with(|| Ok(LogLine { at_ms: 0, text: "tick".to_owned(), ..LogLine::default() }));
-        Ok(Response::new(lines.chain(more).boxed()))
+        Ok(Response::new(self.stream(log)))
     }
 }
 
 #[tonic::async_trait]
 impl VolumeService for Services {
-    async fn list(
-        &self,
-        request: Request<ListVolumesRequest>,
-    ) -> Result<Response<ListVolumesResponse>, Status> {
-        let tenant = request.into_inner().tenant;
-        let mut volumes = self.script.volumes.clone();
-        volumes.retain(|volume| tenant.is_empty() || volume.volume.starts_with(&format!("{tenant}/")));
+    async fn list(&self, _: Request<ListVolumesRequest>) -> Result<Response<ListVolumesResponse>, Status> {
+        let volumes = self.script.volumes.clone();
         Ok(Response::new(ListVolumesResponse { volumes, revision: 42, incarnation: 1 }))
     }
 
@@ -293,15 +254,10 @@ impl VolumeService for Services {
         &self,
         request: Request<DeleteVolumeRequest>,
     ) -> Result<Response<DeleteVolumeResponse>, Status> {
-        let DeleteVolumeRequest { request_id, volume: id, wait_ms, dry_run, life } = request.into_inner();
-        let life = life.map_or_default(|life| format!(" instance {life}"));
-        self.record(format!(
-            "delete {id}{life} wait {wait_ms} ms, dry run {dry_run}, id of {} bytes",
-            request_id.len()
-        ));
-        let volume = self.script.volumes.iter().find(|volume| volume.volume == id).cloned();
-        let volume = Some(volume.ok_or_else(|| Status::not_found(format!("volume {id} not found")))?);
-        Ok(Response::new(DeleteVolumeResponse { volume, gone: self.script.gone && !dry_run }))
+        let request = request.into_inner();
+        self.record(format!("delete {} wait {} ms", request.volume, request.wait_ms));
+        let volume = self.script.volumes.iter().find(|volume| volume.volume == request.volume).cloned();
+        Ok(Response::new(DeleteVolumeResponse { volume, gone: false }))
     }
 
     async fn choose(
@@ -313,21 +269,19 @@ impl VolumeService for Services {
         Ok(Response::new(v1::ChooseDataResponse {}))
     }
 
-    type ExportStream = Streamed<blixard_api::v1::ExportVolumeResponse>;
+    type ExportStream = Streamed<v1::ExportVolumeResponse>;
 
     async fn export(
         &self,
-        _: Request<blixard_api::v1::ExportVolumeRequest>,
+        _: Request<v1::ExportVolumeRequest>,
     ) -> Result<Response<Self::ExportStream>, Status> {
         Ok(Response::new(stream::iter(self.script.export.clone()).boxed()))
     }
 
     async fn forget(
         &self,
-        request: Request<ForgetVolumesRequest>,
+        _: Request<ForgetVolumesRequest>,
     ) -> Result<Response<ForgetVolumesResponse>, Status> {
-        let ForgetVolumesRequest { request_id, vm, name, dry_run } = request.into_inner();
-        self.record(format!("forget {vm} {name:?}, dry run {dry_run}, id of {} bytes", request_id.len()));
         Ok(Response::new(ForgetVolumesResponse {
             volumes: self.script.forgotten.clone(),
             warnings: Vec::new(),
@@ -345,15 +299,6 @@ impl PlacementService for Services {
         let how = format!("{max_parallel} at a time, wait {wait_ms} ms, id of {} bytes", request_id.len());
         self.record(format!("rebalance dry {dry_run} stop {stop}, {how}"));
         Ok(Response::new(self.script.rebalanced.clone()))
-    }
-
-    async fn set_preemption(
-        &self,
-        request: Request<SetPreemptionRequest>,
-    ) -> Result<Response<SetPreemptionResponse>, Status> {
-        let on = request.into_inner().on;
-        self.record(format!("preemption {on}"));
-        Ok(Response::new(SetPreemptionResponse { on, revision: 42 }))
     }
 }
 
@@ -373,20 +318,6 @@ impl StoreService for Services {
     ) -> Result<Response<CollectGarbageResponse>, Status> {
         Err(Status::unimplemented(""))
     }
-
-    async fn collect_own_store(
-        &self,
-        request: Request<CollectStoreRequest>,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
-        self.collect_store(request).await
-    }
-
-    async fn collect_store(
-        &self,
-        _: Request<CollectStoreRequest>,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
-        Err(Status::unimplemented("only servers call this"))
-    }
 }
 
 #[tonic::async_trait]
@@ -400,11 +331,7 @@ impl DeployService for Services {
             "deploy {:?} take over {}, id of {id} bytes\n{source:#?}",
             request.attributes, request.take_over
         ));
-        let events = stream::iter(self.script.events.clone());
-        if self.script.hang {
-            return Ok(Response::new(events.chain(stream::pending()).boxed()));
-        }
-        Ok(Response::new(events.boxed()))
+        Ok(self.events())
     }
 
     type PlanStream = Streamed<DeployEvent>;
@@ -415,11 +342,6 @@ impl DeployService for Services {
     }
 
     type RehearseStream = Streamed<DeployEvent>;
-
-    async fn rehearse(&self, _: Request<DeployRequest>) -> Result<Response<Self::RehearseStream>, Status> {
-        self.record("rehearse".to_owned());
-        Ok(Response::new(stream::iter(self.script.events.clone()).boxed()))
-    }
 
     type ApplyPlanStream = Streamed<DeployEvent>;
 

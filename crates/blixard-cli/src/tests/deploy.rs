@@ -3,15 +3,11 @@
 use std::io::{self, Write};
 use std::rc::Rc;
 
-use blixard_api::hint::with_hint;
-use blixard_api::reason::{Reason, with_reason};
 use blixard_api::v1::deploy_event::{
-    Accepted, Addresses, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned,
-    StageReached,
+    Accepted, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned, StageReached,
+    Unlisted,
 };
-use blixard_api::v1::{
-    DeployEvent, DeployedVm, Fate, PlannedVm, PortProtocol, Stage, VmAddress, VmChange, VmPort,
-};
+use blixard_api::v1::{DeployEvent, DeployedVm, Fate, PlannedVm, Stage, UnlistedVm, VmChange};
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -94,11 +90,6 @@ pub(super) fn one_failed() -> Events {
     events
 }
 
-fn ending_with(mut events: Events, last: Status) -> Events {
-    events.push(Err(last));
-    events
-}
-
 pub(super) async fn deploy(events: Events, nix: &FakeNix, words: &str) -> Run {
     let daemon = Daemon::start(Script { events, ..Script::default() });
     blixard(&daemon.socket(), &nix.nix(), &format!("deploy {words}")).await
@@ -146,185 +137,9 @@ async fn deploy_prints_one_line_per_change() {
 }
 
 #[tokio::test]
-async fn deploy_ends_with_addresses_and_published_ports() {
-    let port = |name: &str, port, publish| VmPort {
-        name: name.to_owned(),
-        port,
-        publish,
-        protocol: PortProtocol::Tcp.into(),
-        ..Default::default()
-    };
-    let at = |vm: &str, address: &str, dns_name: &str, ports| VmAddress {
-        vm: vm.to_owned(),
-        address: address.to_owned(),
-        dns_name: dns_name.to_owned(),
-        ports,
-    };
-    let ports = vec![port("http", 80, Some(8080)), port("metrics", 9100, None)];
-    let vms = vec![
-        at("default/hello", "10.213.0.2", "hello.default.internal", Vec::new()),
-        at("shop/web", "10.213.0.3", "web.shop.internal", ports),
-    ];
-    let mut events = all_well();
-    events.insert(events.len() - 1, event(Event::Addresses(Addresses { vms })));
-    let text = deploy(events.clone(), &FakeNix::new(), "").await.to_string();
-    let end = "default/hello: hello.default.internal (10.213.0.2)\n\
-               shop/web: web.shop.internal (10.213.0.3), published on every host: 8080->80\ntook …\n--- exit 0";
-    assert!(text.trim_end().ends_with(end), "{text}");
-    let json = deploy(events, &FakeNix::new(), "--json").await.json();
-    let web = &json["vms"][1];
-    assert_eq!(web["address"], "10.213.0.3");
-    assert_eq!(web["dnsName"], "web.shop.internal");
-    assert_eq!(web["ports"][0]["publish"], 8080);
-}
-
-fn planned() -> Events {
-    let vm = |vm: &str, change: VmChange, before, generation, fate: Fate| PlannedVm {
-        vm: vm.to_owned(),
-        change: change.into(),
-        generation_before: before,
-        generation,
-        fate: fate.into(),
-        ..PlannedVm::default()
-    };
-    let on = |node: &str, vm: PlannedVm| PlannedVm { node: node.to_owned(), ..vm };
-    let vms = vec![
-        on("a", PlannedVm { builds: true, ..vm("default/new", VmChange::Added, None, 1, Fate::Placed) }),
-        on("a", vm("shop/web", VmChange::Changed, Some(7), 8, Fate::Restarts)),
-        on("b", vm("shop/same", VmChange::Unchanged, Some(2), 2, Fate::Stays)),
-        vm("shop/idle", VmChange::Changed, Some(2), 3, Fate::Stopped),
-        PlannedVm {
-            detail: "no eligible node:\na: needs 8192 MiB of memory, 100 free".to_owned(),
-            ..vm("shop/huge", VmChange::Added, None, 1, Fate::Waits)
-        },
-    ];
-    vec![
-        event(Event::Planned(Planned { vms, id: String::new() })),
-        event(Event::Finished(Finished { good: true })),
-    ]
-}
-
-#[tokio::test]
-async fn dry_run_prints_plan_for_each_vm() {
-    insta::assert_snapshot!(deploy(planned(), &FakeNix::new(), "--dry-run").await, @"
-    default/new: added, generation 1, to be built, starts on a
-    shop/web: changed, generation 7 -> 8, restarts on a
-    shop/same: unchanged, generation 2, stays on b
-    shop/idle: changed, generation 2 -> 3, stopped
-    shop/huge: added, generation 1, waits: no eligible node: a: needs 8192 MiB of memory, 100 free
-    --- stderr
-    locking .
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
 async fn build_logs_are_printed_on_request() {
     let ran = deploy(all_well(), &FakeNix::new(), "-L").await;
     assert!(ran.err.contains("microvm-run> patching\nbuilding microvm-hello\n"), "{ran}");
-}
-
-#[tokio::test]
-async fn deploy_result_is_available_as_json() {
-    insta::assert_snapshot!(deploy(all_well(), &FakeNix::new(), "-o json").await.out, @r#"
-    {
-      "deployment": "0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f",
-      "good": true,
-      "vms": [
-        {
-          "vm": "default/hello",
-          "generation": 1,
-          "change": "added",
-          "stage": "healthy",
-          "node": "a",
-          "detail": null,
-          "address": null,
-          "dnsName": null,
-          "ports": []
-        },
-        {
-          "vm": "shop/web",
-          "generation": 7,
-          "change": "changed",
-          "stage": "healthy",
-          "node": "b",
-          "detail": null,
-          "address": null,
-          "dnsName": null,
-          "ports": []
-        },
-        {
-          "vm": "shop/idle",
-          "generation": 2,
-          "change": "unchanged",
-          "stage": "stopped",
-          "node": null,
-          "detail": null,
-          "address": null,
-          "dnsName": null,
-          "ports": []
-        }
-      ],
-      "unlisted": []
-    }
-    "#);
-    let ran = deploy(one_failed(), &FakeNix::new(), "-o json").await;
-    assert_eq!(ran.code, 8, "{ran}");
-    insta::assert_snapshot!(ran.out, @r#"
-    {
-      "deployment": "0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f",
-      "good": false,
-      "vms": [
-        {
-          "vm": "default/hello",
-          "generation": 1,
-          "change": "added",
-          "stage": "healthy",
-          "node": "a",
-          "detail": null,
-          "address": null,
-          "dnsName": null,
-          "ports": []
-        },
-        {
-          "vm": "shop/web",
-          "generation": 7,
-          "change": "changed",
-          "stage": "failed",
-          "node": null,
-          "detail": "no host has 8192 MiB",
-          "address": null,
-          "dnsName": null,
-          "ports": []
-        },
-        {
-          "vm": "shop/idle",
-          "generation": 2,
-          "change": "unchanged",
-          "stage": "stopped",
-          "node": null,
-          "detail": null,
-          "address": null,
-          "dnsName": null,
-          "ports": []
-        }
-      ],
-      "unlisted": []
-    }
-    "#);
-}
-
-#[tokio::test]
-async fn failed_vm_is_listed_with_reason() {
-    let ran = deploy(one_failed(), &FakeNix::new(), "").await;
-    let (_, end) = ran.err.split_once("shop/web: failed").unwrap();
-    insta::assert_snapshot!(format!("shop/web: failed{end}--- exit {}", ran.code), @"
-    shop/web: failed: no host has 8192 MiB
-    error: 1 of 3 VMs is not healthy
-      shop/web: failed: no host has 8192 MiB
-    hint: run `blixard vm show VM` and `blixard vm logs VM` for details
-    --- exit 8
-    ");
 }
 
 /// Captures standard error, and notifies when `word` has been written.
@@ -379,41 +194,9 @@ async fn interruption_reports_whether_deployment_continues() {
 }
 
 #[tokio::test]
-async fn evaluation_and_build_failures_exit_with_7() {
-    let status = Status::invalid_argument("evaluation failed: undefined variable `lib`");
-    let events = ending_with(vec![event(Event::Evaluating(Evaluating {}))], status);
-    insta::assert_snapshot!(deploy(events, &FakeNix::new(), ".").await, @"
-    --- stderr
-    locking .
-    evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
-    error: evaluation failed: undefined variable `lib`
-    --- exit 7
-    ");
-    let status = with_hint(Status::aborted("building /nix/store/x.drv failed\n  > no space"), "`nix log`");
-    assert_eq!(deploy(ending_with(evaluated(), status), &FakeNix::new(), ".").await.code, 7);
-}
-
-#[tokio::test]
-async fn rejected_deployment_exits_with_6() {
-    let status = Status::failed_precondition("vm shop/web is defined by github:owner/shop");
-    let status = with_hint(status, "`--take-over` takes it over");
-    insta::assert_snapshot!(deploy(ending_with(evaluated(), status), &FakeNix::new(), ".").await, @"
-    --- stderr
-    locking .
-    evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
-    evaluation warning: `x` is old
-    use `y`
-    building microvm-hello
-    building microvm-web
-    error: vm shop/web is defined by github:owner/shop
-    hint: `--take-over` takes it over
-    --- exit 6
-    ");
-}
-
-#[tokio::test]
 async fn lost_daemon_hint_depends_on_acceptance() {
-    let events = ending_with(accepted(), Status::unavailable("this server has stopped"));
+    let mut events = accepted();
+    events.push(Err(Status::unavailable("this server has stopped")));
     let ran = deploy(events, &FakeNix::new(), "").await;
     let (_, end) = ran.err.split_once("healthy on a\n").unwrap();
     insta::assert_snapshot!(format!("{end}--- exit {}", ran.code), @"
@@ -449,13 +232,36 @@ async fn vm_without_host_is_pending_but_fails_in_json() {
 }
 
 #[tokio::test]
-async fn pruning_empty_flake_hints_at_vm_delete() {
-    let events =
-        vec![Err(with_reason(Status::invalid_argument("the flake's `microvms` is empty"), Reason::NoVms))];
-    insta::assert_snapshot!(deploy(events, &FakeNix::new(), "--prune -q").await, @"
-    --- stderr
-    error: the flake's `microvms` is empty
-    hint: `--prune` never deletes all VMs of a flake; delete the last ones with `blixard vm delete`
-    --- exit 7
-    ");
+async fn dry_run_prints_a_reason_on_one_line() {
+    let vms = vec![PlannedVm {
+        vm: "shop/huge".to_owned(),
+        change: VmChange::Added.into(),
+        generation: 1,
+        fate: Fate::Waits.into(),
+        detail: "no eligible node:\na: is full".to_owned(),
+        ..PlannedVm::default()
+    }];
+    let planned = event(Event::Planned(Planned { vms, id: String::new() }));
+    let events = vec![planned, event(Event::Finished(Finished { good: true }))];
+    let ran = deploy(events, &FakeNix::new(), "--dry-run").await;
+    assert_eq!(ran.out, "shop/huge: added, generation 1, waits: no eligible node: a: is full\n");
+}
+
+#[tokio::test]
+async fn vm_that_is_not_pruned_is_a_failure_unless_it_is_kept() {
+    let failure = "error: could not prune 1 VM\n  default/old: removed from the flake, cannot be pruned: its host may write\n";
+    for (kept, detail, code, expected) in [
+        (false, "its host\nmay write", 8, failure),
+        (true, "still a configuration", 0, "VM default/old: not pruned: still a configuration\n"),
+    ] {
+        let detail = detail.to_owned();
+        let vm = UnlistedVm { vm: "default/old".to_owned(), detail, kept, ..UnlistedVm::default() };
+        let events = vec![
+            event(Event::Accepted(Accepted::default())),
+            event(Event::Unlisted(Unlisted { vms: vec![vm] })),
+            event(Event::Finished(Finished { good: true })),
+        ];
+        let ran = deploy(events, &FakeNix::new(), "--prune").await;
+        assert!(ran.code == code && ran.err.contains(expected), "{ran}");
+    }
 }

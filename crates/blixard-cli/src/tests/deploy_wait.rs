@@ -8,7 +8,7 @@ use blixard_api::v1::{DeployedVm, Stage, UnlistedVm};
 use tokio::sync::Notify;
 
 use super::daemon::{Daemon, Script};
-use super::deploy::{Bell, Events, accepted, all_well, deploy, evaluated, event, one_failed, stage};
+use super::deploy::{Bell, Events, accepted, deploy, evaluated, event, stage};
 use super::nix::FakeNix;
 use super::{Run, blixard};
 use crate::environment::Environment;
@@ -50,12 +50,6 @@ fn end(ran: &Run, start: &str) -> String {
     format!("{start}{end}--- exit {}", ran.code)
 }
 
-/// Deploys against a daemon that never finishes.
-async fn no_wait(events: Events, flags: &str) -> Run {
-    let (daemon, nix) = (Daemon::start(Script { events, hang: true, ..Script::default() }), FakeNix::new());
-    blixard(&daemon.socket(), &nix.nix(), &format!("deploy --no-wait {flags}")).await
-}
-
 #[tokio::test]
 async fn until_promotion_fails_if_another_vm_has_failed() {
     let promotion = blixard_model::rollout_wait::Wait::Promotion(7).to_string();
@@ -80,30 +74,14 @@ fn first_stage(events: &Events) -> usize {
 }
 
 #[tokio::test]
-async fn no_wait_returns_after_commit() {
-    insta::assert_snapshot!(end(&no_wait(accepted(), "").await, "shop/idle: stopped"), @"
-    shop/idle: stopped
-    committed the deployment of 3 VMs
-    hint: the deployment continues in the background; follow it with `blixard vm list --watch`
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
-async fn no_wait_prints_current_stages_as_json() {
-    let ran = no_wait(accepted(), "--json").await;
-    let json = ran.json();
-    assert_eq!((ran.code, json["good"].as_bool()), (0, Some(false)));
-    assert_eq!([0, 1, 2].map(|at| json["vms"][at]["stage"].clone()), ["placing", "placing", "stopped"]);
-}
-
-#[tokio::test]
 async fn no_wait_reports_failed_pruning() {
     let mut events = accepted();
     let vm =
         UnlistedVm { vm: "shop/old".to_owned(), detail: "no quorum".to_owned(), ..UnlistedVm::default() };
     events.insert(first_stage(&events), event(Event::Unlisted(Unlisted { vms: vec![vm] })));
-    insta::assert_snapshot!(end(&no_wait(events, "--prune").await, "error:"), @"
+    let daemon = Daemon::start(Script { events, hang: true, ..Script::default() });
+    let ran = blixard(&daemon.socket(), &FakeNix::new().nix(), "deploy --no-wait --prune").await;
+    insta::assert_snapshot!(end(&ran, "error:"), @"
     error: could not prune 1 VM
       shop/old: removed from the flake, cannot be pruned: no quorum
     --- exit 8
@@ -117,36 +95,6 @@ async fn no_wait_fails_if_stream_ends_early() {
     for events in [evaluated(), committed] {
         assert_eq!(deploy(events, &FakeNix::new(), "--no-wait").await.code, 3);
     }
-}
-
-#[tokio::test]
-async fn invalid_flags_are_usage_errors() {
-    for flags in ["--no-wait --dry-run", "--timeout 10", "--timeout 0s"] {
-        assert_eq!(deploy(all_well(), &FakeNix::new(), flags).await.code, 2, "{flags}");
-    }
-}
-
-#[tokio::test]
-async fn unreached_timeout_changes_nothing() {
-    for events in [all_well(), one_failed()] {
-        let plain = deploy(events.clone(), &FakeNix::new(), "").await.to_string();
-        for flags in ["--timeout 1h", "--timeout 9999999999y"] {
-            assert_eq!(deploy(events.clone(), &FakeNix::new(), flags).await.to_string(), plain);
-        }
-    }
-}
-
-#[tokio::test]
-async fn timeout_kills_local_nix() {
-    let nix = FakeNix::new();
-    nix.hangs();
-    insta::assert_snapshot!(deploy(all_well(), &nix, "--timeout 1ms").await, @"
-    --- stderr
-    locking .
-    error: timed out after 1ms; the deployment was not committed, and nothing was changed
-    hint: run the command again with a longer `--timeout`
-    --- exit 8
-    ");
 }
 
 #[tokio::test]

@@ -44,7 +44,8 @@ fn pinned(frames: Vec<Vec<Vm>>) -> Script {
 
 #[tokio::test]
 async fn drain_prints_each_move() {
-    insta::assert_snapshot!(Daemon::start(movable()).polling("node drain a").await, @"
+    let daemon = Daemon::start(movable());
+    insta::assert_snapshot!(daemon.polling("node drain a").await, @"
     a: drained, 0 VMs
     --- stderr
     waiting up to 30m for 1 VM to leave a
@@ -52,23 +53,7 @@ async fn drain_prints_each_move() {
     shop/db: starting on b
     --- exit 0
     ");
-}
-
-#[tokio::test]
-async fn drain_stops_when_only_unmovable_vms_remain() {
-    let daemon = Daemon::start(pinned(vec![db("a", VmStatus::Healthy)]));
-    insta::assert_snapshot!(daemon.polling("node drain a").await, @"
-    a: draining, 1 VM
-      shop/db stays: its volume is on a
-    --- stderr
-    waiting up to 30m for 1 VM to leave a
-    shop/db stays for now: its volume is on a
-    error: 1 VM cannot move away from a
-    hint: to move VMs with their local volumes, run `blixard node drain a --move-volumes`
-    hint: to stop such VMs anyway, run `blixard node drain a --deadline 1m`
-    hint: the drain continues in the background; cancel it with `blixard node uncordon a`
-    --- exit 8
-    ");
+    assert!(daemon.calls().starts_with("a Draining, 1 at a time, until None ms"));
 }
 
 #[tokio::test]
@@ -86,32 +71,6 @@ async fn cancelled_drain_is_not_restarted() {
     let ran = daemon.polling("node drain a").await;
     assert!(ran.code == 8 && ran.err.ends_with("the drain was cancelled: a is now ready\n"), "{ran}");
     assert_eq!(daemon.calls().matches("Draining").count(), 1);
-}
-
-#[tokio::test]
-async fn dry_run_shows_moves_and_changes_nothing() {
-    let daemon = Daemon::start(movable());
-    insta::assert_snapshot!(daemon.blixard("node drain a --dry-run").await, @"
-    a: would be drained, 1 VM
-      shop/db would move to b
-    --- exit 0
-    ");
-    assert!(!daemon.calls().contains("Draining"));
-    let daemon = Daemon::start(pinned(vec![db("a", VmStatus::Healthy)]));
-    insta::assert_snapshot!(daemon.blixard("node drain a --dry-run --json").await, @r#"
-    {
-      "dryRun": true,
-      "moves": [
-        {
-          "reason": "b: its volume is on a",
-          "to": null,
-          "vm": "shop/db"
-        }
-      ],
-      "node": "a"
-    }
-    --- exit 0
-    "#);
 }
 
 fn replicas(node: &str, status: VmStatus) -> Vec<Vm> {

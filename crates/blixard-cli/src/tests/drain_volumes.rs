@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use blixard_api::v1::{MoveVolumesResponse, NodeState, Operation, RemainingVm, SetAdmissionResponse};
-use serde_json::json;
 use tonic::Status;
 
 use super::Run;
@@ -91,26 +90,6 @@ async fn wide_drain_prints_every_move_and_failure() {
     let ran = drain(&large_drain(), "-o wide").await;
     let counts = [": moving ", " has failed: ", ": moved "].map(|text| ran.err.matches(text).count());
     assert_eq!(counts, [28, 14, 14], "{ran}");
-}
-
-#[tokio::test]
-async fn dry_run_has_one_entry_for_equal_replicas() {
-    let mut vms = replicas(0..14, 0, |_, vm| leaving(0, vm));
-    vms.push(blocked("shop/mail"));
-    let moves = moves(vec![vms], Vec::new());
-    insta::assert_snapshot!(drain(&moves, "--dry-run").await, @"
-    a: would be drained, 15 VMs
-      shop/db-0 would move from a to b, with a restart; downtime: a shutdown and a boot
-        and 13 more like it: shop/db-1, shop/db-2, shop/db-3, …
-      shop/mail would stay: no host has room
-    --- exit 0
-    ");
-    assert_eq!(*moves.dry_runs.lock(), [true]);
-    let planned = drain(&moves, "--dry-run --json").await.json();
-    assert_eq!(
-        planned["moves"][13],
-        json!({ "vm": "shop/db-13", "to": "b", "method": "restart", "reason": null })
-    );
 }
 
 #[tokio::test]

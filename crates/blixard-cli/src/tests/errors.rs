@@ -1,44 +1,9 @@
-//! Errors for a daemon that is unreachable or too old.
-
-use std::path::Path;
+//! Errors for a daemon that closes the connection or is too old.
 
 use tokio::io::AsyncReadExt as _;
 
+use super::blixard_with;
 use super::daemon::{Daemon, Script};
-use super::{Run, blixard};
-use crate::flake::Nix;
-
-async fn list(socket: &Path) -> Run {
-    let mut ran = blixard(socket, &Nix::in_path(), "vm list").await;
-    ran.err = ran.err.replace(socket.parent().unwrap().to_str().unwrap(), "/run/blixard");
-    ran
-}
-
-#[tokio::test]
-async fn missing_socket_exits_with_3() {
-    let dir = tempfile::tempdir().unwrap();
-    insta::assert_snapshot!(list(&dir.path().join("blixardd.sock")).await, @"
-    --- stderr
-    error: cannot connect to blixardd at /run/blixard/blixardd.sock
-    caused by: No such file or directory (os error 2)
-    hint: check that the daemon is running: `systemctl status blixardd`
-    --- exit 3
-    ");
-}
-
-#[tokio::test]
-async fn socket_without_listener_exits_with_3() {
-    let dir = tempfile::tempdir().unwrap();
-    let socket = dir.path().join("blixardd.sock");
-    drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
-    insta::assert_snapshot!(list(&socket).await, @"
-    --- stderr
-    error: cannot connect to blixardd at /run/blixard/blixardd.sock
-    caused by: Connection refused (os error 111)
-    hint: check that the daemon is running: `systemctl status blixardd`
-    --- exit 3
-    ");
-}
 
 #[tokio::test]
 async fn lost_connection_is_not_retried() {
@@ -54,7 +19,7 @@ async fn lost_connection_is_not_retried() {
         }
     };
     tokio::select! {
-        ran = list(&socket) => {
+        ran = blixard_with(&socket, "vm list", |_| {}) => {
             assert!(ran.err.starts_with("error: lost the connection to blixardd\ncaused by: "), "{ran}");
             assert_eq!(ran.code, 3, "{ran}");
         }
@@ -95,4 +60,11 @@ async fn status_of_an_unsupported_cluster_has_the_steps_of_an_upgrade() {
     let machine_version = Some(blixard_model::StateMachineVersion::V11);
     let ran = Daemon::start(Script { machine_version, ..Script::default() }).blixard("status").await;
     assert!(ran.err.contains("all servers together"), "{ran}");
+}
+
+#[tokio::test]
+async fn gc_only_blixard_fails_on_older_daemon() {
+    let ran = Daemon::start(Script::default()).blixard("gc --only-blixard").await;
+    assert_eq!((ran.code, ran.out.as_str()), (1, ""), "{}", ran.err);
+    assert!(ran.err.contains("different versions"), "{}", ran.err);
 }

@@ -1,4 +1,4 @@
-//! Commands that are given the name of a group of replicas.
+//! Groups with replicas that are not healthy. The transcript `group_names` checks healthy ones.
 
 use blixard_api::v1::guest_output::Output;
 use blixard_api::v1::{LogLine, Vm, VmStatus};
@@ -21,55 +21,16 @@ fn script(statuses: [VmStatus; 3]) -> Script {
         vm("shop/web-7", VmStatus::Healthy),
     ];
     let log = vec![Ok(LogLine { text: "booted".to_owned(), ..LogLine::default() })];
-    Script { vms, log, gone: true, guest: Some(Echo(vec![Output::Exit(0)])), ..Script::default() }
-}
-
-fn healthy() -> Daemon {
-    Daemon::start(script([VmStatus::Healthy; 3]))
-}
-
-fn names(json: &serde_json::Value) -> Vec<&str> {
-    json["vms"].as_array().unwrap().iter().map(|vm| vm["vm"].as_str().unwrap()).collect()
-}
-
-const REPLICAS: [&str; 3] = ["shop/web-0", "shop/web-2", "shop/web-10"];
-
-#[tokio::test]
-async fn commands_act_on_every_replica_in_order() {
-    for verb in ["start", "stop --no-wait", "restart", "delete", "delete --dry-run", "show", "history"] {
-        let ran = healthy().blixard(&format!("vm {verb} shop/web --json")).await;
-        assert_eq!((ran.code, names(&ran.json())), (0, REPLICAS.to_vec()), "{verb}");
-    }
-    let explained = healthy().blixard("vm explain shop/web --json").await.json();
-    assert_eq!(names(&explained).len(), 3);
+    Script { vms, log, guest: Some(Echo(vec![Output::Exit(0)])), ..Script::default() }
 }
 
 #[tokio::test]
-async fn groups_and_vms_can_be_mixed() {
-    let started = healthy().blixard("vm start shop/web-2 shop/web shop/db --json").await.json();
-    assert_eq!(names(&started), ["shop/web-2", "shop/web-0", "shop/web-10", "shop/db"]);
-}
-
-#[tokio::test]
-async fn show_counts_healthy_replicas() {
+async fn replica_that_is_being_removed_is_left_out() {
     let daemon = Daemon::start(script([VmStatus::Healthy, VmStatus::Failed, VmStatus::Healthy]));
-    insta::assert_snapshot!(daemon.blixard("vm show shop/web").await, @"
-    Group:        shop/web
-    Status:       2 of 3 replicas healthy
-
-    NAME          STATUS    NODE   GENERATION   VCPUS   MEMORY    REASON
-    shop/web-0    healthy   a      2            1       256 MiB
-    shop/web-2    failed    a      2            1       256 MiB
-    shop/web-10   healthy   a      2            1       256 MiB
-    --- exit 0
-    ");
-    assert!(daemon.blixard("vm show shop/web-2").await.out.contains("\nGroup:        shop/web\n"));
-}
-
-#[tokio::test]
-async fn list_filters_by_group() {
-    let ran = healthy().blixard("vm list -q --group shop/web --status healthy").await;
-    assert_eq!(ran.out, "shop/web-0\nshop/web-10\nshop/web-2\n");
+    let shown = daemon.blixard("vm show shop/web").await.out;
+    assert!(shown.contains("2 of 3 replicas healthy") && !shown.contains("web-11"), "{shown}");
+    let logs = daemon.blixard("logs shop/web").await.out;
+    assert_eq!(logs, "web-0 | booted\nweb-2 | booted\nweb-10 | booted\n");
 }
 
 #[tokio::test]
@@ -89,23 +50,6 @@ async fn restart_ends_at_first_unhealthy_replica() {
 }
 
 #[tokio::test]
-async fn group_cannot_restart_without_waiting() {
-    let daemon = healthy();
-    assert_eq!(daemon.blixard("vm restart shop/web --no-wait").await.code, 2);
-    assert!(!daemon.calls().contains("restart shop/web-"));
-}
-
-#[tokio::test]
-async fn logs_name_each_replica() {
-    assert_eq!(
-        healthy().blixard("logs shop/web").await.out,
-        "web-0 | booted\nweb-2 | booted\nweb-10 | booted\n"
-    );
-    let followed = healthy().blixard("logs -f shop/web --json").await.out;
-    assert!(REPLICAS.iter().all(|vm| followed.contains(&format!(r#"{{"vm":"{vm}","#))), "{followed}");
-}
-
-#[tokio::test]
 async fn logs_fail_if_no_replica_has_any() {
     let log = vec![Err(tonic::Status::failed_precondition("it has never run"))];
     let ran = Daemon::start(Script { log, ..script([VmStatus::Pending; 3]) }).blixard("logs shop/web").await;
@@ -122,10 +66,4 @@ async fn single_vm_commands_name_their_replica() {
     }
     let ran = Daemon::start(script([VmStatus::Starting; 3])).blixard("vm exec -n shop/web -- true").await;
     assert_eq!(ran.err, "using shop/web-0 (starting); no replica of shop/web is healthy\n");
-}
-
-#[tokio::test]
-async fn group_of_another_tenant_is_suggested() {
-    let ran = healthy().blixard("vm show web").await;
-    assert!(ran.code == 5 && ran.err.ends_with("hint: did you mean shop/web?\n"), "{ran}");
 }

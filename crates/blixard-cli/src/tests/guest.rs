@@ -71,29 +71,12 @@ async fn run(outputs: Vec<Output>, words: &str, adjust: impl FnOnce(&mut Environ
     blixard_with(&daemon.socket(), words, adjust).await
 }
 
-fn with_input(environment: &mut Environment<'_>) {
-    environment.input = Box::new(TITLE.as_bytes());
-}
-
-#[tokio::test]
-async fn exec_passes_bytes_and_exit_code() {
-    let outputs = vec![Output::Stderr(Bytes::from(TITLE)), Output::Exit(42)];
-    let ran = run(outputs, "vm exec web -- cat", with_input).await;
-    assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (42, TITLE, TITLE));
-}
-
-#[tokio::test]
-async fn exec_skips_input_on_request() {
-    let ran = run(vec![Output::Exit(0)], "vm exec -n web -- cat", with_input).await;
-    assert_eq!(ran.to_string(), "--- exit 0");
-}
-
 #[tokio::test]
 async fn exec_sanitizes_output_to_terminal() {
     let split_character = [b"\xc3", b"\xa9"].map(|byte| Output::Data(Bytes::from_static(byte)));
     let outputs = [split_character, [Output::Stderr(Bytes::from(TITLE)), Output::Exit(0)]].concat();
     let ran = run(outputs, "vm exec web -- cat", |environment| {
-        with_input(environment);
+        environment.input = Box::new(TITLE.as_bytes());
         let terminal = Some(Terminal::new(|| 80, None, None));
         (environment.out_terminal, environment.err_terminal) = (terminal, terminal);
     });
@@ -104,13 +87,6 @@ async fn exec_sanitizes_output_to_terminal() {
 async fn session_without_exit_is_an_error() {
     let ran = run(Vec::new(), "vm exec web -- true", |_| {}).await;
     assert!(ran.code == 3 && ran.err.contains("lost the connection to the guest"), "{ran}");
-}
-
-#[tokio::test]
-async fn copy_needs_exactly_one_guest_path() {
-    for words in ["vm cp a b", "vm cp web:/a db:/b"] {
-        assert_eq!(run(Vec::new(), words, |_| {}).await.code, 2, "{words}");
-    }
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Help, version and usage errors.
+//! `--help` and `--version`.
 
 use super::blixard;
 use crate::flake::Nix;
@@ -253,27 +253,4 @@ async fn commands_have_examples_in_help() {
 #[tokio::test]
 async fn version_goes_to_standard_output() {
     assert_eq!(output("--version").await, format!("blixard {}\n--- exit 0", env!("CARGO_PKG_VERSION")));
-}
-
-#[tokio::test]
-async fn invalid_command_line_exits_with_2() {
-    assert!(output("vm").await.ends_with("--- exit 2"));
-    insta::assert_snapshot!(output("vm lst").await, @"
-    --- stderr
-    error: unrecognized subcommand 'lst'
-
-      tip: some similar subcommands exist: 'ls', 'list'
-
-    Usage: blixard vm [OPTIONS] <COMMAND>
-
-    For more information, try '--help'.
-    --- exit 2
-    ");
-    insta::assert_snapshot!(output("deploy .#packages.x").await, @"
-    --- stderr
-    error: invalid value '.#packages.x' for '[FLAKEREF]...': `#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`; a VM name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-
-    For more information, try '--help'.
-    --- exit 2
-    ");
 }

@@ -43,25 +43,6 @@ async fn flake_is_locked_locally_and_uploaded() {
 }
 
 #[tokio::test]
-async fn nix_warnings_are_printed_once() {
-    let nix = FakeNix::new();
-    nix.set_stderr("metadata", "warning: Git tree '/home/me/infra' is dirty\n");
-    let ran = deploy(all_well(), &nix, ".").await;
-    assert_eq!(ran.err.matches("is dirty\n").count(), 1, "{ran}");
-}
-
-#[tokio::test]
-async fn incomplete_lock_file_prints_hint() {
-    let nix = FakeNix::new();
-    nix.set_stderr(
-        "metadata",
-        "warning: not writing modified lock file of flake 'path:/x':\n\u{2022} Added\n",
-    );
-    let ran = deploy(all_well(), &nix, ".").await;
-    assert!(ran.err.contains("Added\nhint: run `nix flake lock`"), "{ran}");
-}
-
-#[tokio::test]
 async fn missing_hash_is_queried_from_store() {
     // The output of Nix 2.26.3 for a plain directory.
     let nix = FakeNix::new();
@@ -86,71 +67,6 @@ async fn missing_hash_is_queried_from_store() {
 }
 
 #[tokio::test]
-async fn nix_errors_are_printed_with_hints() {
-    let nix = FakeNix::new();
-    nix.fails(
-        "path '/root' does not contain a 'flake.nix', searching up\nerror: could not find a flake.nix file\n",
-    );
-    insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @"
-    --- stderr
-    locking .
-    error: `nix flake metadata --json --no-write-lock-file .` failed
-      path '/root' does not contain a 'flake.nix', searching up
-      could not find a flake.nix file
-    hint: check that flake.nix exists; in a git repository it must be tracked: `git add flake.nix`
-    --- exit 7
-    ");
-    nix.fails("error: opening Git repository \"/x\": repository path '/x' is not owned by current user\n");
-    insta::assert_snapshot!(deploy(all_well(), &nix, "/x").await, @r#"
-    --- stderr
-    locking /x
-    error: `nix flake metadata --json --no-write-lock-file /x` failed
-      opening Git repository "/x": repository path '/x' is not owned by current user
-    hint: run it as the owner of the repository, or trust it: `git config --global --add safe.directory PATH`
-    --- exit 7
-    "#);
-    nix.fails("error: syntax error, unexpected end of file\n");
-    insta::assert_snapshot!(deploy(all_well(), &nix, "/x").await, @"
-    --- stderr
-    locking /x
-    error: `nix flake metadata --json --no-write-lock-file /x` failed
-      syntax error, unexpected end of file
-    --- exit 7
-    ");
-    nix.set_stdout("metadata", "{}");
-    insta::assert_snapshot!(deploy(all_well(), &FakeNix::missing(), ".").await, @"
-    --- stderr
-    locking .
-    error: cannot start `nix`
-    caused by: No such file or directory (os error 2)
-    hint: `blixard deploy` needs Nix; install it or add it to PATH
-    --- exit 7
-    ");
-}
-
-#[tokio::test]
-async fn unexpected_nix_output_is_error() {
-    let nix = FakeNix::new();
-    nix.set_stdout("metadata", r#"{"originalUrl":"path:/x","path":"/tmp/x"}"#);
-    insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @"
-    --- stderr
-    locking .
-    error: cannot parse the output of `nix flake metadata --json`
-    caused by: missing field `locked` at line 1 column 41
-    --- exit 7
-    ");
-    nix.set_stdout("metadata", r#"{"originalUrl":"path:/x","path":"/tmp/x","locked":{}}"#);
-    insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @r#"
-    --- stderr
-    locking .
-    error: Nix returned an invalid store path for the flake
-    caused by: "/tmp/x" is not a store path
-    caused by: path is outside the configured store directory
-    --- exit 7
-    "#);
-}
-
-#[tokio::test]
 async fn override_reaches_nix_and_hides_revision() {
     let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
     let nix = FakeNix::new();
@@ -162,16 +78,6 @@ async fn override_reaches_nix_and_hides_revision() {
     assert!(nix.calls().ends_with(options), "{}", nix.calls());
     let calls = daemon.calls();
     assert!(calls.contains(" rev: None") && calls.contains("lock: Some("), "{calls}");
-}
-
-#[tokio::test]
-async fn impure_is_refused_before_nix_runs() {
-    let nix = FakeNix::new();
-    for words in ["--impure", ". --impure", "-- --impure"] {
-        let ran = deploy(all_well(), &nix, words).await;
-        assert!(ran.code == 2 && ran.err.contains("in pure mode"), "{ran}");
-    }
-    assert_eq!(nix.calls(), "");
 }
 
 /// The fields are those that `CmdFlakeMetadata` of Determinate Nix 3 prints with `lazy-trees` and `lazy-locks`: no
@@ -203,4 +109,13 @@ async fn lazy_trees_and_lazy_locks_are_resolved_by_the_caller() {
     for expected in [path, hash, rev, "lock: Some(", "nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source\n"] {
         assert!(calls.contains(expected), "{expected}: {calls}");
     }
+}
+
+#[tokio::test]
+async fn deploy_accepts_vms_of_both_outputs() {
+    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
+    let nix = FakeNix::new();
+    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy .#a .#nixosConfigurations.b #c .#a").await;
+    assert_eq!(ran.code, 0, "{ran}");
+    assert!(daemon.calls().contains(r#"deploy ["a", "c"]"#));
 }

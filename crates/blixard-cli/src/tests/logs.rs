@@ -1,42 +1,13 @@
-//! `blixard vm logs`.
+//! `blixard vm logs` with escape sequences, broken streams, restarts and moves.
 
-use blixard_api::v1::{Vm, VmStatus};
-use std::io::{self, Write};
-
-use blixard_api::v1::{LogLine, LogLineKind};
+use blixard_api::v1::{LogLine, LogLineKind, Vm, VmStatus};
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 
-use crate::run::run;
-
 fn lines() -> Vec<Result<LogLine, Status>> {
     let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned(), ..LogLine::default() });
     vec![line(1, "[    0.000000] Linux"), line(2, ""), line(3, "\u{1b}[32mhello login: ")]
-}
-
-#[tokio::test]
-async fn logs_pass_tail_and_follow_to_daemon() {
-    let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
-    let ran = daemon.blixard("vm logs hello --raw").await;
-    assert_eq!(ran.out, "[    0.000000] Linux\n\n\u{1b}[32mhello login: \n");
-    assert_eq!((ran.code, ran.err.as_str()), (0, ""));
-    daemon.blixard("vm logs -n 5 -f shop/web").await;
-    insta::assert_snapshot!(daemon.calls(), @"
-    logs default/hello tail None follow false
-    logs shop/web tail Some(5) follow true
-    ");
-}
-
-#[tokio::test]
-async fn json_logs_print_one_object_per_line() {
-    let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("vm logs hello -o json").await, @r#"
-    {"atMs":1,"text":"[    0.000000] Linux","node":null,"runId":null}
-    {"atMs":2,"text":"","node":null,"runId":null}
-    {"atMs":3,"text":"\u001b[32mhello login: ","node":null,"runId":null}
-    --- exit 0
-    "#);
 }
 
 #[tokio::test]
@@ -64,50 +35,6 @@ async fn lines_before_error_are_printed() {
     ");
 }
 
-/// A reader that closes the pipe after some bytes, like `head`.
-struct Head(usize);
-
-impl Write for Head {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0 == 0 {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        self.0 = self.0.saturating_sub(bytes.len());
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[tokio::test]
-async fn closed_pipe_ends_logs_successfully() {
-    let daemon = Daemon::start(Script { log: lines(), endless: true, ..Script::default() });
-    for format in ["table", "json"] {
-        let (mut out, mut err) = (Head(40), Vec::new());
-
-        let environment = super::environment(&mut out, &mut err);
-        let socket = daemon.socket();
-        let words =
-            ["blixard", "--socket", socket.to_str().unwrap(), "-o", format, "vm", "logs", "-f", "hello"];
-        let code = run(words.map(Into::into), environment).await;
-        assert_eq!((code, String::from_utf8(err).unwrap().as_str()), (0, ""), "{format}");
-    }
-}
-
-#[tokio::test]
-async fn piped_logs_have_no_escape_sequences() {
-    let log = vec![Ok(LogLine {
-        at_ms: 0,
-        text: "\u{1b}c\u{1b}[2J\u{1b}[32mSeaBIOS".to_owned(),
-        ..LogLine::default()
-    })];
-    let daemon = Daemon::start(Script { log, ..Script::default() });
-    assert_eq!(daemon.blixard("logs hello --tail 5").await.out, "SeaBIOS\n");
-    assert_eq!(daemon.calls(), "logs default/hello tail Some(5) follow false");
-}
-
 #[tokio::test]
 async fn following_ends_when_task_has_no_retries_left() {
     let task = |status| Vm { spec: r#"{"kind":"task"}"#.to_owned(), ..super::vm::vm("default/job", status) };
@@ -115,17 +42,6 @@ async fn following_ends_when_task_has_no_retries_left() {
     let daemon = Daemon::start(Script { frames, hang: true, ..Script::default() });
     assert_eq!(daemon.polling("vm logs -f job").await.code, 0);
     assert_eq!(daemon.calls().matches("get default/job").count(), 2);
-}
-
-#[tokio::test]
-async fn since_is_sent_as_a_time() {
-    let line = |age_ms, text: &str| {
-        Ok(LogLine { at_ms: super::NOW_MS - age_ms, text: text.to_owned(), ..LogLine::default() })
-    };
-    let daemon =
-        Daemon::start(Script { log: vec![line(60_001, "old"), line(60_000, "new")], ..Script::default() });
-    assert_eq!(daemon.blixard("vm logs hello --since 1m").await.out, "new\n");
-    assert!(daemon.calls().starts_with(&format!("since {}\n", super::NOW_MS - 60_000)));
 }
 
 fn line_of(node: &str, run_id: &str, at_s: u64, text: &str) -> LogLine {
@@ -190,4 +106,16 @@ async fn followed_move_is_marked_once() {
     let notice = LogLine { kind: LogLineKind::Notice.into(), ..line_of("b", "", 2, "-- web moved to b --") };
     let daemon = daemon_with(vec![line_of("a", "r1", 1, "one"), notice, line_of("b", "r2", 3, "two")]);
     assert_eq!(daemon.blixard("vm logs web").await.out, "one\n-- web moved to b --\ntwo\n");
+}
+
+#[tokio::test]
+async fn only_raw_and_json_output_keep_escape_sequences() {
+    let daemon = daemon_with(vec![line_of("", "", 0, "\u{1b}c\u{1b}[2J\u{1b}[32mSeaBIOS")]);
+    for (flag, expected) in [
+        ("", "SeaBIOS"),
+        ("--raw", "\u{1b}c\u{1b}[2J\u{1b}[32mSeaBIOS"),
+        ("--json", r#"{"atMs":0,"text":"\u001bc\u001b[2J\u001b[32mSeaBIOS","node":null,"runId":null}"#),
+    ] {
+        assert_eq!(daemon.blixard(&format!("logs hello {flag}")).await.out, format!("{expected}\n"));
+    }
 }

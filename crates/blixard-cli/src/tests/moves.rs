@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::daemon::{Daemon, Script};
-use super::vm::vm;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -45,18 +44,8 @@ impl OperationService for Moves {
     }
 
     async fn r#move(&self, request: Request<v1::MoveVmRequest>) -> Reply<v1::MoveVmResponse> {
-        let request = request.into_inner();
-        if request.leave_shares {
-            return Ok(Response::new(v1::MoveVmResponse::default()));
-        }
-        if request.vm == "shop/web" {
-            return Err(Status::not_found("VM shop/web not found"));
-        }
-        Ok(Response::new(v1::MoveVmResponse {
-            operation: Some(Operation { to_node: request.node, ..moving(7, &request.vm) }),
-            why_not_live: "the CPUs differ".to_owned(),
-            size_mib: 64,
-        }))
+        assert!(request.get_ref().leave_shares);
+        Ok(Response::new(v1::MoveVmResponse::default()))
     }
 
     async fn move_volumes(&self, request: Request<v1::MoveVolumesRequest>) -> Reply<v1::MoveVolumesResponse> {
@@ -94,36 +83,7 @@ pub(super) fn failed(id: u64, vm: &str) -> Operation {
 }
 
 fn daemon(operations: Vec<Operation>) -> Daemon {
-    let vms = vec![v1::Vm { group: "shop/web".to_owned(), ..vm("shop/web-0", v1::VmStatus::Healthy) }];
-    Daemon::start(Script { vms, moves: Some(Moves { operations, ..Moves::default() }), ..Script::default() })
-}
-
-#[tokio::test]
-async fn move_explains_its_restart_and_waits() {
-    insta::assert_snapshot!(daemon(vec![moved(7, "shop/db")]).blixard("vm move shop/db --to b").await, @"
-    shop/db: moved from a to b, with a restart
-    --- stderr
-    shop/db: moving from a to b, with a restart; its volumes have 64 MiB
-    it cannot move live, because the CPUs differ
-    shop/db: move 7: copying
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
-async fn requested_restart_needs_no_explanation() {
-    let ran = daemon(Vec::new()).blixard("vm move shop/db --restart --no-wait").await;
-    assert_eq!(ran.out, "shop/db: move 7 has begun; follow it with `blixard operation wait 7`\n");
-    assert!(!ran.err.contains("cannot move live"), "{ran}");
-}
-
-#[tokio::test]
-async fn dry_run_of_a_move_shows_its_downtime() {
-    insta::assert_snapshot!(daemon(Vec::new()).blixard("vm move shop/db --to c --dry-run").await, @"
-    shop/db: would move from a to c, with a restart; its volumes have 64 MiB; downtime: a shutdown and a boot
-    it cannot move live, because the CPUs differ
-    --- exit 0
-    ");
+    Daemon::start(Script { moves: Some(Moves { operations, ..Moves::default() }), ..Script::default() })
 }
 
 #[tokio::test]
@@ -141,10 +101,4 @@ async fn cancel_ends_only_a_move_in_progress() {
     operations.push(moving(7, "shop/db"));
     let ran = daemon(operations).blixard("vm move shop/db --cancel").await;
     assert_eq!(ran.out, "shop/db: cancelled move 7; it stays on a\n", "{ran}");
-}
-
-#[tokio::test]
-async fn group_cannot_move_as_a_whole() {
-    let ran = daemon(Vec::new()).blixard("vm move shop/web").await;
-    assert!(ran.code == 2 && ran.err.contains("name one, such as shop/web-0"), "{ran}");
 }

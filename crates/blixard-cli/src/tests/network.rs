@@ -1,14 +1,11 @@
-//! The network commands, and addresses and ports in `vm list` and `vm show`.
+//! The network commands with hosts that fail or do not respond, and the ingress's requests.
 
+use blixard_api::v1;
 use blixard_api::v1::network_service_server::NetworkService;
-use blixard_api::v1::{self, PortProtocol, VmStatus};
 use serde_json::json;
 use tonic::{Request, Response, Status};
 
-use super::blixard_with;
 use super::daemon::{Daemon, Script};
-use super::vm::vm;
-use crate::terminal::Terminal;
 
 const RANGE: &str = "10.213.0.0/16";
 
@@ -16,7 +13,6 @@ const RANGE: &str = "10.213.0.0/16";
 #[derive(Clone, Copy)]
 pub(super) enum Network {
     Off,
-    Working,
     PortClosed,
     /// It has 40 hosts, of which the last eight do not answer.
     Large,
@@ -41,9 +37,6 @@ impl NetworkService for Network {
         &self,
         _: Request<v1::ListDomainsRequest>,
     ) -> Result<Response<v1::ListDomainsResponse>, Status> {
-        if matches!(self, Self::Off) {
-            return Ok(Response::new(v1::ListDomainsResponse::default()));
-        }
         let failed = v1::IngressDomain {
             domain: "b.test".to_owned(),
             url: "https://b.test".to_owned(),
@@ -94,9 +87,7 @@ impl NetworkService for Network {
         &self,
         _: Request<v1::RenewCertificateRequest>,
     ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
-        let error = if matches!(self, Self::PortClosed) { "refused" } else { "" }.to_owned();
-        let domain = Some(v1::IngressDomain { error, ..domain() });
-        Ok(Response::new(v1::RenewCertificateResponse { ended: !matches!(self, Self::Off), domain }))
+        Ok(Response::new(v1::RenewCertificateResponse { ended: false, domain: Some(domain()) }))
     }
 
     async fn enable(
@@ -111,18 +102,7 @@ impl NetworkService for Network {
         &self,
         _: Request<v1::NetworkStatusRequest>,
     ) -> Result<Response<v1::NetworkStatusResponse>, Status> {
-        if matches!(self, Self::Off) {
-            return Ok(Response::new(v1::NetworkStatusResponse::default()));
-        }
-        let (address, public_key) = ("10.213.0.3".to_owned(), "a2V5".to_owned());
-        let announced = v1::NetworkHost { node: "n1".to_owned(), address, port: 7441, public_key, vms: 1 };
-        Ok(Response::new(v1::NetworkStatusResponse {
-            range: RANGE.to_owned(),
-            gateway: "10.213.0.1".to_owned(),
-            addresses_used: 2,
-            addresses_total: 65_533,
-            hosts: vec![announced, v1::NetworkHost { node: "n2".to_owned(), ..v1::NetworkHost::default() }],
-        }))
+        Ok(Response::new(v1::NetworkStatusResponse::default()))
     }
 
     async fn check(
@@ -132,7 +112,6 @@ impl NetworkService for Network {
         let problem = match self {
             Self::Off => return Ok(Response::new(v1::CheckNetworkResponse::default())),
             Self::Large => return Ok(Response::new(large_check())),
-            Self::Working => "",
             Self::PortClosed => "UDP port 7441 is closed.",
         };
         let host = |node: &str, peer: &str, problem: &str| {
@@ -191,26 +170,6 @@ async fn enable_warns_about_unchecked_hosts() {
 }
 
 #[tokio::test]
-async fn invalid_range_is_usage_error() {
-    assert_eq!(daemon(Network::Off).blixard("cluster network enable --range 127.0.0.0/8").await.code, 2);
-}
-
-#[tokio::test]
-async fn status_lists_tunnels() {
-    insta::assert_snapshot!(daemon(Network::Working).blixard("cluster network status").await, @"
-    Range:        10.213.0.0/16
-    Gateway:      10.213.0.1
-    Addresses:    2 of 65533 used
-
-    NODE   VMS   ADDRESS      UDP PORT   PUBLIC KEY
-    n1     1     10.213.0.3   7441       a2V5
-    n2     0     -            -          -
-    --- exit 0
-    ");
-    assert_eq!(daemon(Network::Off).blixard("cluster network status --json").await.json()["enabled"], false);
-}
-
-#[tokio::test]
 async fn check_fails_on_problem() {
     insta::assert_snapshot!(daemon(Network::PortClosed).blixard("network check").await, @"
     ok      n1: ready
@@ -221,72 +180,11 @@ async fn check_fails_on_problem() {
     error: found 1 problem
     --- exit 8
     ");
-    let ran = daemon(Network::Working).blixard("network check --json").await;
-    assert_eq!((ran.code, &ran.json()["ok"]), (0, &json!(true)));
-}
-
-#[tokio::test]
-async fn missing_network_is_refused_with_fix() {
-    let off = daemon(Network::Off).blixard("network check").await;
-    assert!(off.code == 6 && off.err.contains("blixard cluster network enable"), "{off}");
-}
-
-fn with_addresses() -> Daemon {
-    let port = |name: &str, port, publish, protocol: PortProtocol| v1::VmPort {
-        name: name.to_owned(),
-        port,
-        publish,
-        protocol: protocol.into(),
-        ..Default::default()
-    };
-    let web = v1::Vm {
-        address: "10.213.100.200".to_owned(),
-        dns_name: "web.shop.internal".to_owned(),
-        ports: vec![
-            port("dns", 53, None, PortProtocol::Udp),
-            port("http", 80, Some(8080), PortProtocol::Tcp),
-        ],
-        ..vm("shop/web", VmStatus::Healthy)
-    };
-    let db = v1::Vm { reason: "no room".to_owned(), ..vm("shop/db", VmStatus::Pending) };
-    Daemon::start(Script { vms: vec![web, db], ..Script::default() })
-}
-
-#[tokio::test]
-async fn piped_list_appends_address_and_ports() {
-    insta::assert_snapshot!(with_addresses().blixard("vm list").await, @"
-    NAME       STATUS    NODE   GENERATION   VCPUS   MEMORY    REASON    ADDRESS          PORTS
-    shop/web   healthy   a      2            1       256 MiB   -         10.213.100.200   53/udp,8080->80
-    shop/db    pending   a      2            1       256 MiB   no room   -                -
-    --- exit 0
-    ");
-}
-
-#[tokio::test]
-async fn narrow_terminal_shows_whole_address() {
-    let terminal = Some(Terminal::new(|| 80, None, Some("1".as_ref())));
-    let daemon = with_addresses();
-    let ran =
-        blixard_with(&daemon.socket(), "vm list", |environment| environment.out_terminal = terminal).await;
-    assert!(ran.out.contains("10.213.100.200") && ran.out.contains("no room"), "{ran}");
-    assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{ran}");
-}
-
-#[tokio::test]
-async fn vm_show_has_address_name_and_ports() {
-    let daemon = with_addresses();
-    let text = daemon.blixard("vm show shop/web").await.out;
-    for expected in ["10.213.100.200", "web.shop.internal", "dns 53/udp, http 8080->80"] {
-        assert!(text.contains(expected), "{text}");
-    }
-    let vm = daemon.blixard("vm show shop/web --json").await.json();
-    assert_eq!((&vm["address"], &vm["dnsName"]), (&json!("10.213.100.200"), &json!("web.shop.internal")));
-    assert_eq!(vm["ports"][1], json!({ "name": "http", "port": 80, "publish": 8080, "protocol": "tcp" }));
 }
 
 #[tokio::test]
 async fn ingress_list_shows_errors_whole() {
-    insta::assert_snapshot!(daemon(Network::Working).blixard("ingress list").await, @"
+    insta::assert_snapshot!(daemon(Network::PortClosed).blixard("ingress list").await, @"
     URL              VM         HEALTHY   CLIENTS   CERTIFICATE   EXPIRES
     https://a.test   shop/web   1/2       all       http-01       2027-01-15T08:00:00Z
     https://b.test   shop/web   1/2       listed    http-01       -
@@ -296,24 +194,11 @@ async fn ingress_list_shows_errors_whole() {
     warning: n2: HAProxy is not installed: install it
     --- exit 0
     ");
-    let json = daemon(Network::Working).blixard("ingress list --json").await.json();
-    assert_eq!(
-        (&json["domains"][0]["certificate"], &json["domains"][1]["expiresAtMs"]),
-        (&json!("http-01"), &json!(null))
-    );
-}
-
-#[tokio::test]
-async fn renew_fails_unless_the_order_has_succeeded() {
-    for (network, code) in [(Network::Working, 0), (Network::PortClosed, 8), (Network::Off, 8)] {
-        assert_eq!(daemon(network).blixard("ingress renew a.test").await.code, code);
-    }
-    assert_eq!(daemon(Network::Working).blixard("ingress renew https://a.test").await.code, 2);
 }
 
 #[tokio::test]
 async fn ingress_logs_give_causes_and_no_escape_sequences() {
-    let daemon = Daemon::start(Script { network: Some(Network::Working), ..Script::default() });
+    let daemon = daemon(Network::PortClosed);
     insta::assert_snapshot!(daemon.blixard("ingress logs a.test").await, @"
     2025-11-24T00:00:00Z 192.0.2.9 GET a.test/ 200 12ms web-0
     2025-11-24T00:00:00Z 192.0.2.9 GET a.test/cart 503 12ms - (no replica is healthy)
@@ -325,10 +210,23 @@ async fn ingress_logs_give_causes_and_no_escape_sequences() {
 
 #[tokio::test]
 async fn ingress_logs_print_one_json_object_for_each_request() {
-    let daemon = Daemon::start(Script { network: Some(Network::Working), ..Script::default() });
+    let daemon = daemon(Network::PortClosed);
     let expected = json!({
         "atMs": super::NOW_MS, "node": "n2", "client": "192.0.2.9", "method": "GET", "host": "a.test",
         "path": "/\u{1b}[2J", "status": 200, "bytes": 345, "durationMs": 12, "replica": "web-0", "cause": null,
     });
     assert_eq!(daemon.blixard("ingress logs a.test -n 1 --json").await.json(), expected);
+}
+
+#[tokio::test]
+async fn missing_network_is_refused_with_fix() {
+    let daemon = daemon(Network::Off);
+    assert_eq!(daemon.blixard("cluster network status --json").await.json()["enabled"], false);
+    let ran = daemon.blixard("network check").await;
+    assert!(ran.code == 6 && ran.err.contains("blixard cluster network enable"), "{ran}");
+}
+
+#[tokio::test]
+async fn renew_fails_while_the_order_has_not_ended() {
+    assert_eq!(daemon(Network::Off).blixard("ingress renew a.test").await.code, 8);
 }

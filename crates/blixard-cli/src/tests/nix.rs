@@ -35,11 +35,6 @@ impl FakeNix {
         nix
     }
 
-    /// An empty directory, as if Nix were not installed.
-    pub(super) fn missing() -> Self {
-        Self { dir: tempfile::tempdir().unwrap() }
-    }
-
     /// Sets the output of `metadata`, `prefetch`, `dump-path`, `--json` (of `nix eval`), `print-invalid` or `hash`.
     pub(super) fn set_stdout(&self, what: &str, text: &str) {
         write(self.path(what), text).unwrap();
@@ -58,18 +53,7 @@ impl FakeNix {
         write(self.path(&format!("{what}.breaks")), "").unwrap();
     }
 
-    /// Makes every call of `nix` fail with this error.
-    pub(super) fn fails(&self, text: &str) {
-        self.set_stderr("metadata", text);
-        self.program("nix", r#"cat "$here/metadata.err" >&2; exit 1"#);
-    }
-
-    /// Makes every call of `nix` run until it is killed.
-    pub(super) fn hangs(&self) {
-        self.program("nix", "exec tail -f /dev/null");
-    }
-
-    pub(super) fn program(&self, name: &str, script: &str) {
+    fn program(&self, name: &str, script: &str) {
         let here = self.dir.path().display();
         write(self.path(name), format!("#!/bin/sh\nhere={here}\n{script}\n")).unwrap();
         std::fs::set_permissions(self.path(name), Permissions::from_mode(0o755)).unwrap();

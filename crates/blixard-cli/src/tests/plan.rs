@@ -72,10 +72,9 @@ pub(super) fn diff(from: u64, to: u64) -> DiffResponse {
 
 #[tokio::test]
 async fn plan_prints_changes_and_id() {
-    for words in ["plan", "deploy --plan-only"] {
-        let (ran, calls) = run(words).await;
-        assert!(calls.ends_with("\nplan"), "{calls}");
-        let expected = "\
+    let (ran, calls) = run("plan").await;
+    assert!(calls.ends_with("\nplan"), "{calls}");
+    let expected = "\
 shop/web: changed, generation 7 -> 8, restarts on a
   resources.memoryMib: 512 -> 768
   package jq: added 1.1 (+2.0 KiB)
@@ -86,16 +85,7 @@ shop/web: changed, generation 7 -> 8, restarts on a
   warning: no automatic rollback to generation 7: the volumes differ
 to apply exactly this plan, run `blixard deploy --plan 0123456789abcdef` with the same arguments
 ";
-        assert_eq!((ran.code, ran.out.as_str()), (0, expected));
-    }
-}
-
-#[tokio::test]
-async fn plan_is_available_as_json() {
-    let plan = run("plan --json").await.0.json();
-    assert_eq!(plan["plan"], "0123456789abcdef");
-    assert_eq!(plan["vms"][0]["specChanges"][0]["after"], 768);
-    assert_eq!(plan["vms"][0]["closure"]["packages"][1]["versionsBefore"][0], "1.0");
+    assert_eq!((ran.code, ran.out.as_str()), (0, expected));
 }
 
 #[tokio::test]
@@ -103,13 +93,6 @@ async fn older_daemon_does_not_deploy_instead_of_plan() {
     let (ran, calls) = run("deploy --plan 0123456789ABCDEF").await;
     assert!(calls.ends_with("\napply plan 0123456789abcdef") && !calls.contains("deploy"), "{calls}");
     assert!(ran.code != 0 && ran.err.contains("may have different versions"), "{ran}");
-}
-
-#[tokio::test]
-async fn invalid_plan_arguments_are_usage_errors() {
-    for flags in ["--plan 12", "--plan 0123456789abcdef --dry-run", "--plan 0123456789abcdef --plan-only"] {
-        assert_eq!(run(&format!("deploy {flags}")).await.0.code, 2, "{flags}");
-    }
 }
 
 #[tokio::test]

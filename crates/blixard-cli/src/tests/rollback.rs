@@ -1,10 +1,12 @@
-//! The preview of `blixard rollback`, and its question.
+//! `blixard rollback`: its question on a terminal, and rollbacks that do not finish.
 
-use blixard_api::v1::deploy_event::{Event, Finished};
-use blixard_api::v1::{DeploymentRecord, DeploymentStep, RollbackPreview, ShownRollback};
+use blixard_api::v1::deploy_event::{Accepted, Event, Finished};
+use blixard_api::v1::{
+    DeployedVm, DeploymentRecord, DeploymentStep, RollbackPreview, ShownRollback, Stage, VmChange,
+};
 
 use super::daemon::{Daemon, Script};
-use super::deploy::event;
+use super::deploy::{Events, event, stage};
 use super::{NOW_MS, Run, blixard_with};
 use crate::terminal::Terminal;
 
@@ -43,22 +45,6 @@ async fn on_terminal(script: Script, words: &str, answer: &'static str) -> (Run,
 }
 
 #[tokio::test]
-async fn dry_run_names_the_deployment_and_what_remains() {
-    let daemon = Daemon::start(script("path:/blog"));
-    insta::assert_snapshot!(daemon.blixard("rollback --own-flake / --dry-run").await, @"
-    would undo deployment 7 of path:/blog (commit abababab, by bob, 0s ago)
-    blog/web: generation 3 -> 2
-    not restored: blog/old was deleted
-    --- exit 0
-    ");
-    assert_eq!(
-        daemon.blixard("rollback --own-flake / --dry-run --json").await.json()["notRestored"][0],
-        "blog/old was deleted"
-    );
-    assert_eq!(daemon.calls(), "");
-}
-
-#[tokio::test]
 async fn another_flake_needs_a_yes_on_a_terminal() {
     for (answer, is_yes) in [("", false), ("\n", false), ("no\n", false), ("y\n", true), ("YES\n", true)] {
         let (ran, rolled_back) = on_terminal(script("path:/blog"), "rollback --own-flake / -q", answer).await;
@@ -85,33 +71,47 @@ async fn own_flake_is_rolled_back_without_a_question() {
 }
 
 #[tokio::test]
-async fn script_is_not_asked_and_gets_the_deployment_named() {
-    let ran = Daemon::start(script("path:/blog")).blixard("rollback --own-flake /").await;
-    assert!(ran.code == 0 && ran.err.starts_with("undoing deployment 7 of path:/blog"), "{ran}");
+async fn request_names_the_deployments_of_the_preview() {
+    let daemon = Daemon::start(script("path:/blog"));
+    daemon.blixard("rollback path:/blog").await;
+    assert!(daemon.calls().contains("of Some(7), shown 7 to 7"), "{}", daemon.calls());
+}
+
+/// A rollback without a preview, whose one replica waits for its turn, followed by `rest`.
+fn rollback(rest: Events, hang: bool) -> Daemon {
+    let vms =
+        vec![DeployedVm { vm: "shop/web-0".to_owned(), generation: 1, change: VmChange::Changed.into() }];
+    let accepted = event(Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms, number: 8 }));
+    let first = vec![accepted, stage("shop/web-0", Stage::Waiting, "", "another replica is being updated")];
+    Daemon::start(Script { events: [first, rest].concat(), hang, preview: None, ..script("path:/shop") })
 }
 
 #[tokio::test]
-async fn flake_is_chosen_by_directory_or_name_and_never_by_time() {
-    let tree = tempfile::tempdir().unwrap();
-    std::fs::write(tree.path().join("flake.nix"), "").unwrap();
-    let tree = tree.path().display();
-    for (words, expected) in [
-        (format!("rollback --own-flake {tree}"), Some(7)),
-        ("rollback path:/preview".to_owned(), Some(8)),
-        ("rollback --own-flake /".to_owned(), None),
-        ("rollback unknown".to_owned(), None),
-    ] {
-        let mut script = script(&format!("path:{tree}"));
-        script
-            .deployments
-            .insert(0, DeploymentRecord { number: 8, source: "path:/preview".into(), ..Default::default() });
-        let daemon = Daemon::start(script);
-        let ran = daemon.blixard(&words).await;
-        match expected {
-            Some(number) => {
-                assert!(daemon.calls().contains(&format!("of Some({number}), shown 7 to 7")), "{ran}");
-            }
-            None => assert!(daemon.calls().is_empty() && ran.err.contains("path:/preview"), "{ran}"),
-        }
+async fn failed_or_lost_rollback_names_its_record() {
+    let failed =
+        vec![stage("shop/web-0", Stage::Failed, "a", ""), event(Event::Finished(Finished { good: false }))];
+    for (rest, code) in [(failed, 8), (Vec::new(), 3)] {
+        let ran = rollback(rest, false).blixard("rollback --own-flake /").await;
+        assert!(ran.code == code && ran.err.contains("`blixard deployment show 8`"), "{ran}");
     }
+}
+
+#[tokio::test]
+async fn unconfirmed_rollback_warns_against_repeating_it() {
+    let daemon = Daemon::start(Script { events: Vec::new(), preview: None, ..script("path:/shop") });
+    let ran = daemon.blixard("rollback --own-flake /").await;
+    assert!(ran.code == 3 && ran.err.contains("before you run it again"), "{ran}");
+}
+
+#[tokio::test]
+async fn waiting_rollback_times_out() {
+    let ran = rollback(Vec::new(), true).blixard("rollback --own-flake / --timeout 1s").await;
+    assert!(ran.code == 8 && ran.err.contains("timed out after 1s"), "{ran}");
+}
+
+#[tokio::test]
+async fn rollback_without_a_preview_prints_its_progress() {
+    let ran = rollback(Vec::new(), false).blixard("rollback --to 6").await;
+    assert!(ran.err.starts_with("undoing the latest deployment\n"), "{ran}");
+    assert!(ran.err.contains("shop/web-0: waiting: another replica is being updated\n"), "{ran}");
 }

@@ -26,10 +26,6 @@ type Reply<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl MonitoringService for Cluster {
-    async fn search_groups(&self, _: Request<v1::SearchGroupsRequest>) -> Reply<v1::SearchGroupsResponse> {
-        Err(Status::unimplemented(""))
-    }
-
     async fn health(&self, _: Request<v1::ClusterHealthRequest>) -> Reply<v1::ClusterHealth> {
         let (subject, summary) =
             (Some(v1::problem::Subject::Node("b".into())), "is\n\u{1b}]0;x\u{7}lost".into());
@@ -105,22 +101,6 @@ impl MonitoringService for Cluster {
             NodeUsage { error: "the host is down".into(), ..node("b", 1) },
         ];
         Ok(Response::new(v1::UsageResponse { nodes, vms }))
-    }
-
-    async fn overview(&self, _: Request<v1::OverviewRequest>) -> Reply<v1::OverviewResponse> {
-        Err(Status::internal("unexpected call"))
-    }
-
-    async fn search_vms(&self, _: Request<v1::SearchVmsRequest>) -> Reply<v1::SearchVmsResponse> {
-        Err(Status::internal("unexpected call"))
-    }
-
-    async fn history(&self, _: Request<v1::UsageHistoryRequest>) -> Reply<v1::UsageHistory> {
-        Err(Status::internal("unexpected call"))
-    }
-
-    async fn recent_events(&self, _: Request<v1::RecentEventsRequest>) -> Reply<v1::RecentEventsResponse> {
-        Err(Status::internal("unexpected call"))
     }
 }
 
@@ -209,12 +189,6 @@ async fn terminal_is_live_unless_one_result_is_requested() {
         let ran = top(&format!("top {flag}"), Some(small_terminal())).await;
         assert_eq!((ran.code, ran.out.is_empty()), (0, is_live), "{ran}");
     }
-}
-
-#[tokio::test]
-async fn short_interval_is_rejected() {
-    let ran = top("top --interval 10ms", None).await;
-    assert!(ran.code == 2 && ran.err.contains("at least 1s"), "{ran}");
 }
 
 struct Recorder(watch::Sender<String>);

@@ -1,7 +1,12 @@
-//! `blixard vm list`, `show` and `history`.
+//! `vm list`, `show`, `history` and `explain` with brief states, and with values from other versions.
 
-use blixard_api::v1::{ClosureRef, Desired, Generation, GenerationOutcome, Vm, VmStatus};
+use blixard_api::v1::node_verdict::{Merit, Verdict};
+use blixard_api::v1::{
+    ClosureRef, Desired, ExplainVmResponse, Generation, GenerationOutcome, NodeVerdict, Vm, VmStatus,
+};
+use serde_json::json;
 
+use super::NOW_MS;
 use super::daemon::{Daemon, Script};
 
 pub(super) fn vm(name: &str, status: VmStatus) -> Vm {
@@ -65,264 +70,124 @@ async fn vm_list_prints_table() {
     shop/of-the-future   unknown    a      2            1       256 MiB
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.calls(), @r#"list """#);
 }
 
 #[tokio::test]
-async fn vm_list_filters_by_tenant() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant shop").await, @"
-    NAME                 STATUS     NODE   GENERATION   VCPUS   MEMORY    REASON
-    shop/web             pending    -      2            1       256 MiB   no host has room: a: 100 MiB free
-    shop/db              starting   a      2 -> 12      1       256 MiB
-    shop/of-the-future   unknown    a      2            1       256 MiB
+async fn pending_vm_is_not_listed_on_last_node() {
+    let vms = vec![vm("shop/web", VmStatus::Pending), vm("shop/db", VmStatus::Stopped)];
+    let daemon = Daemon::start(Script { vms, ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("vm list --node a").await, @"
+    NAME      STATUS    NODE   GENERATION   VCPUS   MEMORY    REASON
+    shop/db   stopped   a      2            1       256 MiB
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant other").await, @"
-    --- stderr
-    no VMs
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant other -o json").await, @r#"
-    {
-      "vms": [],
-      "revision": 42,
-      "incarnation": 1,
-      "after": "42"
+}
+
+#[tokio::test]
+async fn missing_and_invalid_values_are_null_or_unknown() {
+    let vms = vec![Vm { vm: "default/bare".to_owned(), generations: vec![generation(1)], ..Vm::default() }];
+    let listed = Daemon::start(Script { vms, ..Script::default() }).blixard("vm list --json").await.json();
+    for (pointer, expected) in [
+        ("/status", json!("unknown")),
+        ("/desired", json!("unknown")),
+        ("/node", json!(null)),
+        ("/runningGeneration", json!(null)),
+        ("/startedAtMs", json!(null)),
+        ("/noStandbyReason", json!(null)),
+        ("/spec", json!(null)),
+        ("/generations/0/closure/closureDigest", json!(null)),
+        ("/generations/0/commit", json!("cd".repeat(20))),
+    ] {
+        assert_eq!(listed["vms"][0].pointer(pointer), Some(&expected), "{pointer}");
     }
-    --- exit 0
-    "#);
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant OTHER").await, @r#"
-    --- stderr
-    error: invalid value 'OTHER' for '--tenant <TENANT>': the tenant name "OTHER" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-
-    For more information, try '--help'.
-    --- exit 2
-    "#);
 }
 
 #[tokio::test]
-#[expect(clippy::too_many_lines, reason = "one snapshot of the whole JSON")]
-async fn vm_list_json_has_all_fields() {
-    let hello =
-        Vm { generations: vec![generation(1), generation(2)], ..vm("default/hello", VmStatus::Healthy) };
-    let bare = Vm { vm: "default/bare".to_owned(), ..Vm::default() };
-    let daemon = Daemon::start(Script { vms: vec![hello, bare], ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("-o json vm list").await, @r#"
-    {
-      "vms": [
-        {
-          "vm": "default/hello",
-          "status": "healthy",
-          "desired": "running",
-          "node": "a",
-          "address": null,
-          "dnsName": null,
-          "ports": [],
-          "epoch": 3,
-          "generation": 2,
-          "runningGeneration": 2,
-          "reason": null,
-          "source": "git+file:///home/me/infra",
-          "startedAtMs": null,
-          "finished": false,
-          "exitStatus": null,
-          "failures": 0,
-          "desiredStateRequests": 0,
-          "closureOn": [],
-          "noStandbyReason": null,
-          "generations": [
-            {
-              "number": 1,
-              "deployment": "abababababababababababababababab",
-              "deploymentNumber": 11,
-              "commit": "cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd",
-              "outcome": "healthy",
-              "atMs": 1763933600000,
-              "by": "root on alpha",
-              "drv": "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-run.drv",
-              "closure": {
-                "root": "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfz1-microvm-run",
-                "narHash": "sha256-BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=",
-                "closureDigest": null,
-                "pathCount": 1500,
-                "narSize": 1130000000
-              }
-            },
-            {
-              "number": 2,
-              "deployment": "abababababababababababababababab",
-              "deploymentNumber": 12,
-              "commit": "cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd",
-              "outcome": "healthy",
-              "atMs": 1763937200000,
-              "by": "root on alpha",
-              "drv": "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-run.drv",
-              "closure": {
-                "root": "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfz2-microvm-run",
-                "narHash": "sha256-BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=",
-                "closureDigest": null,
-                "pathCount": 1500,
-                "narSize": 1130000000
-              }
-            }
-          ],
-          "spec": {
-            "resources": {
-              "memoryMib": 256,
-              "vcpus": 1
-            },
-            "schema": 1,
-            "stopTimeoutMs": 30000
-          }
+async fn show_has_optional_fields() {
+    let mut script = shop();
+    script.vms[0].started_at_ms = NOW_MS - 90_000;
+    script.vms[0].spec = json!({ "interfaces": [{ "kind": "user" }] }).to_string();
+    script.vms.push(Vm { exit_status: Some(7), ..vm("shop/job", VmStatus::Failed) });
+    let daemon = Daemon::start(script);
+    for (name, expected) in [
+        ("shop/web", "Reason:       no host has room:\n                  a: 100 MiB free\n"),
+        ("shop/web", "Health check: -\n"),
+        ("hello", "Started:      2025-11-23T23:58:30Z (1m ago)\n"),
+        ("hello", "Outbound:     all\n"),
+        ("shop/job", "Exit status:  7\n"),
+    ] {
+        let shown = daemon.blixard(&format!("vm show {name}")).await.out;
+        assert!(shown.contains(expected), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn history_tells_the_target_from_the_running_generation() {
+    let generations = vec![
+        Generation {
+            number: 1,
+            at_ms: 86_400_000,
+            outcome: GenerationOutcome::Failed.into(),
+            ..Generation::default()
         },
-        {
-          "vm": "default/bare",
-          "status": "unknown",
-          "desired": "unknown",
-          "node": null,
-          "address": null,
-          "dnsName": null,
-          "ports": [],
-          "epoch": 0,
-          "generation": 0,
-          "runningGeneration": null,
-          "reason": null,
-          "source": "",
-          "startedAtMs": null,
-          "finished": false,
-          "exitStatus": null,
-          "failures": 0,
-          "desiredStateRequests": 0,
-          "closureOn": [],
-          "noStandbyReason": null,
-          "generations": [],
-          "spec": null
-        }
-      ],
-      "revision": 42,
-      "incarnation": 1,
-      "after": "42"
-    }
-    --- exit 0
-    "#);
-}
-
-#[tokio::test]
-async fn vm_show_lists_generations_newest_first() {
-    let hello =
-        Vm { generations: vec![generation(1), generation(2)], ..vm("default/hello", VmStatus::Healthy) };
-    let daemon = Daemon::start(Script { vms: vec![hello], ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("vm show hello").await, @"
-    Name:         default/hello
-    Status:       healthy
-    Desired:      running
-    Node:         a
-    Generation:   2
-    Deployed:     2025-11-23T22:33:20Z (1h26m ago)
-    Deployment:   12
-    Resources:    1 vCPU, 256 MiB of memory
-    Interfaces:   -
-    Volumes:      -
-    Health check: -
-    Labels:       -
-    Epoch:        3
-    Failures:     0
-    Source:       git+file:///home/me/infra
-
-    GENERATION   DEPLOYED               SIZE       PATHS   RUNNER
-    2            2025-11-23T22:33:20Z   1078 MiB   1500    /nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfz2-microvm-run
-    1            2025-11-23T21:33:20Z   1078 MiB   1500    /nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfz1-microvm-run
+        Generation { closure: None, ..generation(2) },
+        Generation { closure: None, outcome: GenerationOutcome::Unproven.into(), ..generation(3) },
+    ];
+    let vms = vec![Vm { generation: 3, generations, ..vm("default/hello", VmStatus::Starting) }];
+    insta::assert_snapshot!(Daemon::start(Script { vms, ..Script::default() }).blixard("vm history hello").await, @"
+    GENERATION   STATE               DEPLOYED               BY              DEPLOYMENT   RUNNER   OUTCOME    COMMIT
+    3            target              2025-11-23T23:33:20Z   root on alpha   13           -        unproven   cdcdcdcd
+    2            running, outdated   2025-11-23T22:33:20Z   root on alpha   12           -        healthy    cdcdcdcd
+    1            -                   1970-01-02T00:00:00Z   -               -            -        failed     -
     --- exit 0
     ");
 }
 
 #[tokio::test]
-async fn vm_name_defaults_to_default_tenant() {
-    let daemon = Daemon::start(shop());
-    assert_eq!(daemon.blixard("vm show hello").await.out, daemon.blixard("vm show default/hello").await.out);
-    insta::assert_snapshot!(daemon.blixard("vm show shop/web").await, @"
-    Name:         shop/web
-    Status:       pending
-    Reason:       no host has room:
-                      a: 100 MiB free
-    Desired:      running
-    Node:         -
-    Generation:   2
-    Resources:    1 vCPU, 256 MiB of memory
-    Interfaces:   -
-    Volumes:      -
-    Health check: -
-    Labels:       -
-    Epoch:        3
-    Failures:     0
-    Source:       git+file:///home/me/infra
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm show web").await, @"
-    --- stderr
-    error: VM default/web not found
-    hint: list the VMs with `blixard vm list`
-    hint: did you mean shop/web?
-    --- exit 5
-    ");
-}
-
-#[tokio::test]
-async fn invalid_name_fails_before_any_call() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm show Hello").await, @r#"
-    --- stderr
-    error: invalid value 'Hello' for '<VM>': the VM name "Hello" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-
-    For more information, try '--help'.
-    --- exit 2
-    "#);
-    insta::assert_snapshot!(daemon.blixard("vm stop a/b/c").await, @r#"
-    --- stderr
-    error: invalid value 'a/b/c' for '[VM]...': "a/b/c" is not a valid VM name: expected `name` or `tenant/name`; each name must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-
-    For more information, try '--help'.
-    --- exit 2
-    "#);
-    assert_eq!(daemon.calls(), "");
-}
-
-#[tokio::test]
-async fn history_lists_newest_generation_first() {
-    let generation = |number: u64| Generation {
-        number,
-        deployment_id: format!("{number:032x}"),
-        at_ms: number * 86_400_000,
-        deployment_number: (number - 1) * 4,
-        outcome: match number {
-            1 => GenerationOutcome::Failed,
-            2 => GenerationOutcome::Healthy,
-            _ => GenerationOutcome::Unproven,
-        }
-        .into(),
-        commit: if number > 1 { "cd".repeat(20) } else { String::new() },
-        by: if number > 1 { format!("uid {number} on alpha") } else { String::new() },
-        ..Generation::default()
+async fn explain_names_each_part_of_a_score() {
+    let merit = Merit {
+        points: 15,
+        preference: 20,
+        affinity: 10,
+        anti_affinity: -20,
+        replicas: 0,
+        history: 5,
+        free_memory_mib: 512,
+        has_closure: true,
     };
-    let hello = Vm {
-        generation: 3,
-        running_generation: Some(2),
-        generations: (1..=3).map(generation).collect(),
-        ..vm("default/hello", VmStatus::Starting)
+    let penalized = Merit { points: -60, replicas: -10, history: -50, ..Merit::default() };
+    let verdict = |node, name: &str, verdict| NodeVerdict { node, name: name.to_owned(), verdict };
+    let explained = ExplainVmResponse {
+        vm: "shop/web".to_owned(),
+        status: VmStatus::Pending.into(),
+        waiting_on: "no eligible node: c is lost".to_owned(),
+        verdicts: vec![
+            verdict(2, "b", Some(Verdict::Merit(merit))),
+            verdict(4, "d", Some(Verdict::Merit(penalized))),
+            verdict(3, "c", Some(Verdict::Refusal("is\nlost".to_owned()))),
+            verdict(9, "of-the-future", None),
+        ],
+        ..ExplainVmResponse::default()
     };
-    let daemon = Daemon::start(Script { vms: vec![hello], ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("vm history hello").await, @"
-    GENERATION   STATE               DEPLOYED               BY               DEPLOYMENT   RUNNER   OUTCOME    COMMIT
-    3            target              1970-01-04T00:00:00Z   uid 3 on alpha   8            -        unproven   cdcdcdcd
-    2            running, outdated   1970-01-03T00:00:00Z   uid 2 on alpha   4            -        healthy    cdcdcdcd
-    1            -                   1970-01-02T00:00:00Z   -                -            -        failed     -
+    let daemon = Daemon::start(Script { explained, ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("vm explain shop/web").await, @"
+    shop/web is pending and not on any host.
+    Pending because: no eligible node: c is lost
+    Best node now: none is eligible
+
+    NODE            SCORE   FREE MEMORY   REASON
+    b               15      512 MiB       preferred labels (+20), affinity (+10), anti-affinity (-20), ran there last (+5), has the closure
+    d               -60     0 MiB         other replicas (-10), failed there before (-50)
+    c               -       -             not eligible: is lost
+    of-the-future   -       -             unknown
     --- exit 0
     ");
-    let json = daemon.blixard("vm history hello -o json").await.out;
-    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
-    assert_eq!(
-        (&json["generations"][1]["number"], &json["generations"][1]["runs"]),
-        (&2.into(), &true.into())
-    );
+    let json = daemon.blixard("vm explain shop/web --json").await.json();
+    let score = json!({
+        "points": 15, "preference": 20, "affinity": 10, "antiAffinity": -20, "replicas": 0, "history": 5,
+        "freeMemoryMib": 512, "hasClosure": true,
+    });
+    assert_eq!(json["waitingOn"], "no eligible node: c is lost");
+    assert_eq!(json["nodes"][0]["score"], score);
+    assert_eq!(json["nodes"][2], json!({ "node": "c", "nodeId": 3, "refusal": "is\nlost", "score": null }));
 }

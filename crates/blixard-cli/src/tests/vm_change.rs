@@ -1,23 +1,31 @@
-//! `blixard vm start`, `stop`, `restart` and `delete` of one VM.
+//! How long `vm start`, `stop`, `restart` and `delete` wait, and their results if that is not long enough.
 
-use blixard_api::v1::{Desired, Vm, VmStatus};
+use blixard_api::v1::{Vm, VmStatus, Volume};
 
 use super::daemon::{Daemon, Script};
 use super::vm::{shop, vm};
 
 #[tokio::test]
-async fn start_waits_until_vm_is_healthy() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm start hello").await, @"
-    default/hello: healthy on a
-    --- stderr
-    waiting up to 2m for default/hello to start
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    set default/hello Running wait 120000 ms, id of 16 bytes
-    ");
+async fn requests_wait_as_long_as_the_spec_allows() {
+    for (words, call) in [
+        ("start hello", "set default/hello Running wait 120000 ms"),
+        ("start hello --no-wait", "set default/hello Running wait 0 ms"),
+        ("stop hello", "set default/hello Stopped wait 90000 ms"),
+        ("stop hello --no-wait", "set default/hello Stopped wait 0 ms"),
+        ("stop hello --no-wait --force", "set default/hello Stopped by force wait 0 ms"),
+        ("restart hello", "restart default/hello wait 210000 ms"),
+        ("restart hello --no-wait", "restart default/hello wait 0 ms"),
+        ("delete hello", "delete default/hello wait 90000 ms"),
+        ("delete hello --volumes --confirm --no-wait", "delete default/hello with its files wait 0 ms"),
+    ] {
+        let daemon = Daemon::start(shop());
+        let ran = daemon.blixard(&format!("vm {words}")).await;
+        let calls = daemon.calls();
+        assert!(calls.ends_with(&format!("{call}, id of 16 bytes")), "{words}: {calls}");
+        if words.contains("--no-wait") {
+            assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{words}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -27,182 +35,6 @@ async fn start_waits_for_a_longer_health_deadline() {
     let daemon = Daemon::start(Script { vms, ..Script::default() });
     assert_eq!(daemon.blixard("vm start db").await.err, "waiting up to 20m for default/db to start\n");
     assert!(daemon.calls().contains("Running wait 1200000 ms"), "{}", daemon.calls());
-}
-
-#[tokio::test]
-async fn failed_start_exits_with_8() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm start shop/web").await, @"
-    --- stderr
-    waiting up to 2m for shop/web to start
-    error: VM shop/web is pending: no host has room:
-        a: 100 MiB free
-    hint: it starts as soon as a node is eligible; see `blixard vm explain shop/web`
-    --- exit 8
-    ");
-    let failed = Vm { reason: "exited with 1".to_owned(), ..vm("default/hello", VmStatus::Failed) };
-    let daemon = Daemon::start(Script { changed: Some(Ok(failed)), ..shop() });
-    let ran = daemon.blixard("vm start hello -o json").await;
-    assert!(ran.out.contains(r#""status": "failed""#), "{ran}");
-    assert_eq!(ran.code, 8, "{ran}");
-}
-
-#[tokio::test]
-async fn no_wait_accepts_any_status() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm start shop/web --no-wait").await, @"
-    shop/web: pending
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm stop hello --no-wait").await, @"
-    default/hello: healthy
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --no-wait").await, @"
-    default/hello: deleting
-    --- stderr
-    kept on a: any files in vms/default/hello of the state directory
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    set shop/web Running wait 0 ms, id of 16 bytes
-    set default/hello Stopped wait 0 ms, id of 16 bytes
-    delete default/hello wait 0 ms, id of 16 bytes
-    ");
-}
-
-#[tokio::test]
-async fn stop_waits_for_spec_stop_timeout() {
-    let stopped = Vm { desired: Desired::Stopped.into(), ..vm("default/hello", VmStatus::Stopped) };
-    let daemon = Daemon::start(Script { changed: Some(Ok(stopped)), ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm stop hello").await, @"
-    default/hello: stopped
-    --- stderr
-    waiting up to 1m 30s for default/hello to stop
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    set default/hello Stopped wait 90000 ms, id of 16 bytes
-    ");
-}
-
-#[tokio::test]
-async fn unfinished_stop_exits_with_8() {
-    let stopping = vm("default/hello", VmStatus::Stopping);
-    let daemon = Daemon::start(Script { changed: Some(Ok(stopping)), ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm stop hello").await, @"
-    --- stderr
-    waiting up to 1m 30s for default/hello to stop
-    error: VM default/hello is stopping
-    hint: run `blixard vm show default/hello` or `blixard vm logs default/hello` for details
-    --- exit 8
-    ");
-}
-
-#[tokio::test]
-async fn delete_reports_whether_vm_is_gone() {
-    let daemon = Daemon::start(Script { gone: true, ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm delete hello").await, @"
-    default/hello: deleted
-    --- stderr
-    waiting up to 1m 30s for default/hello to be deleted
-    kept on a: any files in vms/default/hello of the state directory
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete hello -o json").await, @r#"
-    {
-      "vm": "default/hello",
-      "gone": true,
-      "keptOn": "a",
-      "keptVolumes": [],
-      "keptDirectory": null,
-      "keptVolumeFiles": []
-    }
-    --- stderr
-    waiting up to 1m 30s for default/hello to be deleted
-    kept on a: any files in vms/default/hello of the state directory
-    --- exit 0
-    "#);
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    delete default/hello wait 90000 ms, id of 16 bytes
-    get default/hello
-    delete default/hello wait 90000 ms, id of 16 bytes
-    ");
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm delete hello").await, @"
-    --- stderr
-    waiting up to 1m 30s for default/hello to be deleted
-    kept on a: any files in vms/default/hello of the state directory
-    error: VM default/hello is still stopping
-    hint: the deletion continues in the background; check it with `blixard vm list`
-    --- exit 8
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete missing").await, @"
-    --- stderr
-    error: VM default/missing not found
-    hint: list the VMs with `blixard vm list`
-    --- exit 5
-    ");
-}
-
-#[tokio::test]
-async fn volumes_flag_deletes_files() {
-    let daemon = Daemon::start(Script { gone: true, ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --volumes --dry-run").await.out, @"
-    default/hello: would be stopped on a (running generation 2)
-    default/hello: would be deleted (generations: -)
-    default/hello: its volumes would be deleted, with all other files of the VM
-    ");
-    let ran = daemon.blixard("vm delete hello --volumes --confirm --no-wait").await;
-    assert!(ran.code == 0 && ran.err.is_empty(), "{ran}");
-    assert!(daemon.calls().ends_with("delete default/hello with its files wait 0 ms, id of 16 bytes"));
-}
-
-#[tokio::test]
-async fn delete_dry_run_changes_nothing() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --dry-run").await, @"
-    default/hello: would be stopped on a (running generation 2)
-    default/hello: would be deleted (generations: -)
-    default/hello: its volumes would be kept
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --dry-run -o json").await, @r#"
-    {
-      "vm": "default/hello",
-      "stopsOn": "a",
-      "generations": [],
-      "volumes": false,
-      "removedVolumes": []
-    }
-    --- exit 0
-    "#);
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    get default/hello
-    ");
-}
-
-#[tokio::test]
-async fn restart_waits_for_stop_and_start() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm restart hello").await, @"
-    default/hello: healthy on a
-    --- stderr
-    waiting up to 3m 30s for default/hello to restart
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm restart hello --no-wait").await, @"
-    default/hello: healthy on a
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    restart default/hello wait 210000 ms, id of 16 bytes
-    restart default/hello wait 0 ms, id of 16 bytes
-    ");
 }
 
 #[tokio::test]
@@ -216,10 +48,57 @@ async fn waiting_start_prints_why_vm_is_pending() {
 }
 
 #[tokio::test]
-async fn only_forced_stop_sends_force() {
-    let daemon = Daemon::start(shop());
-    daemon.blixard("vm stop hello --no-wait").await;
-    assert!(!daemon.calls().contains("force"));
-    daemon.blixard("vm stop hello --no-wait --force").await;
-    assert!(daemon.calls().contains("force\nset default/hello Stopped"));
+async fn unfinished_change_exits_with_8() {
+    let mut script = shop();
+    script.vms[0].set_status(VmStatus::Stopping);
+    let daemon = Daemon::start(script);
+    for (words, error, hint) in [
+        (
+            "start shop/web",
+            "VM shop/web is pending: no host has room:\n    a: 100 MiB free",
+            "it starts as soon as a node is eligible; see `blixard vm explain shop/web`",
+        ),
+        (
+            "stop hello",
+            "VM default/hello is stopping",
+            "run `blixard vm show default/hello` or `blixard vm logs default/hello` for details",
+        ),
+        (
+            "delete hello",
+            "VM default/hello is still stopping",
+            "the deletion continues in the background; check it with `blixard vm list`",
+        ),
+    ] {
+        let ran = daemon.blixard(&format!("vm {words}")).await;
+        assert!(ran.code == 8 && ran.err.ends_with(&format!("error: {error}\nhint: {hint}\n")), "{ran}");
+    }
+}
+
+#[tokio::test]
+async fn kept_files_have_full_paths_only_on_hosts_with_a_known_state_directory() {
+    let volume = |name: &str, node: &str| Volume {
+        volume: format!("default/hello:{name}"),
+        node: node.to_owned(),
+        image: format!("{name}.img"),
+        ..Volume::default()
+    };
+    let volumes = vec![volume("data", "a"), volume("old", "b")];
+    let state_dirs = [("b".to_owned(), "/srv/vms/default/hello".to_owned())].into();
+    let daemon = Daemon::start(Script { volumes, state_dirs, ..shop() });
+    insta::assert_snapshot!(daemon.blixard("vm delete hello --no-wait").await, @"
+    default/hello: deleting
+    --- stderr
+    kept on a: any files in vms/default/hello of the state directory
+    kept volume default/hello:data on a: vms/default/hello/data.img of the state directory; delete it with `blixard volume delete default/hello:data --confirm`, which destroys its data
+    kept volume default/hello:old on b: /srv/vms/default/hello/old.img; delete it with `blixard volume delete default/hello:old --confirm`, which destroys its data
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn more_vms_than_parallel_limit_keep_their_order() {
+    let names: Vec<String> = (0..70).map(|number| format!("default/vm-{number}")).collect();
+    let vms = names.iter().map(|name| vm(name, VmStatus::Stopped)).collect();
+    let ran = Daemon::start(Script { vms, ..Script::default() }).blixard("vm stop -l !keep -o wide").await;
+    assert_eq!(ran.out.lines().map(|line| line.trim_end_matches(": stopped")).collect::<Vec<_>>(), names);
 }

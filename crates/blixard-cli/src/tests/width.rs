@@ -1,9 +1,10 @@
-//! Tables on a terminal of 80 columns, with the longest legal names.
+//! Colours and widths on a terminal of 80 columns.
 
 use blixard_api::v1::{self, DeploymentKind, DeploymentStatus, GenerationOutcome, VmStatus};
 
 use super::daemon::{Daemon, Script};
-use super::{NOW_MS, blixard_with};
+use super::vm::shop;
+use super::{NOW_MS, Run, blixard_with};
 use crate::commands::Command;
 use crate::commands::top::report::{Top, text};
 use crate::output::Out;
@@ -129,4 +130,43 @@ fn top_keeps_every_figure() {
     NAME                STATUS   NODE      CPU     MEMORY       DISK R/W  NET IN/OUT
     tttttttt…vvvvvvv-7  healthy  nnn…nn-7  1.50/2  301/768 MiB  0B/4.0K   1.0M/1.5K
     ");
+}
+
+async fn on_terminal(words: &str, no_color: &str) -> Run {
+    let terminal = Some(Terminal::new(|| 80, Some("xterm".as_ref()), Some(no_color.as_ref())));
+    let daemon = Daemon::start(Script { nodes: super::node::nodes(), ..shop() });
+    blixard_with(&daemon.socket(), words, |environment| {
+        (environment.out_terminal, environment.err_terminal) = (terminal, terminal);
+    })
+    .await
+}
+
+#[tokio::test]
+async fn terminal_is_coloured_unless_no_color_is_set() {
+    assert!(on_terminal("ps", "").await.out.contains("\u{1b}[32mhealthy\u{1b}[0m"));
+    for words in ["ps", "vm show hello", "vm show nope", "--help", "nope"] {
+        assert!(on_terminal(words, "").await.to_string().contains('\u{1b}'), "{words}");
+        assert!(!on_terminal(words, "1").await.to_string().contains('\u{1b}'), "{words}");
+    }
+}
+
+#[tokio::test]
+async fn tables_and_help_fit_terminal() {
+    for words in ["ps", "node list", "--help", "deploy --help", "vm delete -h"] {
+        let ran = on_terminal(words, "1").await;
+        assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{ran}");
+    }
+}
+
+#[tokio::test]
+async fn narrow_terminal_shows_whole_address_and_reason() {
+    let mut script = shop();
+    script.vms.truncate(2);
+    script.vms[0].address = "10.213.100.200".to_owned();
+    script.vms[1].reason = "no room".to_owned();
+    let daemon = Daemon::start(script);
+    let ran =
+        blixard_with(&daemon.socket(), "ps", |environment| environment.out_terminal = Some(TERMINAL)).await;
+    assert!(ran.out.contains("10.213.100.200") && ran.out.contains("no room"), "{ran}");
+    assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{ran}");
 }

@@ -2,27 +2,12 @@
 
 use blixard_api::v1::deployment_service_server::DeploymentService;
 use blixard_api::v1::{
-    ControlDeploymentRequest, DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest,
-    ListDeploymentsResponse, RollbackPreview, RollbackRequest, RollbackVmRequest,
+    DeployEvent, DeploymentRecord, GetDeploymentRequest, ListDeploymentsRequest, ListDeploymentsResponse,
+    RollbackPreview, RollbackRequest,
 };
-use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
 use super::{Services, Streamed};
-
-type Record = Result<Response<DeploymentRecord>, Status>;
-
-impl Services {
-    fn controlled(&self, verb: &str, request: &ControlDeploymentRequest) -> Response<DeploymentRecord> {
-        self.record(format!("{verb} {}, id of {} bytes", request.number, request.request_id.len()));
-        Response::new(self.script.deployments[0].clone())
-    }
-
-    fn rolled_back(&self) -> Response<Streamed<DeployEvent>> {
-        let events = stream::iter(self.script.events.clone());
-        Response::new(if self.script.hang { events.chain(stream::pending()).boxed() } else { events.boxed() })
-    }
-}
 
 #[tonic::async_trait]
 impl DeploymentService for Services {
@@ -33,25 +18,8 @@ impl DeploymentService for Services {
         Ok(Response::new(ListDeploymentsResponse { deployments: self.script.deployments.clone() }))
     }
 
-    async fn get(&self, request: Request<GetDeploymentRequest>) -> Record {
-        self.record(format!("show {}", request.get_ref().number));
+    async fn get(&self, _: Request<GetDeploymentRequest>) -> Result<Response<DeploymentRecord>, Status> {
         Ok(Response::new(self.script.deployments[0].clone()))
-    }
-
-    async fn promote(&self, request: Request<ControlDeploymentRequest>) -> Record {
-        Ok(self.controlled("promote", request.get_ref()))
-    }
-
-    async fn pause(&self, request: Request<ControlDeploymentRequest>) -> Record {
-        Ok(self.controlled("pause", request.get_ref()))
-    }
-
-    async fn resume(&self, request: Request<ControlDeploymentRequest>) -> Record {
-        Ok(self.controlled("resume", request.get_ref()))
-    }
-
-    async fn abort(&self, request: Request<ControlDeploymentRequest>) -> Record {
-        Ok(self.controlled("abort", request.get_ref()))
     }
 
     type RollbackStream = Streamed<DeployEvent>;
@@ -65,7 +33,7 @@ impl DeploymentService for Services {
         if let Some(shown) = shown {
             self.record(format!("of {of:?}, shown {} to {}", shown.from, shown.newest));
         }
-        Ok(self.rolled_back())
+        Ok(self.events())
     }
 
     async fn preview_rollback(
@@ -83,21 +51,5 @@ impl DeploymentService for Services {
 
     type ScaleStream = Streamed<DeployEvent>;
 
-    async fn scale(
-        &self,
-        _: Request<blixard_api::v1::ScaleRequest>,
-    ) -> Result<Response<Self::ScaleStream>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
     type RollbackVmStream = Streamed<DeployEvent>;
-
-    async fn rollback_vm(
-        &self,
-        request: Request<RollbackVmRequest>,
-    ) -> Result<Response<Self::RollbackVmStream>, Status> {
-        let RollbackVmRequest { request_id, vm, generation } = request.into_inner();
-        self.record(format!("rollback {vm} to {generation:?}, id of {} bytes", request_id.len()));
-        Ok(self.rolled_back())
-    }
 }
