@@ -4,10 +4,10 @@
 //! core crate decides what may be served.
 
 pub(crate) mod blocks;
-mod packer;
 mod relay;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,9 +28,8 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use crate::Downloads;
 use crate::limits::{ServeLimits, Throttle};
-use packer::{Packer, Work};
+use crate::{Downloads, nar};
 
 /// Number of cached manifests. A host requests a manifest first and its paths afterwards.
 const MANIFESTS_KEPT: usize = 16;
@@ -220,6 +219,47 @@ async fn forward_requests(mut requests: Streaming<FetchRequest>, wants: mpsc::Se
         if wants.send(work).await.is_err() {
             return;
         }
+    }
+}
+
+enum Work {
+    Pack(u32),
+    Fail(Status),
+}
+
+struct Packer {
+    manifest: Arc<Manifest>,
+    throttle: Throttle,
+    sender: mpsc::Sender<Result<NarPart, Status>>,
+}
+
+impl Packer {
+    /// Sends the requested store paths as NARs, until the requests end or the caller disconnects.
+    fn run(&self, mut wanted: mpsc::Receiver<Work>) {
+        while let Some(work) = wanted.blocking_recv() {
+            let packed = match work {
+                Work::Pack(path) => self.pack(path),
+                Work::Fail(status) => Err(status),
+            };
+            if let Err(status) = packed {
+                let _ = self.sender.blocking_send(Err(status));
+                return;
+            }
+        }
+    }
+
+    fn pack(&self, path: u32) -> Result<(), Status> {
+        let record = self.manifest.records().get(path as usize);
+        let record =
+            record.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
+        nar::pack(record.path.as_path(), |data, last| {
+            if let Some(delay) = self.throttle.delay(data.len()) {
+                std::thread::sleep(delay);
+            }
+            let sent = self.sender.blocking_send(Ok(NarPart { path, data, last }));
+            sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
+        })
+        .map_err(|error| Status::unavailable(format!("{}: {}", record.path, blixard_model::chain(&error))))
     }
 }
 

@@ -5,7 +5,6 @@ mod fence;
 mod flake_name;
 mod membership;
 mod placement;
-mod rollout;
 mod secret;
 mod task;
 mod volume;
@@ -13,11 +12,12 @@ mod volume;
 use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_core::deploy::state::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::command::{
-    CacheEvaluation, Command, Deploy, NetworkCommand, SecretCommand, TakeOver, TaskCommand, VmDefinition,
+    CacheEvaluation, Command, Deploy, DeployRollout, NetworkCommand, SecretCommand, TakeOver, TaskCommand,
+    VmDefinition,
 };
 use blixard_core::model::{CachedVm, EvaluationKey, Files};
 use blixard_model::settings::OnFailure;
-use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision};
+use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision, Settings};
 
 use self::fence::{fence_from, fence_to};
 use self::membership::{membership_from, membership_to};
@@ -276,7 +276,7 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
             .as_ref()
             .map_or_default(|builder| bytes::Bytes::copy_from_slice(&builder.signature)),
         begun: deploy.base_revision.map(|revision| revision.0),
-        rollout: rollout::settings_to(&deploy.rollout)?,
+        rollout: settings_to(&deploy.rollout)?,
     })
 }
 
@@ -305,7 +305,7 @@ fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
         vms: deploy.vms.into_iter().map(definition).collect::<Result<_, ConvertError>>()?,
         builder: builder_from(deploy.builder, &deploy.signature)?,
         base_revision: deploy.begun.map(Revision),
-        rollout: rollout::settings_from(&deploy.rollout)?,
+        rollout: settings_from(&deploy.rollout)?,
     })
 }
 
@@ -322,7 +322,7 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
         out: vm.out.to_string(),
         system: vm.system.clone(),
         spec_digest: hash_bytes(vm.spec),
-        rollout_json: rollout::cached_to(vm),
+        rollout_json: cached_to(vm),
     };
     let key = hash_bytes(remember.key.0);
     envelope::RememberEvaluation {
@@ -337,8 +337,7 @@ fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluati
 
 fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<CacheEvaluation, ConvertError> {
     let vm = |vm: envelope::RememberedVm| {
-        let blixard_model::Settings { rollout, data, guarded_paths, .. } =
-            rollout::cached_from(&vm.rollout_json)?;
+        let blixard_model::Settings { rollout, data, guarded_paths, .. } = cached_from(&vm.rollout_json)?;
         Ok(CachedVm {
             guarded_paths,
             rollout,
@@ -361,3 +360,33 @@ fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<Cache
 
 #[cfg(test)]
 pub(crate) mod tests;
+
+fn settings_to(rollout: &DeployRollout) -> Result<String, ConvertError> {
+    if *rollout == DeployRollout::default() { Ok(String::new()) } else { encode_json("rollout", rollout) }
+}
+
+fn settings_from(json: &str) -> Result<DeployRollout, ConvertError> {
+    if json.is_empty() { Ok(DeployRollout::default()) } else { decode_json("rollout", json) }
+}
+
+/// The settings of a cached VM. With settings for its data, which need state machine version 11, they are a pair.
+/// With guarded paths, which need version 12, they are a list of three.
+fn cached_to(CachedVm { rollout, data, guarded_paths, .. }: &CachedVm) -> String {
+    if !guarded_paths.is_empty() {
+        return serde_json::json!([rollout, data, guarded_paths]).to_string();
+    }
+    match (rollout.is_default(), data.is_default()) {
+        (true, true) => String::new(),
+        (false, true) => serde_json::json!(rollout).to_string(),
+        (_, false) => serde_json::json!([rollout, data]).to_string(),
+    }
+}
+
+fn cached_from(json: &str) -> Result<Settings, ConvertError> {
+    // serde reads a list as the fields in their order.
+    if json.starts_with('[') {
+        return decode_json("rollout_json", json);
+    }
+    let rollout = decode_json("rollout_json", if json.is_empty() { "{}" } else { json })?;
+    Ok(Settings { rollout, ..Settings::default() })
+}

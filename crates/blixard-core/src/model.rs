@@ -23,7 +23,7 @@ use crate::cluster::state::version::StateMachineVersion;
 use crate::data::state::Data;
 use crate::ingress::state::Ingress;
 
-pub use crate::access::state::principal::Principal;
+pub use crate::access::state::Principal;
 pub(crate) use crate::cluster::state::registry::floor_of;
 pub use crate::cluster::state::registry::{
     CERTIFICATES_KEPT, PeerStatus, REMOVED_REMEMBERED, Registry, RemovedNode, TOKEN_REMEMBERED_MS,

@@ -4,14 +4,13 @@
 //! The cluster's names and `/etc/hosts` are answered at once. Only other names wait for the host's name servers, and
 //! only those queries are limited, so a silent name server never delays a cluster name.
 
-mod cached_file;
-mod hosts;
 mod reply;
 mod upstream;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::MetadataExt as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +31,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::cached_file::CachedFile;
-use self::hosts::Hosts;
 use self::reply::Request;
 use self::upstream::Upstream;
 use crate::MAP_FILE;
@@ -248,4 +245,66 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin), length_max: usize) ->
 async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
     let length = u16::try_from(frame.len()).map_err(io::Error::other)?;
     stream.write_all(&[length.to_be_bytes().as_slice(), frame].concat()).await
+}
+
+struct CachedFile<T> {
+    path: &'static str,
+    parse: fn(&str) -> T,
+    /// The inode, size and time of the last change. `None` if the file is missing.
+    stamp: Option<(u64, u64, i64, i64)>,
+    value: Arc<T>,
+}
+
+impl<T> CachedFile<T> {
+    fn new(path: &'static str, parse: fn(&str) -> T) -> Self {
+        Self { path, parse, stamp: None, value: Arc::new(parse("")) }
+    }
+
+    /// A missing file counts as empty. After another error, the previous contents count.
+    fn get(&mut self) -> Arc<T> {
+        let file = std::fs::metadata(self.path).ok();
+        let stamp = file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()));
+        if stamp != self.stamp {
+            let bytes = match std::fs::read(self.path) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Arc::clone(&self.value),
+                read => read.unwrap_or_default(),
+            };
+            (self.stamp, self.value) = (stamp, Arc::new((self.parse)(&String::from_utf8_lossy(&bytes))));
+        }
+        Arc::clone(&self.value)
+    }
+}
+
+#[derive(Default)]
+struct Hosts {
+    addresses: BTreeMap<Box<str>, Vec<IpAddr>>,
+    names: BTreeMap<IpAddr, String>,
+}
+
+impl Hosts {
+    /// Skips loopback addresses. Distributions list the host's own name with one, and in a guest it means the guest.
+    /// Also skips `0.0.0.0`, because a block list could exhaust this server's memory.
+    fn parse(text: &str) -> Self {
+        let mut hosts = Self::default();
+        for line in text.lines() {
+            let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+            let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
+            let Some(address) = address.filter(|address| !address.is_loopback() && !address.is_unspecified())
+            else {
+                continue;
+            };
+            for name in words.map(|word| word.trim_end_matches('.').to_ascii_lowercase()) {
+                hosts.names.entry(address).or_insert_with(|| name.clone());
+                hosts.addresses.entry(name.into()).or_default().push(address);
+            }
+        }
+        hosts
+    }
+
+    fn answer(&self, request: &Request) -> Option<Vec<u8>> {
+        if request.wants_address() {
+            return request.addresses(self.addresses.get(request.name().as_str())?.iter().copied());
+        }
+        request.pointer(self.names.get(&request.reverse_address()?)?)
+    }
 }

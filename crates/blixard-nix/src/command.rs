@@ -2,7 +2,6 @@
 //!
 //! Dropping the future kills the process.
 
-mod lines;
 mod sandbox;
 
 use std::os::unix::net::UnixStream;
@@ -15,7 +14,6 @@ use tokio::process::Child;
 
 use crate::internal_json::Interpreter;
 
-pub(crate) use lines::LineSplitter;
 pub(crate) use sandbox::SandboxProfile;
 
 /// Maximum bytes read from a Nix command's standard output. Listing a closure of 100,000 paths takes 30 MB.
@@ -173,6 +171,46 @@ impl NixCommand {
 
     pub(crate) fn failed(&self, message: String) -> NixCommandError {
         NixCommandError::Failed { command: self.label.clone(), message }
+    }
+}
+
+/// Maximum length in bytes of a line of Nix's output. Longer lines are truncated. A NixOS module error with its full
+/// trace has several hundred kilobytes.
+pub(crate) const LINE_MAX: usize = 1024 * 1024;
+
+/// Splits a byte stream into lines, buffering the current incomplete line.
+#[derive(Debug, Default)]
+pub(crate) struct LineSplitter {
+    kept: Vec<u8>,
+}
+
+impl LineSplitter {
+    /// Appends bytes and emits the lines that they complete, without their terminators.
+    pub(crate) fn push(&mut self, bytes: &[u8], on_line: &mut impl FnMut(&[u8])) {
+        let mut parts = bytes.split(|byte| *byte == b'\n').peekable();
+        while let Some(part) = parts.next() {
+            self.keep(part);
+            if parts.peek().is_some() {
+                self.end_line(on_line);
+            }
+        }
+    }
+
+    /// Emits a final unterminated line.
+    pub(crate) fn finish(&mut self, on_line: &mut impl FnMut(&[u8])) {
+        if !self.kept.is_empty() {
+            self.end_line(on_line);
+        }
+    }
+
+    fn keep(&mut self, part: &[u8]) {
+        let room = LINE_MAX - self.kept.len();
+        self.kept.extend_from_slice(part.get(..room).unwrap_or(part));
+    }
+
+    fn end_line(&mut self, on_line: &mut impl FnMut(&[u8])) {
+        on_line(&self.kept);
+        self.kept.clear();
     }
 }
 

@@ -5,17 +5,15 @@
 //!
 //! Codes: `ActivityType` and `ResultType` in Nix's `src/libutil/logging.hh`.
 
-mod logs;
-mod record;
 mod text;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use blixard_core::ports::nix::{NixProgress, SourcePosition};
 use blixard_model::{StorePath, derivation_name};
+use serde::Deserialize;
+use serde_json::Value;
 
-use logs::LogTails;
-use record::Record;
 pub(crate) use text::clean;
 
 /// Nix's activity type `actBuilds`, which stands for all builds of a command together.
@@ -166,7 +164,7 @@ impl Interpreter {
         }
     }
 
-    fn message(&mut self, message: &record::Message) -> Option<NixProgress> {
+    fn message(&mut self, message: &Message) -> Option<NixProgress> {
         let text = clean(&message.msg);
         if message.level == LEVEL_ERROR && (message.raw_msg.is_some() || text.starts_with("error:")) {
             self.fault(fault(message, &text));
@@ -199,13 +197,101 @@ impl Interpreter {
     }
 }
 
-fn fault(message: &record::Message, text: &str) -> Fault {
+fn fault(message: &Message, text: &str) -> Fault {
     let words =
         message.raw_msg.as_deref().map_or_else(|| text.trim_start_matches("error:").to_owned(), clean);
     let mut positions = text::positions(text);
     positions.extend(text::position_of(message));
     let trace = text.trim_start_matches("error:").trim_start_matches('\n').to_owned();
     Fault { message: words.trim().to_owned(), trace, drv: text::first_derivation(&words), positions }
+}
+
+/// Number of final lines kept of each build log.
+const TAIL_LINES: usize = 25;
+/// Maximum number of characters kept of each build log line.
+const LINE_CHARACTERS: usize = 4096;
+/// Number of finished builds whose logs are kept. Exceeds the number of concurrent builds on a machine.
+const ENDED_MAX: usize = 256;
+
+/// Log tails of running and recently finished builds, by derivation.
+#[derive(Debug, Default)]
+struct LogTails {
+    tails: BTreeMap<String, VecDeque<String>>,
+    ended: VecDeque<String>,
+}
+
+impl LogTails {
+    fn line(&mut self, drv: &str, line: &str) {
+        let tail = self.tails.entry(drv.to_owned()).or_default();
+        if tail.len() >= TAIL_LINES {
+            tail.pop_front();
+        }
+        tail.push_back(line.chars().take(LINE_CHARACTERS).collect());
+    }
+
+    fn ended(&mut self, drv: String) {
+        self.ended.push_back(drv);
+        if self.ended.len() > ENDED_MAX
+            && let Some(oldest) = self.ended.pop_front()
+        {
+            self.tails.remove(&oldest);
+        }
+    }
+
+    /// Keeps the log of this failed build, even when the logs of older builds are discarded.
+    fn pin(&mut self, drv: &str) {
+        self.ended.retain(|ended| ended != drv);
+    }
+
+    fn tail(&self, drv: &str) -> Vec<String> {
+        self.tails.get(drv).map_or_default(|tail| tail.iter().cloned().collect())
+    }
+}
+
+/// One line of Nix's JSON log, without its prefix `@nix `.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "action", rename_all = "lowercase")]
+enum Record {
+    /// A Nix activity, such as a build or a download, begins.
+    Start {
+        id: u64,
+        #[serde(rename = "type")]
+        kind: u64,
+        #[serde(default)]
+        fields: Vec<Value>,
+    },
+    /// A Nix activity, such as a build or a download, ends.
+    Stop {
+        id: u64,
+    },
+    /// A result of an activity, such as progress or a log line.
+    Result {
+        id: u64,
+        #[serde(rename = "type")]
+        kind: u64,
+        #[serde(default)]
+        fields: Vec<Value>,
+    },
+    Msg(Message),
+    /// An unknown kind of log record, which a newer Nix may add.
+    #[serde(other)]
+    Other,
+}
+
+/// A message in Nix's JSON log. Only errors and warnings with a position have `raw_msg`.
+#[derive(Debug, Deserialize)]
+struct Message {
+    level: u64,
+    msg: String,
+    #[serde(default)]
+    raw_msg: Option<String>,
+    /// The source file that the message refers to. Nix 2.26 appends `:line:column`.
+    #[serde(default)]
+    file: Option<String>,
+    #[serde(default)]
+    line: Option<u64>,
+    #[serde(default)]
+    column: Option<u64>,
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@
 //!       follow_audit
 //! ```
 
-pub(crate) mod actions;
 mod files;
 mod follow;
 pub(crate) mod query;
@@ -25,15 +24,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_api::v1::AuditBatch;
+use blixard_api::v1::guest_open::Operation;
+use blixard_api::v1::{Admission, AuditBatch, GuestOpen, SetAdmissionRequest, SetDesiredRequest};
 use blixard_core::time::UnixMillis;
 use blixard_model::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
 use tonic::Status;
+use writer::{Message, Writer};
 
 pub use follow::follow_audit;
-use writer::{Message, Writer};
 
 /// Number of messages that may wait for the writer. Further entries are dropped, and counted in the log.
 const QUEUE_MAX: usize = 8192;
@@ -169,4 +169,31 @@ impl Shared {
 
 fn writer_stopped() -> Status {
     Status::internal("the writer of the audit log has stopped")
+}
+
+/// The name of a `SetAdmission` call in the audit log.
+pub(crate) fn admission_action(request: &SetAdmissionRequest) -> &'static str {
+    match request.admission() {
+        Admission::Open => "node uncordon",
+        Admission::Draining => "node drain",
+        Admission::Cordoned | Admission::Unspecified => "node cordon",
+    }
+}
+
+/// The name of a `SetDesired` call in the audit log.
+pub(crate) fn desired_action(request: &SetDesiredRequest) -> &'static str {
+    if request.desired() == blixard_api::v1::Desired::Running { "vm start" } else { "vm stop" }
+}
+
+/// The action and the detail of a session in the audit log. A command's arguments are left out, because they may be
+/// secret.
+pub(crate) fn session_action(open: &GuestOpen) -> (&'static str, String) {
+    match &open.operation {
+        Some(Operation::Exec(exec)) => ("vm exec", exec.argv.first().cloned().unwrap_or_default()),
+        Some(Operation::Dial(port)) => ("vm forward", format!("port {port}")),
+        Some(Operation::Download(path)) => ("vm cp", format!("from {path}")),
+        Some(Operation::Upload(upload)) => ("vm cp", format!("to {}", upload.path)),
+        Some(Operation::Console(_)) => ("vm console", String::new()),
+        None => ("vm session", String::new()),
+    }
 }

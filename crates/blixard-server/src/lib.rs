@@ -63,7 +63,7 @@ use blixard_model::{NodeAddress, NodeId};
 
 pub use crate::fencing::leader::LeaseManagerHandle;
 pub use crate::fencing::service::failover::{pause_before_shutdown, resume_after_restart};
-pub use crate::network::service::report::report_addresses;
+pub use crate::network::service::report_addresses;
 pub use crate::state_store::{StateDigest, StateStore};
 pub use audit::{AuditLog, follow_audit};
 pub use deploy::stale::check_evaluations;

@@ -2,7 +2,6 @@
 
 pub mod contract;
 mod store;
-mod upload_spool;
 pub mod upload_spool_contract;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +14,13 @@ use blixard_core::ports::nix::{
     FlakeOutput, GuestContents, LockedSource, NixCommandError, NixProgress, NixStore, PartialSink,
     ProgramError, ProgressSink, Recalled, RootError, Selection, Sharing, SourcePosition,
 };
+use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_core::store::gc_roots::RootName;
 use blixard_model::{Manifest, PathRecord, Sha256Hash, StorePath};
 use parking_lot::{Mutex, MutexGuard};
-
 use store::{Recipe, Store};
+
 pub use store::{fake_hash, fake_store_path};
-pub use upload_spool::FAKE_UPLOAD_MAX;
 
 /// A VM of a fake flake, and what building it produces.
 #[derive(Debug, Clone, PartialEq)]
@@ -355,6 +354,47 @@ impl NixStore for FakeNix {
     async fn roots(&self) -> Result<Vec<(RootName, StorePath)>, RootError> {
         let roots = self.state().store.roots.clone();
         Ok(roots.into_iter().collect())
+    }
+}
+
+/// Maximum size of an upload, in bytes.
+pub const FAKE_UPLOAD_MAX: usize = 1 << 20;
+
+struct Incoming {
+    nix: FakeNix,
+    source: ContentSource,
+    nar: Vec<u8>,
+}
+
+#[async_trait]
+impl UploadSpool for FakeNix {
+    async fn take(&self, source: ContentSource) -> Result<Box<dyn IncomingSource>, TakeError> {
+        let incoming: Box<dyn IncomingSource> =
+            Box::new(Incoming { nix: self.clone(), source, nar: Vec::new() });
+        Ok(incoming)
+    }
+}
+
+#[async_trait]
+impl IncomingSource for Incoming {
+    async fn piece(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
+        self.nar.extend_from_slice(bytes);
+        if self.nar.len() > FAKE_UPLOAD_MAX {
+            let (path, mib) = (self.source.path().clone(), (FAKE_UPLOAD_MAX >> 20) as u64);
+            return Err(TakeError::TooLarge { path, mib });
+        }
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>> {
+        let (wanted, found) = (self.source.nar_hash(), Sha256Hash::of(&self.nar));
+        let path = self.source.path().clone();
+        if wanted != found {
+            return ready(Err(TakeError::WrongHash { path, wanted, found }));
+        }
+        let nar_size = self.nar.len() as u64;
+        self.nix.add_record(PathRecord { path, nar_hash: found, nar_size, references: [].into() });
+        ready(Ok(()))
     }
 }
 

@@ -6,7 +6,6 @@
 //! driver steps the machine from outside the daemons.
 
 mod closures;
-mod lease_watchdog;
 mod moves;
 mod systemd;
 
@@ -16,8 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use blixard_core::host::unit::{ENV_KEPT, HostLayout};
 use blixard_core::ports::Clock;
+use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_core::ports::units::{ObservedUnit, UnitManager as _, UnitState};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
@@ -26,20 +27,19 @@ use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_model::lease_watchdog::ENV_LEASE;
+use blixard_model::lease_watchdog::{ENV_LEASE, LeaseName, Until};
 use blixard_model::unit::RunUnitName;
 use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
+use moves::Halt;
 use parking_lot::{Mutex, MutexGuard};
+use systemd::{Job, Starting};
 use tempfile::TempDir;
 
 use crate::profile::BrokenRule;
 use crate::rng::SeededRng;
-use moves::Halt;
-use systemd::{Job, Starting};
 
 pub(crate) use closures::Closures;
-pub(crate) use lease_watchdog::Watchdog;
 pub(crate) use moves::Mover;
 pub(crate) use systemd::Systemd;
 
@@ -295,5 +295,30 @@ impl SimMachine {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock()
+    }
+}
+
+/// Poll interval while the previous watchdog is still killing VMs.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The machine's current watchdog. A new one starts only after the previous one has finished its kill.
+pub(crate) struct Watchdog(pub(crate) SimMachine);
+
+#[async_trait]
+impl LeaseWatchdog for Watchdog {
+    async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError> {
+        tokio::time::sleep(self.0.0.rng.millis(0, 5)).await;
+        while self.0.state().is_killing() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let (watchdog, until) = {
+            let mut state = self.0.state();
+            // The first lease without a deadline is that of a single host.
+            state.was_paused |= state.had_deadline && until == Until::Endless;
+            state.had_deadline |= until != Until::Endless;
+            let ignores = state.was_paused && state.broken == Some(BrokenRule::IgnoresResume);
+            (state.watchdog.clone(), if ignores { Until::Endless } else { until })
+        };
+        watchdog.hold(until).await
     }
 }

@@ -3,7 +3,6 @@
 //! The importer checks each result against its NAR hash. After any failure, the remaining paths are left to the
 //! transfer of whole NARs, in which a peer that sends wrong data can be identified.
 
-mod base;
 mod pool;
 mod rebuild;
 mod relay;
@@ -11,24 +10,26 @@ mod relay;
 mod tests;
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_api::v1::block_request::{Describe, Request};
 use blixard_core::ports::closure::{FetchError, FetchProgress};
 use blixard_core::ports::nix::NixStore;
-use blixard_core::store::delta::FILE_BYTES_MIN;
+use blixard_core::store::delta::{BASE_BLOCKS_MAX, BaseIndex, FILE_BYTES_MIN, base_paths, base_runners};
 use blixard_core::store::transfer::{PathIndex, PeerIndex};
 use blixard_model::{NodeId, PathRecord, VmId};
 use futures_util::future::try_join_all;
+use pool::{ClosurePeers, Pool};
+use relay::Sources;
 use tokio::sync::mpsc;
 
+use self::rebuild::{block_count, segments};
 use super::session::{FetchSession, unexpected};
+use crate::block_file::BlockFile;
 use crate::import::client::{FrameWriter, Import};
 use crate::import::{Answer, BLOCKS_STREAM, ImporterOrder};
 use crate::nar::parse::Piece;
-use base::Base;
-use pool::{ClosurePeers, Pool};
-use relay::Sources;
 
 /// A file's NAR is at most this many bytes larger than the file.
 const NAR_OVERHEAD_MAX: u64 = 160;
@@ -147,5 +148,37 @@ impl Delta<'_> {
             (sources.received_bytes() - before, base.as_ref().map(|base| base.path.display().to_string()));
         tracing::info!(path = %record.path, bytes = file.size, received_bytes, base, relay = relay.map(|node| node.0), "fetched a file in blocks");
         Ok(())
+    }
+}
+
+struct Base {
+    path: PathBuf,
+    file: BlockFile,
+    index: BaseIndex,
+}
+
+impl Base {
+    /// A base is optional, so a candidate that cannot be read is skipped.
+    async fn find(store: &dyn NixStore, vm: &VmId, wanted: &PathRecord) -> Option<Self> {
+        for runner in base_runners(vm, store.roots().await.ok()?) {
+            let Ok(closure) = store.closure(runner).await else { continue };
+            let paths = base_paths(wanted, &closure);
+            let first_file = move || paths.iter().find_map(|path| Self::open(path.as_path()).ok()?);
+            if let Ok(Some(base)) = tokio::task::spawn_blocking(first_file).await {
+                return Some(base);
+            }
+        }
+        None
+    }
+
+    /// The index is never stored, so a block that was corrupted on disk only fails to match.
+    fn open(path: &Path) -> io::Result<Option<Self>> {
+        let Some(file) = BlockFile::open(path)? else { return Ok(None) };
+        let blocks = block_count(file.size)?.min(BASE_BLOCKS_MAX);
+        let mut entries = Vec::with_capacity(blocks as usize);
+        for segment in segments(blocks) {
+            entries.extend(file.hashes(segment.clone())?.into_iter().map(u64::to_le_bytes).zip(segment));
+        }
+        Ok(Some(Self { path: path.to_owned(), file, index: BaseIndex::new(entries) }))
     }
 }

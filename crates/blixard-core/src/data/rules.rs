@@ -3,8 +3,6 @@
 //! A request becomes the record of its operation here, so that a preview, the leader and `apply` agree.
 
 mod copy;
-mod growth;
-mod mounts;
 mod moves;
 mod obstacle;
 pub(crate) mod places;
@@ -15,6 +13,7 @@ mod undo;
 pub mod volumes;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::Hypervisor;
@@ -28,10 +27,11 @@ use crate::access::state::QuotaResource;
 use crate::model::command::{DeployRollout, OperationRequest};
 use crate::model::rejection::{AccessRejection, DataRejection as Refused, Rejection, VolumeRejection};
 use crate::model::{
-    ClusterState, Creation, Deletion, Feature, Node, Phase, Presence, Run, VolumeDisposition,
+    ClusterState, Creation, Deletion, Feature, Node, Phase, Presence, Run, Volume, VolumeDisposition,
 };
 use crate::time::UnixMillis;
 use crate::vm::state::pending::RefusalReason;
+
 pub(crate) use rehearsal::{Rehearsal, clone_settings};
 
 impl ClusterState {
@@ -360,4 +360,66 @@ fn check_only_images(export: &Operation) -> Result<(), Rejection> {
     share.map_or(Ok(()), |(name, _)| {
         Err(VolumeRejection::IsShare { id: VolumeId { vm: export.vm.clone(), name: name.clone() } }.into())
     })
+}
+
+/// The size of the largest volume that can be backed up.
+const SIZE_MAX_MIB: u64 = 8000 << 10;
+/// A smaller step would only fill the log.
+const STEP_MIN_MIB: u64 = 16;
+
+impl ClusterState {
+    pub(crate) fn growing_volume(&self, id: &VmId) -> Option<(VolumeName, &Volume)> {
+        let records = self.volumes.get(id).filter(|_| self.has(Feature::GrowingVolumes))?;
+        let name = self.target_spec(self.vms.get(id)?)?.runner.growing_volume.clone()?;
+        records.get(&name).map(|record| (name, record))
+    }
+
+    /// The size that the VM's growing volume can get now: twice its own, or else what its host and its tenant have left.
+    pub(crate) fn next_size_mib(&self, id: &VmId, volume: &Volume) -> Option<u64> {
+        // A copy in progress has the present size.
+        let has_fixed_size = |open: &Operation| {
+            open.reads_volumes() || open.pending_move().is_some() || open.phase == OperationPhase::Installing
+        };
+        if self.data.operations.get(id).is_some_and(has_fixed_size) {
+            return None;
+        }
+        let tenant = id.tenant();
+        let in_quota =
+            self.disk_quota_mib(tenant).map(|quota| quota.saturating_sub(self.disk_use_mib(tenant)));
+        let on_host = volume.stored_on().and_then(|node| {
+            let capacity = self.nodes.get(&node)?.session.as_ref()?.facts.capacity().disk_mib?;
+            Some(capacity.saturating_sub(self.usage(node).disk_mib))
+        });
+        let limits = [in_quota, on_host, Some(SIZE_MAX_MIB.saturating_sub(volume.size_mib))];
+        let step = limits.into_iter().flatten().fold(volume.size_mib, u64::min);
+        (step >= STEP_MIN_MIB).then_some(volume.size_mib + step)
+    }
+}
+
+impl ClusterState {
+    /// Returns the volume and the path in it, or else the path of each volume.
+    ///
+    /// A volume whose mount point is unknown is at `/NAME`, or at `/` if it is the only one.
+    pub fn locate_file(
+        &self,
+        vm: &VmId,
+        stored: &Images,
+        path: &str,
+    ) -> Result<(VolumeName, String), Vec<String>> {
+        let known = self.mount_points(vm);
+        let mount = |name: &VolumeName| {
+            let found = self.names_of(vm, name).find_map(|alias| known.get(alias).map(ToString::to_string));
+            found.unwrap_or_else(|| if stored.len() == 1 { "/".to_owned() } else { format!("/{name}") })
+        };
+        let inside = |name: &VolumeName| {
+            let named = path.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix(':'));
+            let rest = named.or_else(|| Path::new(path).strip_prefix(mount(name)).ok()?.to_str())?;
+            Some((name.clone(), format!("/{}", rest.trim_start_matches('/'))))
+        };
+        stored
+            .keys()
+            .filter_map(inside)
+            .min_by_key(|(_, rest)| rest.len())
+            .ok_or_else(|| stored.keys().map(mount).collect())
+    }
 }

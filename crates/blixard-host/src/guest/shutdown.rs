@@ -26,8 +26,7 @@ impl Guests {
             tokio::time::sleep(DELAY).await;
             let connected = handle.client.wait_for(Option::is_some).await.map(|client| client.clone());
             let Ok(Some(client)) = connected else { return };
-            match super::command::execute(client, ["/bin/sh", "-c", SCRIPT].map(str::to_owned).to_vec()).await
-            {
+            match super::execute(client, ["/bin/sh", "-c", SCRIPT].map(str::to_owned).to_vec()).await {
                 Ok(Some((0, _))) => {
                     return tracing::info!(%vm, "requested the shutdown through the guest agent");
                 }

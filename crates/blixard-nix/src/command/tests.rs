@@ -3,7 +3,7 @@ use std::path::Path;
 
 use blixard_core::ports::nix::NixCommandError;
 
-use super::lines::LINE_MAX;
+use super::LINE_MAX;
 use super::{LineSplitter, NixCommand};
 
 fn shell(script: &str) -> NixCommand {

@@ -5,7 +5,7 @@ use std::str::Chars;
 use blixard_core::ports::nix::SourcePosition;
 use blixard_model::{STORE_DIR, StorePath};
 
-use super::record::Message;
+use super::Message;
 
 /// Maximum length of one Nix message, in bytes.
 const TEXT_MAX: usize = 64 * 1024;

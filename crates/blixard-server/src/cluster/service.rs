@@ -27,7 +27,7 @@ use blixard_core::ports::members::{Member, MemberRole};
 use blixard_model::{NodeId, NodeName};
 use tonic::{Request, Response, Status};
 
-use crate::audit::actions::admission_action;
+use crate::audit::admission_action;
 use crate::service::{ResponseStream, answers};
 use crate::{Caller, Server};
 pub(crate) use change::find;

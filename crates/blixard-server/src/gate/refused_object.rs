@@ -12,7 +12,7 @@ use prost::Message as _;
 use tonic::body::Body;
 
 use super::record::Record;
-use crate::audit::actions::{admission_action, desired_action, session_action};
+use crate::audit::{admission_action, desired_action, session_action};
 
 /// How long to wait for the request, and how much of it to read.
 const TIMEOUT: Duration = Duration::from_millis(500);

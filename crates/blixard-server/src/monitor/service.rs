@@ -4,23 +4,23 @@ mod events;
 mod groups;
 mod health;
 mod overview;
-mod page;
 #[cfg(test)]
 mod tests;
 mod usage;
-mod view;
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use blixard_api::v1::monitoring_service_server::MonitoringService;
 use blixard_api::v1::{
-    ClusterHealth, ClusterHealthRequest, OverviewRequest, OverviewResponse, RecentEventsRequest,
+    Allocation, ClusterHealth, ClusterHealthRequest, OverviewRequest, OverviewResponse, RecentEventsRequest,
     RecentEventsResponse, SearchGroupsRequest, SearchGroupsResponse, SearchVmsRequest, SearchVmsResponse,
-    UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse,
+    UsageHistory, UsageHistoryRequest, UsageRequest, UsageResponse, VmStatus, VmSummary,
 };
-use blixard_convert::vm_id;
+use blixard_convert::{vm_id, vm_status_to};
 use blixard_core::access::state::TenantRole;
-use blixard_core::problems::ClusterView;
+use blixard_core::model::{Node, Role, Usage};
+use blixard_core::problems::{ClusterView, VmRow};
 use tonic::{Request, Response, Status};
 
 use crate::hosts::ConsoleAccess;
@@ -112,5 +112,88 @@ impl MonitoringService for MonitoringApi {
     ) -> Result<Response<RecentEventsResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
         self.server.state.read(|state| events::recent(state, &caller, &request)).map(Response::new)
+    }
+}
+
+const LIMIT_DEFAULT: u32 = 50;
+const LIMIT_MAX: u32 = 500;
+/// A search runs while the state is locked, and its cost grows with the length of the text.
+const SEARCH_MAX_BYTES: usize = 512;
+
+/// Selects one page. A limit of 0 means the default, and a limit above the maximum means the maximum.
+fn page<T>(items: Vec<T>, offset: u64, limit: u32) -> impl Iterator<Item = T> {
+    let limit = if limit == 0 { LIMIT_DEFAULT } else { limit.min(LIMIT_MAX) };
+    items.into_iter().skip(usize::try_from(offset).unwrap_or(usize::MAX)).take(limit as usize)
+}
+
+/// A search text, and the values that it can stand for.
+struct Search {
+    /// Without case and without surrounding spaces.
+    text: String,
+    status: Option<VmStatus>,
+    address: Option<Ipv4Addr>,
+    port: Option<u16>,
+    /// Set for a text such as `shop/`, which then matches only that tenant.
+    tenant: Option<blixard_model::TenantName>,
+}
+
+impl Search {
+    fn new(text: &str) -> Result<Self, Status> {
+        if text.len() > SEARCH_MAX_BYTES {
+            let text = format!("the search text has {} bytes; use at most {SEARCH_MAX_BYTES}", text.len());
+            return Err(Status::invalid_argument(text));
+        }
+        let text = text.trim().to_lowercase();
+        let status = VmStatus::from_str_name(&format!("VM_STATUS_{}", text.to_uppercase()));
+        let tenant = text.strip_suffix('/').and_then(|name| name.parse().ok());
+        Ok(Self { status, tenant, address: text.parse().ok(), port: text.parse().ok(), text })
+    }
+
+    /// An empty search occurs in every text.
+    fn occurs_in(&self, text: &impl ToString) -> bool {
+        self.text.is_empty() || text.to_string().to_lowercase().contains(&self.text)
+    }
+}
+
+fn summary(view: &ClusterView<'_>, row: &VmRow<'_>) -> VmSummary {
+    let (state, VmRow { id, vm, status, host_down, .. }) = (view.state, *row);
+    let resources = state.target_spec(vm).map(|spec| &spec.resources);
+    let node = vm.run.host().or(vm.last_host).and_then(|node| state.nodes.get(&node));
+    VmSummary {
+        vm: id.to_string(),
+        status: vm_status_to(status).into(),
+        node: node.map_or_default(|node| node.name.to_string()),
+        reason: view.reason(row),
+        generation: vm.target.0,
+        memory_mib: resources.map_or(0, |resources| resources.memory_mib),
+        vcpus: resources.map_or(0, |resources| resources.vcpus.into()),
+        address: state.address_in_use(id).map_or_default(|address| address.to_string()),
+        host_down,
+    }
+}
+
+/// The capacity of one or more hosts, and how much of it is allocated.
+#[derive(Default)]
+struct Allocations {
+    memory_mib: Allocation,
+    vcpus: Allocation,
+    disk_mib: Allocation,
+}
+
+impl Allocations {
+    /// Only a host whose daemon has connected has any capacity.
+    fn add(&mut self, node: &Node, used: Usage) {
+        let Some(session) = node.session.as_ref().filter(|_| node.roles.contains(&Role::Host)) else {
+            return;
+        };
+        let capacity = session.facts.capacity();
+        for (sum, allocated, capacity) in [
+            (&mut self.memory_mib, used.memory_mib, capacity.memory_mib),
+            (&mut self.vcpus, used.vcpus, capacity.vcpus),
+            (&mut self.disk_mib, used.disk_mib, capacity.disk_mib.unwrap_or(0)),
+        ] {
+            sum.allocated = sum.allocated.saturating_add(allocated);
+            sum.capacity = sum.capacity.saturating_add(capacity);
+        }
     }
 }

@@ -2,10 +2,10 @@
 
 pub(crate) mod feed;
 pub(crate) mod ingress;
-pub(crate) mod report;
 mod requests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +18,10 @@ use blixard_api::v1::{
     NetworkStatusRequest, NetworkStatusResponse, RenewCertificateRequest, RenewCertificateResponse,
 };
 use blixard_convert::{address_range, decode_network_report, port_number};
-use blixard_core::model::Role;
 use blixard_core::model::command::{Command, NetworkCommand, Outcome};
+use blixard_core::model::{NodeReport, REPORT_ENTRIES_MAX, Role};
 use blixard_core::network::map::NetworkMap;
+use blixard_core::ports::host_network::HostNetworkError;
 use blixard_core::ports::ingress::AcmeClient;
 use blixard_model::NodeId;
 use blixard_model::network::AddressRange;
@@ -158,7 +159,7 @@ pub(crate) async fn announce_tunnel(
     AnnounceTunnelRequest { key, port, report }: AnnounceTunnelRequest,
 ) -> Result<(), Status> {
     if let Some(report) = report {
-        return report::record(server, node, decode_network_report(report)?).await;
+        return record(server, node, decode_network_report(report)?).await;
     }
     // The state machine checks the key too. This check keeps arbitrary amounts of text out of the log.
     if key.len() != KEY_LENGTH {
@@ -232,6 +233,43 @@ fn check_view(Inspection { host, result }: Inspection) -> HostNetworkCheck {
         InspectNetworkResponse { problems: vec![problem], ..InspectNetworkResponse::default() }
     });
     HostNetworkCheck { node: host, result: Some(result) }
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Proposes nothing if the state has this report already.
+async fn record(server: &Server, node: NodeId, report: NodeReport) -> Result<(), Status> {
+    if !report.is_within_limits() {
+        return Err(Status::invalid_argument(format!(
+            "report: a list has more than {REPORT_ENTRIES_MAX} entries"
+        )));
+    }
+    let is_known = server
+        .state
+        .read(|state| *state.network.reports.get(&node).unwrap_or(&NodeReport::default()) == report);
+    if is_known {
+        return Ok(());
+    }
+    let (proposer, command) = (server.proposer(), Command::Network(NetworkCommand::Report { node, report }));
+    proposer.propose_with_retry(proposer.fresh_request(), command).await?;
+    Ok(())
+}
+
+/// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
+pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<IpAddr>, HostNetworkError>) {
+    loop {
+        let range =
+            server.state.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
+        if let Some(range) = range
+            && let Ok(addresses) = read()
+            && let Err(status) =
+                record(&server, server.node, NodeReport::new(range, addresses.into_iter(), &BTreeSet::new()))
+                    .await
+        {
+            tracing::debug!(reason = status.message(), "cannot report this server's addresses; retrying");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use blixard_model::{NodeId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
-use crate::audit::actions::desired_action;
+use crate::audit::desired_action;
 use crate::data::service::obstacles;
 use crate::hosts::ConsoleAccess;
 use crate::service::{ResponseStream, answers, parse_optional};

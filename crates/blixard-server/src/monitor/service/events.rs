@@ -5,7 +5,7 @@ use blixard_convert::vm_id;
 use blixard_core::model::ClusterState;
 use tonic::Status;
 
-use super::page::{Search, page};
+use super::{Search, page};
 use crate::Caller;
 use crate::cluster::service::visible_event;
 

@@ -11,7 +11,7 @@ use blixard_model::VmId;
 use tonic::Status;
 
 use super::overview::vm_matches;
-use super::page::{Search, page};
+use super::{Search, page};
 
 pub(super) fn search(
     view: &ClusterView<'_>,
@@ -62,6 +62,6 @@ fn summary(
             .map(|site| state.ingress.url_of(site.domain) + site.path)
             .collect(),
         deployment: steps.map(|(number, ..)| number).max().unwrap_or_default(),
-        vms: replicas.iter().filter(|_| with_vms).map(|row| super::view::summary(view, row)).collect(),
+        vms: replicas.iter().filter(|_| with_vms).map(|row| super::summary(view, row)).collect(),
     }
 }

@@ -5,7 +5,7 @@ use blixard_core::problems::{self, ClusterView, Measurements, VmRow, is_lost};
 use blixard_core::status::vm::VmStatus;
 use blixard_model::NodeId;
 
-use super::view::Allocations;
+use super::Allocations;
 
 const PROBLEMS_MAX: usize = 50;
 

@@ -11,8 +11,8 @@ use blixard_core::problems::{ClusterView, VmRow};
 use blixard_model::{Definition, Domain, NodeId, VmId};
 use tonic::Status;
 
-use super::page::{Search, page};
-use super::view::{Allocations, summary};
+use super::{Allocations, summary};
+use super::{Search, page};
 use crate::Caller;
 use crate::cluster::service::{find, listed_node};
 

@@ -262,7 +262,7 @@ async fn responses_are_bounded_and_report_totals() {
     let [node] = &second.nodes[..] else { panic!("{second:?}") };
     assert_eq!((second.total, node.vms.len(), node.vms_total), (3, 24, 30));
     assert_eq!((node.vms[0].node.as_str(), node.vms[0].reason.chars().count()), ("n3", 321));
-    let size = |(offset, limit)| page::page(vec![0; 600], offset, limit).count();
+    let size = |(offset, limit)| page(vec![0; 600], offset, limit).count();
     assert_eq!([(0, 0), (0, u32::MAX), (590, 50), (u64::MAX, 1)].map(size), [50, 500, 10, 0]);
 }
 

@@ -20,7 +20,7 @@ use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::leaderless::Deadline;
-use crate::audit::actions::session_action;
+use crate::audit::session_action;
 use crate::gate::TokenCall;
 use crate::hosts::ConsoleAccess;
 use crate::service::ResponseStream;

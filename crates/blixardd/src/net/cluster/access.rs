@@ -97,7 +97,7 @@ impl ServerAccess for ClusterAccess {
     }
 
     async fn moved(&self) {
-        succession(&*self.log).await
+        succession(&*self.log).await;
     }
 }
 
@@ -157,12 +157,11 @@ fn windowed(endpoint: Endpoint, window: u32) -> Endpoint {
 #[async_trait]
 impl PeerAccess for ClosureAccess {
     async fn channel(&self, node: NodeId) -> Result<Channel, String> {
-        let reached = if node == self.node {
+        if node == self.node {
             Err("a node cannot fetch from itself".to_owned())
         } else {
             Ok(self.channel_to(node))
-        };
-        reached
+        }
     }
 }
 
