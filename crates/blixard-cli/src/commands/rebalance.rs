@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{self, RebalanceRequest};
-use blixard_api::view::{duration, one_line};
+use blixard_api::view::{count, duration, one_line};
 use clap::Args;
 use serde::Serialize;
 
@@ -121,7 +121,7 @@ impl Rebalance {
     }
 
     fn still_under_way(&self) -> String {
-        format!("{} of {} moves have not finished", self.unfinished, self.moves.len())
+        format!("{} of {} did not finish", self.unfinished, count(self.moves.len(), "move"))
     }
 }
 
@@ -140,7 +140,7 @@ fn write_text(out: &mut Out<'_>, result: &Rebalance, dry_run: bool) -> io::Resul
     writeln!(out)?;
     let mut hosts = Table::new(["NODE", "MEMORY BEFORE", "AFTER"]);
     for host in &result.hosts {
-        let percent = |share: f64| format!("{share:.0} %");
+        let percent = |share: f64| format!("{} %", share.round());
         hosts.row([host.node.clone(), percent(host.now_percent), percent(host.then_percent)]);
     }
     hosts.write(out)

@@ -221,7 +221,7 @@ async fn unfinished_rebalance_fails_only_if_it_waits() {
     a      90 %            45 %
     --- stderr
     waiting up to 30m for the moved VMs to become healthy
-    error: 1 of 1 moves have not finished
+    error: 1 of 1 move did not finish
     hint: the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`
     --- exit 8
     ");
