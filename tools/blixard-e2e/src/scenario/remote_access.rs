@@ -31,7 +31,8 @@ const API: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
 /// The flake outputs besides the VM.
 const OUTPUTS: &str = r#"blixard.name = "infra";
   blixard.cluster = {
-    tenants.default = { };
+    # The runner has no interface, so its agent reaches the echo server on the host's loopback.
+    tenants.default.allow.egress = "all";
     users.boss.admin = true;
     users.ci.roles.default = "deployer";
     users.hasty = { roles.default = "deployer"; rateLimit = { perSecond = 2; burst = 1; }; };

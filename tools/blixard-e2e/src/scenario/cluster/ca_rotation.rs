@@ -11,8 +11,8 @@ use crate::scenario::guest::Guest;
 use crate::wait::{self, Seen};
 
 const CA_CERTIFICATE: &str = "/var/lib/blixard/pki/ca.crt";
-/// Leaves out the keys that a server's removal has rotated too.
-const LIST_FILES: &str = "cd /var/lib/blixard/pki && GLOBIGNORE='cluster-*.key' && echo *";
+/// Leaves out the keys that a server's removal has rotated too, and the index of the node's admission.
+const LIST_FILES: &str = "cd /var/lib/blixard/pki && GLOBIGNORE='cluster-*.key:admission' && echo *";
 
 /// Shell conditions for when to kill the leader. Right after the start of a rotation, only the leader has the new CA key.
 const AFTER_START: &str = "true";

@@ -125,10 +125,9 @@ pub(super) fn outage_is_a_warning(site: Site<'_>) -> anyhow::Result<()> {
     expect(&output, "warning: late.example.test: cannot reach the certificate authority")?;
     expect(&first.shell("blixard ingress list")?, "late.example.test: cannot reach")?;
     refused(first, "blixard ingress renew private.example.test", "cannot reach the certificate authority")?;
-    outside.shell(&format!(
-        "{0} -f https://wiki.example.test; {0} -f late.example.test | grep page",
-        curl(FLOATING)
-    ))?;
+    outside.shell(&format!("{} -f https://wiki.example.test", curl(FLOATING)))?;
+    // A domain that lacks its certificate is not served in plain HTTP.
+    refused(outside, &format!("{} -f late.example.test", curl(FLOATING)), "503")?;
     site.start_pebble(75)?;
     outside.await_success(&format!("{} -f https://late.example.test", curl(FLOATING))).map(drop)
 }
