@@ -218,7 +218,8 @@ fn await_end(host: &Host) -> anyhow::Result<String> {
 /// changes survive. It takes hundreds of calls to use up the log's preallocated space.
 fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
     deploys(host, 2)?;
-    host.shell(&format!("head -c 100M /dev/zero > {DATA}/filler || true"))?;
+    // The truncation frees the log's reserve beyond its end, which would outlast all the calls.
+    host.shell(&format!("truncate --size=+0 {DATA}/log; head -c 100M /dev/zero > {DATA}/filler || true"))?;
     let calls = "echo running > /root/acknowledged; \
          for round in $(seq 5000); do for verb in stop start; do \
            if blixard vm $verb --no-wait sleeper-2 > /dev/null 2> /root/refusal; then \
