@@ -164,7 +164,8 @@ fn interrupt_stops_builders(host: &Host, hostile: &str) -> anyhow::Result<()> {
 fn restarted_daemon_stops_orphaned_evaluation(host: &Host, hostile: &str) -> anyhow::Result<()> {
     let killed = Daemon::look(host)?;
     begin_deploy(host, "orphaned", &format!("{hostile}#loops"))?;
-    host.run_ok(&["kill", "-KILL", &killed.pid])?;
+    // The client would repeat its deployment with the next daemon.
+    host.shell(&format!("kill -KILL {}; systemctl kill --signal=KILL orphaned.service", killed.pid))?;
     wait::until("the daemon to restart", STOP_LIMIT, || {
         let answer = host.run(&["blixard", "status"])?;
         let is_back = Daemon::look(host).is_ok_and(|daemon| daemon.pid != killed.pid);
