@@ -38,7 +38,7 @@ use blixard_model::NodeAddress;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use crate::audit::service::{AuditApi, AuditPeerApi};
 use crate::hosts::ConsoleAccess;
@@ -51,6 +51,9 @@ use crate::{
 pub use crate::deploy::service::store::{StoreApi, host_store_service, store_service};
 pub use crate::notify::service::{NotificationService, notification_service};
 pub use bounded::Bounded;
+
+/// The result of a gRPC handler.
+pub(crate) type Reply<T> = Result<Response<T>, Status>;
 
 /// The stream of responses of a streaming gRPC method.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -23,6 +23,7 @@ use blixard_model::NodeAddress;
 use tonic::{Request, Response, Status};
 
 use crate::cluster::service::require_root_or_admin;
+use crate::service::Reply;
 use crate::{Caller, Server};
 
 #[derive(Clone)]
@@ -49,7 +50,7 @@ fn check_commit(
 
 #[tonic::async_trait]
 impl AccessService for AccessApi {
-    async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<WhoAmIResponse>, Status> {
+    async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Reply<WhoAmIResponse> {
         let caller = self.server.caller(&request)?;
         let name = self.server.state.read(|state| caller.principal().map(|by| by.named(state)));
         let roles = caller.grants().roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string()));
@@ -68,10 +69,7 @@ impl AccessService for AccessApi {
         }))
     }
 
-    async fn apply_policy(
-        &self,
-        request: Request<ApplyPolicyRequest>,
-    ) -> Result<Response<ApplyPolicyResponse>, Status> {
+    async fn apply_policy(&self, request: Request<ApplyPolicyRequest>) -> Reply<ApplyPolicyResponse> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
         if request.dry_run {
@@ -118,10 +116,7 @@ impl AccessService for AccessApi {
         Ok(Response::new(response))
     }
 
-    async fn list_tenants(
-        &self,
-        request: Request<ListTenantsRequest>,
-    ) -> Result<Response<ListTenantsResponse>, Status> {
+    async fn list_tenants(&self, request: Request<ListTenantsRequest>) -> Reply<ListTenantsResponse> {
         let (ListTenantsRequest { stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         Ok(Response::new(ListTenantsResponse {
@@ -129,18 +124,12 @@ impl AccessService for AccessApi {
         }))
     }
 
-    async fn create_token(
-        &self,
-        request: Request<CreateApiTokenRequest>,
-    ) -> Result<Response<CreateApiTokenResponse>, Status> {
+    async fn create_token(&self, request: Request<CreateApiTokenRequest>) -> Reply<CreateApiTokenResponse> {
         let (request, caller) = self.server.called(request)?;
         self.make_token(request, &caller).await.map(Response::new)
     }
 
-    async fn list_tokens(
-        &self,
-        request: Request<ListApiTokensRequest>,
-    ) -> Result<Response<ListApiTokensResponse>, Status> {
+    async fn list_tokens(&self, request: Request<ListApiTokensRequest>) -> Reply<ListApiTokensResponse> {
         let caller = self.server.caller(&request)?;
         self.server.linearize().await?;
         Ok(Response::new(ListApiTokensResponse {
@@ -148,35 +137,23 @@ impl AccessService for AccessApi {
         }))
     }
 
-    async fn revoke_token(
-        &self,
-        request: Request<RevokeApiTokenRequest>,
-    ) -> Result<Response<ApiToken>, Status> {
+    async fn revoke_token(&self, request: Request<RevokeApiTokenRequest>) -> Reply<ApiToken> {
         let (request, caller) = self.server.called(request)?;
         self.revoke(&request.id, &caller).await.map(Response::new)
     }
 
-    async fn renew_token(
-        &self,
-        request: Request<RenewApiTokenRequest>,
-    ) -> Result<Response<ApiToken>, Status> {
+    async fn renew_token(&self, request: Request<RenewApiTokenRequest>) -> Reply<ApiToken> {
         let (request, caller) = self.server.called(request)?;
         self.renew(request, &caller).await.map(Response::new)
     }
 
-    async fn list_users(
-        &self,
-        request: Request<ListUsersRequest>,
-    ) -> Result<Response<ListUsersResponse>, Status> {
+    async fn list_users(&self, request: Request<ListUsersRequest>) -> Reply<ListUsersResponse> {
         let (ListUsersRequest { stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         Ok(Response::new(ListUsersResponse { users: self.server.state.read(|state| users(state, &caller)) }))
     }
 
-    async fn rotate_api_key(
-        &self,
-        request: Request<RotateApiKeyRequest>,
-    ) -> Result<Response<RotateApiKeyResponse>, Status> {
+    async fn rotate_api_key(&self, request: Request<RotateApiKeyRequest>) -> Reply<RotateApiKeyResponse> {
         let server = &self.server;
         require_root_or_admin(request.extensions(), "the API's key", "rotate-api-key")?;
         let (request, caller) = server.called(request)?;

@@ -11,7 +11,7 @@ use tonic::{Extensions, Request, Response, Status};
 use crate::audit::AuditResult;
 use crate::audit::query::Query;
 use crate::audit::record::Record;
-use crate::service::{ResponseStream, answers, parse_optional};
+use crate::service::{Reply, ResponseStream, answers, parse_optional};
 use crate::{CallingNode, PeerCertificate, Server};
 
 const LIMIT_DEFAULT: usize = 100;
@@ -24,7 +24,7 @@ pub struct AuditApi {
 
 #[tonic::async_trait]
 impl AuditService for AuditApi {
-    async fn list(&self, request: Request<ListAuditRequest>) -> Result<Response<ListAuditResponse>, Status> {
+    async fn list(&self, request: Request<ListAuditRequest>) -> Reply<ListAuditResponse> {
         let caller = self.server.caller(&request)?;
         let ListAuditRequest { since_ms, user, tenant, limit } = request.into_inner();
         let tenant = parse_optional::<TenantName>(&tenant)?;
@@ -88,10 +88,7 @@ impl AuditPeerApi {
 impl AuditPeerService for AuditPeerApi {
     type FollowStream = ResponseStream<AuditBatch>;
 
-    async fn follow(
-        &self,
-        request: Request<FollowAuditRequest>,
-    ) -> Result<Response<Self::FollowStream>, Status> {
+    async fn follow(&self, request: Request<FollowAuditRequest>) -> Reply<Self::FollowStream> {
         let follower = self.follower(request.extensions())?;
         let (log, after) = (self.server.audit.clone(), request.into_inner().after);
         Ok(Response::new(answers(1, |to| async move { log.feed(follower, after, to).await })))

@@ -25,10 +25,10 @@ use blixard_convert::{host_loads, node_view_with};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Member, MemberRole};
 use blixard_model::{NodeId, NodeName};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::audit::admission_action;
-use crate::service::{ResponseStream, answers};
+use crate::service::{Reply, ResponseStream, answers};
 use crate::{Caller, Server};
 pub(crate) use change::find;
 pub(crate) use rotation::require_root_or_admin;
@@ -82,7 +82,7 @@ fn audit_node(caller: &Caller, node: &str) {
 impl ClusterService for ClusterApi {
     /// Returns the cluster's status. Operators use it to diagnose outages, so it works without a quorum and then marks
     /// the response as stale.
-    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
         let (request, caller) = self.server.called(request)?;
         // A digest is expensive, and covers the data of all tenants.
         let digest = request.digest && caller.grants().admin;
@@ -94,10 +94,7 @@ impl ClusterService for ClusterApi {
         Ok(Response::new(response))
     }
 
-    async fn list_nodes(
-        &self,
-        request: Request<ListNodesRequest>,
-    ) -> Result<Response<ListNodesResponse>, Status> {
+    async fn list_nodes(&self, request: Request<ListNodesRequest>) -> Reply<ListNodesResponse> {
         let (ListNodesRequest { stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let raft_status = self.server.log.raft_status();
@@ -118,37 +115,25 @@ impl ClusterService for ClusterApi {
         Ok(Response::new(response))
     }
 
-    async fn init(&self, _: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
+    async fn init(&self, _: Request<InitRequest>) -> Reply<InitResponse> {
         self.init_cluster().await.map(Response::new)
     }
 
-    async fn create_token(
-        &self,
-        request: Request<CreateTokenRequest>,
-    ) -> Result<Response<CreateTokenResponse>, Status> {
+    async fn create_token(&self, request: Request<CreateTokenRequest>) -> Reply<CreateTokenResponse> {
         let (request, by) = self.server.with_principal(request)?;
         self.make_token(request, by).await.map(Response::new)
     }
 
-    async fn list_tokens(
-        &self,
-        _: Request<ListTokensRequest>,
-    ) -> Result<Response<ListTokensResponse>, Status> {
+    async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Reply<ListTokensResponse> {
         self.tokens().await.map(Response::new)
     }
 
-    async fn revoke_token(
-        &self,
-        request: Request<RevokeTokenRequest>,
-    ) -> Result<Response<RevokeTokenResponse>, Status> {
+    async fn revoke_token(&self, request: Request<RevokeTokenRequest>) -> Reply<RevokeTokenResponse> {
         let (request, by) = self.server.with_principal(request)?;
         self.revoke(request, by).await.map(Response::new)
     }
 
-    async fn rotate_ca(
-        &self,
-        request: Request<RotateCaRequest>,
-    ) -> Result<Response<RotateCaResponse>, Status> {
+    async fn rotate_ca(&self, request: Request<RotateCaRequest>) -> Reply<RotateCaResponse> {
         require_root_or_admin(request.extensions(), "the certificate authority", "rotate-ca")?;
         let (request, caller) = self.server.called(request)?;
         if request.status_only {
@@ -157,39 +142,27 @@ impl ClusterService for ClusterApi {
         self.rotate(request, caller.principal()).await.map(Response::new)
     }
 
-    async fn remove_node(
-        &self,
-        request: Request<RemoveNodeRequest>,
-    ) -> Result<Response<RemoveNodeResponse>, Status> {
+    async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> Reply<RemoveNodeResponse> {
         let (request, caller) = self.server.called(request)?;
         audit_node(&caller, &request.node);
         self.request_removal(request, caller.principal()).await.map(Response::new)
     }
 
-    async fn rename_node(
-        &self,
-        request: Request<RenameNodeRequest>,
-    ) -> Result<Response<RenameNodeResponse>, Status> {
+    async fn rename_node(&self, request: Request<RenameNodeRequest>) -> Reply<RenameNodeResponse> {
         let (request, caller) = self.server.called(request)?;
         audit_node(&caller, &request.node);
         caller.describe("node rename", &request.name);
         self.rename(request, caller.principal()).await.map(Response::new)
     }
 
-    async fn set_admission(
-        &self,
-        request: Request<SetAdmissionRequest>,
-    ) -> Result<Response<SetAdmissionResponse>, Status> {
+    async fn set_admission(&self, request: Request<SetAdmissionRequest>) -> Reply<SetAdmissionResponse> {
         let (request, caller) = self.server.called(request)?;
         caller.describe(admission_action(&request), "");
         audit_node(&caller, &request.node);
         self.admit(request, caller.principal()).await.map(Response::new)
     }
 
-    async fn declare_lost(
-        &self,
-        request: Request<DeclareLostRequest>,
-    ) -> Result<Response<DeclareLostResponse>, Status> {
+    async fn declare_lost(&self, request: Request<DeclareLostRequest>) -> Reply<DeclareLostResponse> {
         let (request, caller) = self.server.called(request)?;
         if request.dry_run {
             caller.audit_only_refusal();
@@ -198,10 +171,7 @@ impl ClusterService for ClusterApi {
         self.request_declare_lost(request, caller.principal()).await.map(Response::new)
     }
 
-    async fn set_failover(
-        &self,
-        request: Request<SetFailoverRequest>,
-    ) -> Result<Response<FailoverStatus>, Status> {
+    async fn set_failover(&self, request: Request<SetFailoverRequest>) -> Reply<FailoverStatus> {
         let (request, caller) = self.server.called(request)?;
         caller.describe("cluster failover", if request.paused { "pause" } else { "resume" });
         crate::fencing::service::failover::set(&self.server, request, caller.principal())
@@ -211,7 +181,7 @@ impl ClusterService for ClusterApi {
 
     type WatchStream = ResponseStream<WatchResponse>;
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
         let (server, (request, caller)) = (self.server.clone(), self.server.called(request)?);
         Ok(Response::new(answers(EVENTS_QUEUED, |outgoing| watch::run(server, caller, request, outgoing))))
     }

@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
-use crate::service::parse_optional;
+use crate::service::{Reply, parse_optional};
 use crate::{Caller, Server, status};
 
 /// How often a stream reports an operation's progress, in milliseconds.
@@ -196,10 +196,7 @@ impl Drop for CancelOnDrop {
 
 #[tonic::async_trait]
 impl OperationService for DataApi {
-    async fn list(
-        &self,
-        request: Request<ListOperationsRequest>,
-    ) -> Result<Response<ListOperationsResponse>, Status> {
+    async fn list(&self, request: Request<ListOperationsRequest>) -> Reply<ListOperationsResponse> {
         let (request, caller) = self.server.called(request)?;
         let vm = parse_optional::<VmId>(&request.vm)?;
         self.server.linearize_unless(request.stale).await?;
@@ -212,7 +209,7 @@ impl OperationService for DataApi {
         Ok(Response::new(ListOperationsResponse { operations }))
     }
 
-    async fn get(&self, request: Request<GetOperationRequest>) -> Result<Response<v1::Operation>, Status> {
+    async fn get(&self, request: Request<GetOperationRequest>) -> Reply<v1::Operation> {
         let (request, caller) = self.server.called(request)?;
         let id = OperationId(request.id);
         self.server.linearize().await?;
@@ -223,10 +220,7 @@ impl OperationService for DataApi {
         self.server.operation(&caller, id).map(Response::new)
     }
 
-    async fn r#move(
-        &self,
-        request: Request<v1::MoveVmRequest>,
-    ) -> Result<Response<v1::MoveVmResponse>, Status> {
+    async fn r#move(&self, request: Request<v1::MoveVmRequest>) -> Reply<v1::MoveVmResponse> {
         let (request, caller) = self.server.called(request)?;
         let moved = if request.leave_shares {
             self.server.move_without_shares(&caller, request).await
@@ -236,18 +230,12 @@ impl OperationService for DataApi {
         moved.map(Response::new)
     }
 
-    async fn move_volumes(
-        &self,
-        request: Request<v1::MoveVolumesRequest>,
-    ) -> Result<Response<v1::MoveVolumesResponse>, Status> {
+    async fn move_volumes(&self, request: Request<v1::MoveVolumesRequest>) -> Reply<v1::MoveVolumesResponse> {
         let (request, caller) = self.server.called(request)?;
         self.server.move_volumes(&caller, request).await.map(Response::new)
     }
 
-    async fn cancel(
-        &self,
-        request: Request<CancelOperationRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
+    async fn cancel(&self, request: Request<CancelOperationRequest>) -> Reply<v1::Operation> {
         let (request, caller) = self.server.called(request)?;
         let (server, operation) = (&self.server, OperationId(request.id));
         server.linearize().await?;

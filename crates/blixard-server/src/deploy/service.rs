@@ -32,7 +32,7 @@ use crate::builders::LastBuilder;
 use crate::deploy::{DeployOrder, resolve};
 use crate::gate::Caller;
 use crate::roots::BuildsInFlight;
-use crate::service::{ResponseStream, answers};
+use crate::service::{Reply, ResponseStream, answers};
 use crate::{ConsoleAccess, Server, upload};
 
 pub(crate) use self::events::redact;
@@ -70,7 +70,7 @@ pub struct DeployApi {
 impl DeployService for DeployApi {
     type DeployStream = ResponseStream<DeployEvent>;
 
-    async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
+    async fn deploy(&self, request: Request<DeployRequest>) -> Reply<Self::DeployStream> {
         let (request, caller) = self.server.called(request)?;
         let effect = if request.dry_run { Effect::DryRun } else { Effect::Real };
         self.start(request, caller, effect).await
@@ -78,27 +78,21 @@ impl DeployService for DeployApi {
 
     type PlanStream = ResponseStream<DeployEvent>;
 
-    async fn plan(&self, request: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
+    async fn plan(&self, request: Request<DeployRequest>) -> Reply<Self::PlanStream> {
         let (request, caller) = self.server.called(request)?;
         self.start(request, caller, Effect::Plan).await
     }
 
     type RehearseStream = ResponseStream<DeployEvent>;
 
-    async fn rehearse(
-        &self,
-        request: Request<DeployRequest>,
-    ) -> Result<Response<Self::RehearseStream>, Status> {
+    async fn rehearse(&self, request: Request<DeployRequest>) -> Reply<Self::RehearseStream> {
         let (request, caller) = self.server.called(request)?;
         self.start(DeployRequest { prune: false, restart: false, ..request }, caller, Effect::Rehearse).await
     }
 
     type ApplyPlanStream = ResponseStream<DeployEvent>;
 
-    async fn apply_plan(
-        &self,
-        request: Request<ApplyPlanRequest>,
-    ) -> Result<Response<Self::ApplyPlanStream>, Status> {
+    async fn apply_plan(&self, request: Request<ApplyPlanRequest>) -> Reply<Self::ApplyPlanStream> {
         let (ApplyPlanRequest { deploy, plan_id }, caller) = self.server.called(request)?;
         let request = deploy.filter(|deploy| !deploy.dry_run);
         let request =
@@ -109,7 +103,7 @@ impl DeployService for DeployApi {
         self.start(request, caller, Effect::ApplyPlan(plan_id)).await
     }
 
-    async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
+    async fn diff(&self, request: Request<DiffRequest>) -> Reply<DiffResponse> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
@@ -126,10 +120,7 @@ impl DeployService for DeployApi {
 
     type UploadStream = ResponseStream<UploadResponse>;
 
-    async fn upload(
-        &self,
-        request: Request<Streaming<UploadRequest>>,
-    ) -> Result<Response<Self::UploadStream>, Status> {
+    async fn upload(&self, request: Request<Streaming<UploadRequest>>) -> Reply<Self::UploadStream> {
         let caller = self.server.caller(&request)?;
         let (parts, by) = self.server.with_principal(request)?;
         if self.server.builder.is_none() {
@@ -159,7 +150,7 @@ impl DeployApi {
         request: DeployRequest,
         caller: Caller,
         effect: Effect,
-    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+    ) -> Reply<ResponseStream<DeployEvent>> {
         if self.server.builder.is_none() {
             return self.forward_deploy(request, &caller, effect).await;
         }

@@ -34,7 +34,7 @@ use super::leader::{Granting, NotGranted};
 use crate::network::service::announce_tunnel;
 use crate::network::service::feed::MapFeed;
 use crate::principal::CallingNode;
-use crate::service::{ResponseStream, answers};
+use crate::service::{Reply, ResponseStream, answers};
 use crate::{ProposeFailure, Proposer, Server, status};
 
 /// Messages buffered for a host's stream. A host has one open heartbeat and at most one report per VM, so this absorbs
@@ -52,10 +52,7 @@ impl HostService for HostApi {
     type AttendStream = ResponseStream<ServerMessage>;
     type WatchNetworkStream = ResponseStream<NetworkMapChange>;
 
-    async fn attend(
-        &self,
-        request: Request<Streaming<HostMessage>>,
-    ) -> Result<Response<Self::AttendStream>, Status> {
+    async fn attend(&self, request: Request<Streaming<HostMessage>>) -> Reply<Self::AttendStream> {
         let server = self.server.clone();
         let raft_status = server.log.raft_status();
         if !raft_status.leads() {
@@ -67,10 +64,7 @@ impl HostService for HostApi {
         Ok(Response::new(stream))
     }
 
-    async fn watch_network(
-        &self,
-        _: Request<WatchNetworkRequest>,
-    ) -> Result<Response<Self::WatchNetworkStream>, Status> {
+    async fn watch_network(&self, _: Request<WatchNetworkRequest>) -> Reply<Self::WatchNetworkStream> {
         // This fails on a follower. A new leader first applies all committed entries, so that a host does not return to
         // the map from before the election.
         self.server.log.linearize().await.map_err(|error| status::linearize(&error))?;
@@ -80,7 +74,7 @@ impl HostService for HostApi {
     async fn announce_tunnel(
         &self,
         request: Request<AnnounceTunnelRequest>,
-    ) -> Result<Response<AnnounceTunnelResponse>, Status> {
+    ) -> Reply<AnnounceTunnelResponse> {
         // A request without a node certificate comes from this node's own host agent on the local socket.
         let node = request.extensions().get().map_or(self.server.node, |&CallingNode(node)| node);
         announce_tunnel(&self.server, node, request.into_inner()).await?;

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use crate::rollout;
 use crate::roots::BuildsInFlight;
+use crate::service::Reply;
 use crate::{Caller, ConsoleAccess, Server, gitops, status};
 
 #[derive(Clone)]
@@ -88,7 +89,7 @@ impl GitopsApi {
         caller: &Caller,
         ControlGitopsRequest { request_id, name }: ControlGitopsRequest,
         control: GitopsControl,
-    ) -> Result<Response<GitopsRepository>, Status> {
+    ) -> Reply<GitopsRepository> {
         let (server, name) = (&self.server, parse(&name)?);
         caller.audit_object(format_args!("repository {name}"));
         server.linearize().await?;
@@ -101,10 +102,7 @@ impl GitopsApi {
 
 #[tonic::async_trait]
 impl GitopsService for GitopsApi {
-    async fn list(
-        &self,
-        request: Request<ListGitopsRequest>,
-    ) -> Result<Response<ListGitopsResponse>, Status> {
+    async fn list(&self, request: Request<ListGitopsRequest>) -> Reply<ListGitopsResponse> {
         let (ListGitopsRequest { stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let repositories =
@@ -112,7 +110,7 @@ impl GitopsService for GitopsApi {
         Ok(Response::new(ListGitopsResponse { repositories }))
     }
 
-    async fn get(&self, request: Request<GetGitopsRequest>) -> Result<Response<GitopsRepository>, Status> {
+    async fn get(&self, request: Request<GetGitopsRequest>) -> Reply<GitopsRepository> {
         let (GetGitopsRequest { name, known_revision, wait_ms }, caller) = self.server.called(request)?;
         let name = parse(&name)?;
         self.server.linearize().await?;
@@ -123,7 +121,7 @@ impl GitopsService for GitopsApi {
         self.read(&name, &caller).map(Response::new)
     }
 
-    async fn sync(&self, request: Request<SyncGitopsRequest>) -> Result<Response<GitopsRepository>, Status> {
+    async fn sync(&self, request: Request<SyncGitopsRequest>) -> Reply<GitopsRepository> {
         let (SyncGitopsRequest { request_id, name, force, take_over, start_empty }, caller) =
             self.server.called(request)?;
         let flags = [(force, "--force"), (take_over, "--take-over"), (start_empty, "--start-empty")]
@@ -138,18 +136,12 @@ impl GitopsService for GitopsApi {
         .await
     }
 
-    async fn pause(
-        &self,
-        request: Request<ControlGitopsRequest>,
-    ) -> Result<Response<GitopsRepository>, Status> {
+    async fn pause(&self, request: Request<ControlGitopsRequest>) -> Reply<GitopsRepository> {
         let (request, caller) = self.server.called(request)?;
         self.control(&caller, request, GitopsControl::Pause).await
     }
 
-    async fn resume(
-        &self,
-        request: Request<ControlGitopsRequest>,
-    ) -> Result<Response<GitopsRepository>, Status> {
+    async fn resume(&self, request: Request<ControlGitopsRequest>) -> Reply<GitopsRepository> {
         let (request, caller) = self.server.called(request)?;
         self.control(&caller, request, GitopsControl::Resume).await
     }
@@ -157,10 +149,7 @@ impl GitopsService for GitopsApi {
 
 #[tonic::async_trait]
 impl GitopsPeerService for GitopsApi {
-    async fn poll(
-        &self,
-        request: Request<PollGitopsRequest>,
-    ) -> Result<Response<PollGitopsResponse>, Status> {
+    async fn poll(&self, request: Request<PollGitopsRequest>) -> Reply<PollGitopsResponse> {
         self.server.linearize().await?;
         if !self.server.is_server(self.server.calling_member(request.extensions())?) {
             return Err(Status::permission_denied("only servers may call this service"));

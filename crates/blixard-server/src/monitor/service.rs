@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 use crate::hosts::ConsoleAccess;
 use crate::monitor::Monitor;
+use crate::service::Reply;
 use crate::{Caller, Server};
 
 #[derive(Clone)]
@@ -50,10 +51,7 @@ impl MonitoringApi {
 
 #[tonic::async_trait]
 impl MonitoringService for MonitoringApi {
-    async fn health(
-        &self,
-        request: Request<ClusterHealthRequest>,
-    ) -> Result<Response<ClusterHealth>, Status> {
+    async fn health(&self, request: Request<ClusterHealthRequest>) -> Reply<ClusterHealth> {
         let (request, caller) = self.server.called(request)?;
         let leader = self.server.log.raft_status().leader;
         let measured = self.monitor.measure().await;
@@ -62,10 +60,7 @@ impl MonitoringService for MonitoringApi {
             .map(Response::new)
     }
 
-    async fn overview(
-        &self,
-        request: Request<OverviewRequest>,
-    ) -> Result<Response<OverviewResponse>, Status> {
+    async fn overview(&self, request: Request<OverviewRequest>) -> Reply<OverviewResponse> {
         let (request, caller) = self.server.called(request)?;
         let raft = self.server.log.raft_status();
         self.read(caller.clone(), move |view| overview::nodes(view, &raft, &caller, &request))
@@ -73,29 +68,23 @@ impl MonitoringService for MonitoringApi {
             .map(Response::new)
     }
 
-    async fn search_vms(
-        &self,
-        request: Request<SearchVmsRequest>,
-    ) -> Result<Response<SearchVmsResponse>, Status> {
+    async fn search_vms(&self, request: Request<SearchVmsRequest>) -> Reply<SearchVmsResponse> {
         let (request, caller) = self.server.called(request)?;
         self.read(caller, move |view| overview::vms(view, &request)).await.map(Response::new)
     }
 
-    async fn search_groups(
-        &self,
-        request: Request<SearchGroupsRequest>,
-    ) -> Result<Response<SearchGroupsResponse>, Status> {
+    async fn search_groups(&self, request: Request<SearchGroupsRequest>) -> Reply<SearchGroupsResponse> {
         let (request, caller) = self.server.called(request)?;
         self.read(caller, move |view| groups::search(view, &request)).await.map(Response::new)
     }
 
-    async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, Status> {
+    async fn usage(&self, request: Request<UsageRequest>) -> Reply<UsageResponse> {
         let (request, caller) = self.server.called(request)?;
         let rows = self.read(caller, move |view| usage::rows(view, &request)).await?;
         Ok(Response::new(usage::measure(&*self.hosts, rows).await))
     }
 
-    async fn history(&self, request: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
+    async fn history(&self, request: Request<UsageHistoryRequest>) -> Reply<UsageHistory> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
@@ -106,10 +95,7 @@ impl MonitoringService for MonitoringApi {
         }
     }
 
-    async fn recent_events(
-        &self,
-        request: Request<RecentEventsRequest>,
-    ) -> Result<Response<RecentEventsResponse>, Status> {
+    async fn recent_events(&self, request: Request<RecentEventsRequest>) -> Reply<RecentEventsResponse> {
         let (request, caller) = self.server.called(request)?;
         self.server.state.read(|state| events::recent(state, &caller, &request)).map(Response::new)
     }

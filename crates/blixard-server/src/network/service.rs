@@ -31,6 +31,7 @@ use tonic::{Request, Response, Status};
 
 use crate::Server;
 use crate::hosts::ConsoleAccess;
+use crate::service::Reply;
 
 /// How long a host has to list its routes.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,10 +80,7 @@ impl NetworkApi {
 
 #[tonic::async_trait]
 impl NetworkService for NetworkApi {
-    async fn enable(
-        &self,
-        request: Request<EnableNetworkRequest>,
-    ) -> Result<Response<EnableNetworkResponse>, Status> {
+    async fn enable(&self, request: Request<EnableNetworkRequest>) -> Reply<EnableNetworkResponse> {
         let (request, by) = self.server.with_principal(request)?;
         let id = self.server.request_id(&request.request_id)?;
         let requested = address_range(&request.range)?;
@@ -100,18 +98,12 @@ impl NetworkService for NetworkApi {
         }))
     }
 
-    async fn status(
-        &self,
-        request: Request<NetworkStatusRequest>,
-    ) -> Result<Response<NetworkStatusResponse>, Status> {
+    async fn status(&self, request: Request<NetworkStatusRequest>) -> Reply<NetworkStatusResponse> {
         self.server.linearize_unless(request.into_inner().stale).await?;
         Ok(Response::new(status_view(&self.server.state.read(NetworkMap::of))))
     }
 
-    async fn check(
-        &self,
-        request: Request<CheckNetworkRequest>,
-    ) -> Result<Response<CheckNetworkResponse>, Status> {
+    async fn check(&self, request: Request<CheckNetworkRequest>) -> Reply<CheckNetworkResponse> {
         let caller = self.server.caller(&request)?;
         // Use the local state, because a diagnosis must also work without a quorum.
         let Some(range) = self.server.state.read(|state| state.network.range) else {
@@ -126,19 +118,13 @@ impl NetworkService for NetworkApi {
         Ok(Response::new(CheckNetworkResponse { range: range.to_string(), hosts }))
     }
 
-    async fn list_domains(
-        &self,
-        request: Request<ListDomainsRequest>,
-    ) -> Result<Response<ListDomainsResponse>, Status> {
+    async fn list_domains(&self, request: Request<ListDomainsRequest>) -> Reply<ListDomainsResponse> {
         let (request, caller) = self.server.called(request)?;
         self.server.linearize_unless(request.stale).await?;
         Ok(Response::new(self.domains(&caller)))
     }
 
-    async fn list_requests(
-        &self,
-        request: Request<ListRequestsRequest>,
-    ) -> Result<Response<ListRequestsResponse>, Status> {
+    async fn list_requests(&self, request: Request<ListRequestsRequest>) -> Reply<ListRequestsResponse> {
         let (request, caller) = self.server.called(request)?;
         self.requests(request, &caller).await.map(Response::new)
     }
@@ -146,7 +132,7 @@ impl NetworkService for NetworkApi {
     async fn renew_certificate(
         &self,
         request: Request<RenewCertificateRequest>,
-    ) -> Result<Response<RenewCertificateResponse>, Status> {
+    ) -> Reply<RenewCertificateResponse> {
         let (request, caller) = self.server.called(request)?;
         self.renew(request, &caller).await.map(Response::new)
     }

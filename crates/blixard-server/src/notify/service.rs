@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::leader::{cluster_id, send};
 use crate::Server;
-use crate::service::Bounded;
+use crate::service::{Bounded, Reply};
 
 pub type NotificationService = Bounded<NotificationServiceServer<NotificationApi>>;
 
@@ -44,19 +44,13 @@ fn view((name, receiver): (&ReceiverName, &Receiver)) -> NotificationReceiver {
 
 #[tonic::async_trait]
 impl api::NotificationService for NotificationApi {
-    async fn list(
-        &self,
-        request: Request<ListReceiversRequest>,
-    ) -> Result<Response<ListReceiversResponse>, Status> {
+    async fn list(&self, request: Request<ListReceiversRequest>) -> Reply<ListReceiversResponse> {
         self.server.linearize_unless(request.get_ref().stale).await?;
         let receivers = self.server.state.read(|state| state.receivers.iter().map(view).collect());
         Ok(Response::new(ListReceiversResponse { receivers }))
     }
 
-    async fn test(
-        &self,
-        request: Request<TestReceiverRequest>,
-    ) -> Result<Response<TestReceiverResponse>, Status> {
+    async fn test(&self, request: Request<TestReceiverRequest>) -> Reply<TestReceiverResponse> {
         let (server, webhook) = (&self.server, self.webhook.as_ref());
         let (TestReceiverRequest { name }, caller) = server.called(request)?;
         let name: ReceiverName =

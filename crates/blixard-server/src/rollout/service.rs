@@ -27,7 +27,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::records::{audit_object, denied, find, in_progress, newest, require_deployer};
 use crate::deploy;
-use crate::service::{ResponseStream, answers};
+use crate::service::{Reply, ResponseStream, answers};
 use crate::{Caller, ConsoleAccess, Server};
 
 pub(crate) use self::records::{view, visible};
@@ -64,10 +64,7 @@ fn notes(state: &ClusterState, caller: &Caller, number: u64) -> Option<Deploymen
 
 #[tonic::async_trait]
 impl DeploymentService for DeploymentApi {
-    async fn list(
-        &self,
-        request: Request<ListDeploymentsRequest>,
-    ) -> Result<Response<ListDeploymentsResponse>, Status> {
+    async fn list(&self, request: Request<ListDeploymentsRequest>) -> Reply<ListDeploymentsResponse> {
         let (ListDeploymentsRequest { tenant, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let is_listed = |vm: &VmId| {
@@ -82,10 +79,7 @@ impl DeploymentService for DeploymentApi {
         Ok(Response::new(ListDeploymentsResponse { deployments }))
     }
 
-    async fn get(
-        &self,
-        request: Request<GetDeploymentRequest>,
-    ) -> Result<Response<DeploymentRecord>, Status> {
+    async fn get(&self, request: Request<GetDeploymentRequest>) -> Reply<DeploymentRecord> {
         let (GetDeploymentRequest { number, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let number =
@@ -95,40 +89,25 @@ impl DeploymentService for DeploymentApi {
         Ok(response)
     }
 
-    async fn promote(
-        &self,
-        request: Request<ControlDeploymentRequest>,
-    ) -> Result<Response<DeploymentRecord>, Status> {
+    async fn promote(&self, request: Request<ControlDeploymentRequest>) -> Reply<DeploymentRecord> {
         self.control(request, Control::Promote, "deployment promote").await
     }
 
-    async fn pause(
-        &self,
-        request: Request<ControlDeploymentRequest>,
-    ) -> Result<Response<DeploymentRecord>, Status> {
+    async fn pause(&self, request: Request<ControlDeploymentRequest>) -> Reply<DeploymentRecord> {
         self.control(request, Control::Pause, "deployment pause").await
     }
 
-    async fn resume(
-        &self,
-        request: Request<ControlDeploymentRequest>,
-    ) -> Result<Response<DeploymentRecord>, Status> {
+    async fn resume(&self, request: Request<ControlDeploymentRequest>) -> Reply<DeploymentRecord> {
         self.control(request, Control::Resume, "deployment resume").await
     }
 
-    async fn abort(
-        &self,
-        request: Request<ControlDeploymentRequest>,
-    ) -> Result<Response<DeploymentRecord>, Status> {
+    async fn abort(&self, request: Request<ControlDeploymentRequest>) -> Reply<DeploymentRecord> {
         self.control(request, Control::Abort, "deployment abort").await
     }
 
     type RollbackStream = ResponseStream<DeployEvent>;
 
-    async fn rollback(
-        &self,
-        request: Request<RollbackRequest>,
-    ) -> Result<Response<Self::RollbackStream>, Status> {
+    async fn rollback(&self, request: Request<RollbackRequest>) -> Reply<Self::RollbackStream> {
         let (asked, caller) = self.server.called(request)?;
         let request = self.begin(&asked.request_id).await?;
         let to = asked.to;
@@ -151,10 +130,7 @@ impl DeploymentService for DeploymentApi {
         self.announce(request, caller, outcome)
     }
 
-    async fn preview_rollback(
-        &self,
-        request: Request<RollbackRequest>,
-    ) -> Result<Response<RollbackPreview>, Status> {
+    async fn preview_rollback(&self, request: Request<RollbackRequest>) -> Reply<RollbackPreview> {
         let (asked, caller) = self.server.called(request)?;
         self.begin(&[]).await?;
         preview::run(&self.server, &caller, &asked).await.map(Response::new)
@@ -162,10 +138,7 @@ impl DeploymentService for DeploymentApi {
 
     type FollowStream = ResponseStream<DeployEvent>;
 
-    async fn follow(
-        &self,
-        request: Request<GetDeploymentRequest>,
-    ) -> Result<Response<Self::FollowStream>, Status> {
+    async fn follow(&self, request: Request<GetDeploymentRequest>) -> Reply<Self::FollowStream> {
         let (GetDeploymentRequest { number, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let vms = self.server.state.read(|state| {
@@ -182,10 +155,7 @@ impl DeploymentService for DeploymentApi {
 
     type RollbackVmStream = ResponseStream<DeployEvent>;
 
-    async fn rollback_vm(
-        &self,
-        request: Request<RollbackVmRequest>,
-    ) -> Result<Response<Self::RollbackVmStream>, Status> {
+    async fn rollback_vm(&self, request: Request<RollbackVmRequest>) -> Reply<Self::RollbackVmStream> {
         let (RollbackVmRequest { request_id, vm, generation }, caller) = self.server.called(request)?;
         let vm = vm_id(&vm)?;
         if let Some(generation) = generation {
@@ -201,7 +171,7 @@ impl DeploymentService for DeploymentApi {
 
     type ScaleStream = ResponseStream<DeployEvent>;
 
-    async fn scale(&self, request: Request<ScaleRequest>) -> Result<Response<Self::ScaleStream>, Status> {
+    async fn scale(&self, request: Request<ScaleRequest>) -> Reply<Self::ScaleStream> {
         let (ScaleRequest { request_id, group, replicas }, caller) = self.server.called(request)?;
         let group = vm_id(&group)?;
         caller.describe("vm scale", &format!("to {replicas}"));
@@ -228,7 +198,7 @@ impl DeploymentApi {
         request: Request<ControlDeploymentRequest>,
         control: Control,
         action: &'static str,
-    ) -> Result<Response<DeploymentRecord>, Status> {
+    ) -> Reply<DeploymentRecord> {
         let (ControlDeploymentRequest { request_id, number, only_first_abort }, caller) =
             self.server.called(request)?;
         let request = self.begin(&request_id).await?;
@@ -256,7 +226,7 @@ impl DeploymentApi {
         Ok(response)
     }
 
-    fn respond(&self, number: u64, caller: &Caller) -> Result<Response<DeploymentRecord>, Status> {
+    fn respond(&self, number: u64, caller: &Caller) -> Reply<DeploymentRecord> {
         self.server.state.read(|state| {
             let record = find(state, number)?;
             if !record.vms().any(|vm| caller.has_role_in(vm.tenant())) {
@@ -280,7 +250,7 @@ impl DeploymentApi {
         request: RequestId,
         caller: Caller,
         outcome: Outcome,
-    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+    ) -> Reply<ResponseStream<DeployEvent>> {
         // A reused request ID returns the outcome of the earlier call, which may be another tenant's.
         let is_own = |deployed: &DeployedVm| caller.grants().has(deployed.vm.tenant(), TenantRole::Deployer);
         let (revision, vms) = match outcome {

@@ -9,6 +9,7 @@ use blixard_core::scheduler::rebalance::plan::{self, Move, RebalancePlan};
 use tonic::{Request, Response, Status};
 
 use crate::Server;
+use crate::service::Reply;
 
 #[derive(Clone)]
 pub struct PlacementApi {
@@ -46,10 +47,7 @@ fn unfinished(state: &ClusterState, moves: &[Move]) -> u64 {
 
 #[tonic::async_trait]
 impl PlacementService for PlacementApi {
-    async fn rebalance(
-        &self,
-        request: Request<RebalanceRequest>,
-    ) -> Result<Response<RebalanceResponse>, Status> {
+    async fn rebalance(&self, request: Request<RebalanceRequest>) -> Reply<RebalanceResponse> {
         let (request, caller) = self.server.called(request)?;
         if request.dry_run && !request.stop {
             caller.audit_only_refusal();
@@ -82,10 +80,7 @@ impl PlacementService for PlacementApi {
         Ok(Response::new(response))
     }
 
-    async fn set_preemption(
-        &self,
-        request: Request<SetPreemptionRequest>,
-    ) -> Result<Response<SetPreemptionResponse>, Status> {
+    async fn set_preemption(&self, request: Request<SetPreemptionRequest>) -> Reply<SetPreemptionResponse> {
         let (SetPreemptionRequest { request_id, on }, caller) = self.server.called(request)?;
         caller.describe("cluster preemption", if on { "on" } else { "off" });
         self.server.linearize().await?;

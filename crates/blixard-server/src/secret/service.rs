@@ -20,6 +20,7 @@ use blixard_model::{RequestId, SECRET_MAX_BYTES, SecretId};
 use tonic::{Code, Request, Response, Status};
 
 use crate::cluster::service::require_root_or_admin;
+use crate::service::Reply;
 use crate::status::{check_loss, internal};
 use crate::{Caller, Server};
 
@@ -83,7 +84,7 @@ impl SecretApi {
 
 #[tonic::async_trait]
 impl SecretService for SecretApi {
-    async fn set(&self, request: Request<SetSecretRequest>) -> Result<Response<SetSecretResponse>, Status> {
+    async fn set(&self, request: Request<SetSecretRequest>) -> Reply<SetSecretResponse> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
         let (request_id, id) =
@@ -95,35 +96,26 @@ impl SecretService for SecretApi {
         Ok(Response::new(SetSecretResponse { version, changed, restarting, deployment }))
     }
 
-    async fn stage(
-        &self,
-        request: Request<SetSecretRequest>,
-    ) -> Result<Response<StageSecretResponse>, Status> {
+    async fn stage(&self, request: Request<SetSecretRequest>) -> Reply<StageSecretResponse> {
         self.stage_value(request).await.map(|()| Response::new(StageSecretResponse {}))
     }
 
-    async fn apply(&self, request: Request<ApplySecretsRequest>) -> Result<Response<SecretRollout>, Status> {
+    async fn apply(&self, request: Request<ApplySecretsRequest>) -> Reply<SecretRollout> {
         self.apply_values(request).await.map(Response::new)
     }
 
-    async fn discard(
-        &self,
-        request: Request<SecretRequest>,
-    ) -> Result<Response<DiscardSecretResponse>, Status> {
+    async fn discard(&self, request: Request<SecretRequest>) -> Reply<DiscardSecretResponse> {
         self.change_value(request, |id| ValueCommand::Discard { id }).await?;
         Ok(Response::new(DiscardSecretResponse {}))
     }
 
-    async fn rollback(&self, request: Request<SecretRequest>) -> Result<Response<SecretRollout>, Status> {
+    async fn rollback(&self, request: Request<SecretRequest>) -> Reply<SecretRollout> {
         let is_checked = self.server.state.read(|state| state.has(Feature::CheckedRollback));
         let confirm = is_checked && request.get_ref().confirm;
         self.change_value(request, |id| ValueCommand::Rollback { id, confirm }).await.map(Response::new)
     }
 
-    async fn list(
-        &self,
-        request: Request<ListSecretsRequest>,
-    ) -> Result<Response<ListSecretsResponse>, Status> {
+    async fn list(&self, request: Request<ListSecretsRequest>) -> Reply<ListSecretsResponse> {
         let (ListSecretsRequest { tenant, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         Ok(Response::new(ListSecretsResponse {
@@ -131,10 +123,7 @@ impl SecretService for SecretApi {
         }))
     }
 
-    async fn delete(
-        &self,
-        request: Request<DeleteSecretRequest>,
-    ) -> Result<Response<DeleteSecretResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteSecretRequest>) -> Reply<DeleteSecretResponse> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
         let (request_id, id) = (server.request_id(&request.request_id)?, secret_id(&request.secret)?);
@@ -146,7 +135,7 @@ impl SecretService for SecretApi {
         Ok(Response::new(DeleteSecretResponse {}))
     }
 
-    async fn host_key(&self, request: Request<HostKeyRequest>) -> Result<Response<HostKeyResponse>, Status> {
+    async fn host_key(&self, request: Request<HostKeyRequest>) -> Reply<HostKeyResponse> {
         let vm = vm_id(&request.get_ref().vm)?;
         self.server.caller(&request)?.require_on(&vm, TenantRole::Viewer)?;
         let key = self.server.key_for(KeyPurpose::HostKeys).await?;
@@ -158,10 +147,7 @@ impl SecretService for SecretApi {
         Ok(Response::new(HostKeyResponse { public_key: key.public, delivered }))
     }
 
-    async fn rotate_key(
-        &self,
-        request: Request<RotateKeyRequest>,
-    ) -> Result<Response<RotateKeyResponse>, Status> {
+    async fn rotate_key(&self, request: Request<RotateKeyRequest>) -> Reply<RotateKeyResponse> {
         let server = &self.server;
         require_root_or_admin(request.extensions(), "the cluster key", "rotate-key")?;
         let (request, caller) = server.called(request)?;

@@ -19,6 +19,7 @@ use blixard_model::VmId;
 use blixard_model::definition::arguments_problem;
 use tonic::{Request, Response, Status};
 
+use crate::service::Reply;
 use crate::{Caller, Server, status};
 
 #[derive(Clone)]
@@ -28,7 +29,7 @@ pub struct TaskApi {
 
 #[tonic::async_trait]
 impl TaskService for TaskApi {
-    async fn run(&self, request: Request<RunTaskRequest>) -> Result<Response<v1::TaskRun>, Status> {
+    async fn run(&self, request: Request<RunTaskRequest>) -> Reply<v1::TaskRun> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
@@ -42,7 +43,7 @@ impl TaskService for TaskApi {
         self.respond(&vm, &caller, |task| task.runs.iter().find(is_own))
     }
 
-    async fn wait(&self, request: Request<WaitTaskRequest>) -> Result<Response<v1::TaskRun>, Status> {
+    async fn wait(&self, request: Request<WaitTaskRequest>) -> Reply<v1::TaskRun> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
@@ -56,7 +57,7 @@ impl TaskService for TaskApi {
         self.respond(&vm, &caller, |task| task.run(number))
     }
 
-    async fn cancel(&self, request: Request<CancelTaskRequest>) -> Result<Response<v1::TaskRun>, Status> {
+    async fn cancel(&self, request: Request<CancelTaskRequest>) -> Reply<v1::TaskRun> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
@@ -67,7 +68,7 @@ impl TaskService for TaskApi {
         self.respond(&vm, &caller, |task| task.runs.iter().rfind(is_earlier))
     }
 
-    async fn list(&self, request: Request<ListTasksRequest>) -> Result<Response<ListTasksResponse>, Status> {
+    async fn list(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksResponse> {
         let (ListTasksRequest { tenant, stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let is_listed = |id: &VmId| {
@@ -101,7 +102,7 @@ impl TaskApi {
         id: &VmId,
         caller: &Caller,
         select: impl FnOnce(&TaskState) -> Option<&TaskRun>,
-    ) -> Result<Response<v1::TaskRun>, Status> {
+    ) -> Reply<v1::TaskRun> {
         self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             if let Some(run) = select(&vm.task) {

@@ -32,7 +32,7 @@ use tonic::{Request, Response, Status};
 use crate::audit::desired_action;
 use crate::data::service::obstacles;
 use crate::hosts::ConsoleAccess;
-use crate::service::{ResponseStream, answers, parse_optional};
+use crate::service::{Reply, ResponseStream, answers, parse_optional};
 use crate::{Caller, Server, status};
 
 /// Number of lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
@@ -148,7 +148,7 @@ fn kept_on(state: &ClusterState, vm: &VmId, files: Files) -> String {
 
 #[tonic::async_trait]
 impl VmService for VmApi {
-    async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
+    async fn list(&self, request: Request<ListVmsRequest>) -> Reply<ListVmsResponse> {
         let (ListVmsRequest { tenant, stale }, caller) = self.server.called(request)?;
         let tenant = parse_optional::<TenantName>(&tenant)?;
         self.server.linearize_unless(stale).await?;
@@ -169,7 +169,7 @@ impl VmService for VmApi {
         response.map(Response::new)
     }
 
-    async fn get(&self, request: Request<GetVmRequest>) -> Result<Response<Vm>, Status> {
+    async fn get(&self, request: Request<GetVmRequest>) -> Reply<Vm> {
         let (GetVmRequest { vm, stale }, caller) = self.server.called(request)?;
         let vm = vm_id(&vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
@@ -191,10 +191,7 @@ impl VmService for VmApi {
         }))
     }
 
-    async fn explain(
-        &self,
-        request: Request<ExplainVmRequest>,
-    ) -> Result<Response<ExplainVmResponse>, Status> {
+    async fn explain(&self, request: Request<ExplainVmRequest>) -> Reply<ExplainVmResponse> {
         let (ExplainVmRequest { vm: id, stale }, caller) = self.server.called(request)?;
         let id = vm_id(&id)?;
         caller.require_on(&id, TenantRole::Viewer)?;
@@ -207,7 +204,7 @@ impl VmService for VmApi {
         explained.map(Response::new).ok_or_else(|| status::unknown_vm(&id))
     }
 
-    async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Result<Response<Vm>, Status> {
+    async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Reply<Vm> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.describe(desired_action(&request), "");
@@ -227,7 +224,7 @@ impl VmService for VmApi {
         self.view(&vm, &caller).await.map(Response::new)
     }
 
-    async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
+    async fn restart(&self, request: Request<RestartVmRequest>) -> Reply<Vm> {
         let is_resumed = request.metadata().contains_key(blixard_api::restart::RESUMED);
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
@@ -247,7 +244,7 @@ impl VmService for VmApi {
         Ok(Response::new(Vm { kill_reason, ..self.view(&vm, &caller).await? }))
     }
 
-    async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteVmRequest>) -> Reply<DeleteVmResponse> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Deployer)?;
@@ -273,7 +270,7 @@ impl VmService for VmApi {
 
     type LogsStream = ResponseStream<LogLine>;
 
-    async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
+    async fn logs(&self, request: Request<LogsRequest>) -> Reply<Self::LogsStream> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::keyring::issue::{issue, no_key};
 use crate::replacement::notices_after;
+use crate::service::Reply;
 use crate::{Server, status};
 
 #[derive(Clone)]
@@ -25,7 +26,7 @@ pub struct JoinApi {
 
 #[tonic::async_trait]
 impl JoinService for JoinApi {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinResponse> {
         let request = request.into_inner();
         let secret = request.secret.as_ref().try_into().map(TokenSecret);
         let secret = secret.map_err(|_| Status::invalid_argument("secret: expected 32 bytes"))?;
@@ -85,10 +86,7 @@ impl JoinService for JoinApi {
         }))
     }
 
-    async fn recoveries(
-        &self,
-        request: Request<RecoveriesRequest>,
-    ) -> Result<Response<RecoveriesResponse>, Status> {
+    async fn recoveries(&self, request: Request<RecoveriesRequest>) -> Reply<RecoveriesResponse> {
         let Server { old_servers, state, keyring, .. } = &self.server;
         old_servers.answer(state, keyring.files(), request.get_ref()).map(Response::new)
     }

@@ -21,6 +21,7 @@ use crate::bootstrap::{Introduction, introduce};
 use crate::keyring::issue::certify;
 use crate::keyring::reissue::{answer_rotation, issuer_of};
 use crate::principal::{CallingNode, PeerCertificate};
+use crate::service::Reply;
 use crate::{Server, proposer, status};
 
 #[derive(Clone)]
@@ -52,7 +53,7 @@ impl PeerApi {
 
 #[tonic::async_trait]
 impl PeerService for PeerApi {
-    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
+    async fn propose(&self, request: Request<ProposeRequest>) -> Reply<ProposeResponse> {
         self.server_calls(&request)?;
         let mut envelope = decode_envelope(&request.into_inner().command)?;
         // Use the leader's clock, so that timestamps do not depend on which server forwarded the command.
@@ -88,10 +89,7 @@ impl PeerService for PeerApi {
         Ok(Response::new(ProposeResponse { result: Some(result) }))
     }
 
-    async fn read_index(
-        &self,
-        request: Request<ReadIndexRequest>,
-    ) -> Result<Response<ReadIndexResponse>, Status> {
+    async fn read_index(&self, request: Request<ReadIndexRequest>) -> Reply<ReadIndexResponse> {
         self.server_calls(&request)?;
         let result = match self.server.log.linearize().await {
             Ok(position) => Read::Index(position.index),
@@ -105,7 +103,7 @@ impl PeerService for PeerApi {
         Ok(Response::new(ReadIndexResponse { result: Some(result) }))
     }
 
-    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
+    async fn renew(&self, request: Request<RenewRequest>) -> Reply<RenewResponse> {
         let node = caller(&request)?;
         let shown = request.extensions().get().map(|&PeerCertificate(serial)| serial);
         let signing = SigningRequest(request.into_inner().signing_request.to_vec());
@@ -114,10 +112,7 @@ impl PeerService for PeerApi {
         Ok(Response::new(RenewResponse { certificate: certificate.into() }))
     }
 
-    async fn authority(
-        &self,
-        request: Request<AuthorityRequest>,
-    ) -> Result<Response<AuthorityResponse>, Status> {
+    async fn authority(&self, request: Request<AuthorityRequest>) -> Reply<AuthorityResponse> {
         self.server.linearize().await?;
         let node = self.server_calls(&request)?;
         let authority = issuer_of(&self.server, identity(&request)?)?;
@@ -125,25 +120,19 @@ impl PeerService for PeerApi {
         Ok(Response::new(AuthorityResponse { key: authority.key_pem() }))
     }
 
-    async fn leader(&self, _: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, _: Request<LeaderRequest>) -> Reply<LeaderResponse> {
         let raft_status = self.server.log.raft_status();
         let leader = raft_status.leader.map(|leader| leader.0);
         let key = self.server.keyring.identity().map_or_default(|identity| identity.key.0.to_vec());
         Ok(Response::new(LeaderResponse { term: raft_status.term, leader, key: key.into() }))
     }
 
-    async fn replication(
-        &self,
-        request: Request<ReplicationRequest>,
-    ) -> Result<Response<ReplicationResponse>, Status> {
+    async fn replication(&self, request: Request<ReplicationRequest>) -> Reply<ReplicationResponse> {
         self.server_calls(&request)?;
         Ok(Response::new(crate::monitor::leader_report(&self.server)))
     }
 
-    async fn directory(
-        &self,
-        request: Request<DirectoryRequest>,
-    ) -> Result<Response<DirectoryResponse>, Status> {
+    async fn directory(&self, request: Request<DirectoryRequest>) -> Reply<DirectoryResponse> {
         // A stale list of the cluster's nodes would let a removed node connect.
         let current = self.server.consensus.linearize_by_lease().await;
         current.map_err(|error| status::linearize(&error))?;
@@ -153,18 +142,12 @@ impl PeerService for PeerApi {
         Ok(Response::new(DirectoryResponse { directory, digest: digest.0.to_vec().into(), rotating }))
     }
 
-    async fn rotation(
-        &self,
-        request: Request<RotationRequest>,
-    ) -> Result<Response<RotationResponse>, Status> {
+    async fn rotation(&self, request: Request<RotationRequest>) -> Reply<RotationResponse> {
         let caller = identity(&request)?;
         answer_rotation(&self.server, caller, request.get_ref()).await.map(Response::new)
     }
 
-    async fn announce(
-        &self,
-        request: Request<AnnounceRequest>,
-    ) -> Result<Response<AnnounceResponse>, Status> {
+    async fn announce(&self, request: Request<AnnounceRequest>) -> Reply<AnnounceResponse> {
         let node = caller(&request)?;
         let AnnounceRequest { name, address } = request.into_inner();
         let name = node_name(&name)?;

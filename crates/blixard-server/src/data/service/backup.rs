@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::repository::repository_of;
 use super::{DataApi, refused};
 use crate::data::leader::upkeep::UpkeepJob;
-use crate::service::parse_optional;
+use crate::service::{Reply, parse_optional};
 
 fn details_of(backup: v1::VolumeBackup) -> v1::BackupDetails {
     let v1::VolumeBackup { vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms, .. } =
@@ -43,7 +43,7 @@ impl DataApi {
         request: Request<v1::ChangeBackupRequest>,
         (action, role): (&'static str, TenantRole),
         change: fn(&ListedBackup) -> Option<BackupQuery>,
-    ) -> Result<Response<v1::BackupDetails>, Status> {
+    ) -> Reply<v1::BackupDetails> {
         let (request, caller) = self.server.called(request)?;
         let source = request.source.unwrap_or_default();
         let vm = vm_id(&source.vm)?;
@@ -88,10 +88,7 @@ impl DataApi {
 
 #[tonic::async_trait]
 impl VolumeBackupService for DataApi {
-    async fn status(
-        &self,
-        request: Request<BackupStatusRequest>,
-    ) -> Result<Response<BackupStatusResponse>, Status> {
+    async fn status(&self, request: Request<BackupStatusRequest>) -> Reply<BackupStatusResponse> {
         let (request, caller) = self.server.called(request)?;
         self.server.linearize_unless(request.stale).await?;
         let now = self.server.clock.wall();
@@ -111,10 +108,7 @@ impl VolumeBackupService for DataApi {
         })))
     }
 
-    async fn create(
-        &self,
-        request: Request<CreateVolumeBackupRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
+    async fn create(&self, request: Request<CreateVolumeBackupRequest>) -> Reply<v1::Operation> {
         let (request, caller) = self.server.called(request)?;
         if request.pin {
             caller.describe("backup create --pin", "");
@@ -131,10 +125,7 @@ impl VolumeBackupService for DataApi {
         self.begin(&caller, &request.request_id, &vm, backup).await.map(Response::new)
     }
 
-    async fn list(
-        &self,
-        request: Request<BackupSource>,
-    ) -> Result<Response<ListVolumeBackupsResponse>, Status> {
+    async fn list(&self, request: Request<BackupSource>) -> Reply<ListVolumeBackupsResponse> {
         let (source, caller) = self.server.called(request)?;
         let vm = vm_id(&source.vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
@@ -148,37 +139,28 @@ impl VolumeBackupService for DataApi {
         }))
     }
 
-    async fn pin(
-        &self,
-        request: Request<v1::ChangeBackupRequest>,
-    ) -> Result<Response<v1::BackupDetails>, Status> {
+    async fn pin(&self, request: Request<v1::ChangeBackupRequest>) -> Reply<v1::BackupDetails> {
         self.change(request, ("backup pin", TenantRole::Operator), |backup| {
             (!backup.is_pinned).then(|| BackupQuery::Pin(backup.id.clone()))
         })
         .await
     }
 
-    async fn unpin(
-        &self,
-        request: Request<v1::ChangeBackupRequest>,
-    ) -> Result<Response<v1::BackupDetails>, Status> {
+    async fn unpin(&self, request: Request<v1::ChangeBackupRequest>) -> Reply<v1::BackupDetails> {
         self.change(request, ("backup unpin", TenantRole::Deployer), |backup| {
             backup.is_pinned.then(|| BackupQuery::Unpin(backup.id.clone()))
         })
         .await
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::ChangeBackupRequest>,
-    ) -> Result<Response<v1::BackupDetails>, Status> {
+    async fn delete(&self, request: Request<v1::ChangeBackupRequest>) -> Reply<v1::BackupDetails> {
         self.change(request, ("backup delete", TenantRole::Deployer), |backup| {
             Some(BackupQuery::Delete(backup.id.clone()))
         })
         .await
     }
 
-    async fn check(&self, request: Request<BackupSource>) -> Result<Response<v1::RepositoryCheck>, Status> {
+    async fn check(&self, request: Request<BackupSource>) -> Reply<v1::RepositoryCheck> {
         let (source, caller) = self.server.called(request)?;
         let vm = vm_id(&source.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
@@ -204,7 +186,7 @@ impl VolumeBackupService for DataApi {
         Ok(Response::new(v1::RepositoryCheck { repository: reader.name.to_string(), part, parts, error }))
     }
 
-    async fn verify(&self, request: Request<VerifyBackupRequest>) -> Result<Response<v1::Operation>, Status> {
+    async fn verify(&self, request: Request<VerifyBackupRequest>) -> Reply<v1::Operation> {
         let (request, caller) = self.server.called(request)?;
         let source = request.source.unwrap_or_default();
         let vm = vm_id(&source.vm)?;
@@ -217,7 +199,7 @@ impl VolumeBackupService for DataApi {
         self.begin(&caller, &request.request_id, &vm, verify).await.map(Response::new)
     }
 
-    async fn restore(&self, request: Request<RestoreBackupRequest>) -> Result<Response<v1::Restore>, Status> {
+    async fn restore(&self, request: Request<RestoreBackupRequest>) -> Reply<v1::Restore> {
         let (request, caller) = self.server.called(request)?;
         let source = request.source.unwrap_or_default();
         let from = vm_id(&source.vm)?;

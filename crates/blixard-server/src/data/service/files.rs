@@ -18,7 +18,7 @@ use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
 use super::{DataApi, refused};
-use crate::service::{ResponseStream, parse_optional};
+use crate::service::{Reply, ResponseStream, parse_optional};
 use crate::status;
 
 const PATH_MAX: usize = 4096;
@@ -92,7 +92,7 @@ fn above(
 impl VolumeFileService for DataApi {
     type ReadStream = ResponseStream<FilesPart>;
 
-    async fn read(&self, request: Request<ReadFilesRequest>) -> Result<Response<Self::ReadStream>, Status> {
+    async fn read(&self, request: Request<ReadFilesRequest>) -> Reply<Self::ReadStream> {
         let (request, caller) = self.server.called(request)?;
         let source = request.source.clone().unwrap_or_default();
         let (vm, snapshot) = (vm_id(&source.vm)?, parse_optional::<SnapshotName>(&request.snapshot)?);

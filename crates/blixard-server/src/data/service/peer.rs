@@ -9,6 +9,7 @@ use blixard_model::{DaemonId, Feature, OperationId};
 use tonic::{Request, Response, Status};
 
 use super::refused;
+use crate::service::Reply;
 use crate::{ProposeFailure, Server};
 
 /// Maximum size of a report in bytes, so that a host cannot fill the log.
@@ -21,10 +22,7 @@ pub struct OperationPeerApi {
 
 #[tonic::async_trait]
 impl OperationPeerService for OperationPeerApi {
-    async fn report(
-        &self,
-        request: Request<OperationReport>,
-    ) -> Result<Response<OperationReportResponse>, Status> {
+    async fn report(&self, request: Request<OperationReport>) -> Reply<OperationReportResponse> {
         // `apply` checks the session, so a stale view of the caller's certificate does no harm.
         let node = self.server.calling_member(request.extensions())?;
         let OperationReport { daemon_id, report, failure_cause } = request.get_ref();
@@ -56,10 +54,7 @@ impl OperationPeerService for OperationPeerApi {
         Ok(Response::new(OperationReportResponse { applied }))
     }
 
-    async fn repository(
-        &self,
-        request: Request<OperationRepositoryRequest>,
-    ) -> Result<Response<OpenRepository>, Status> {
+    async fn repository(&self, request: Request<OperationRepositoryRequest>) -> Reply<OpenRepository> {
         self.server.linearize().await?;
         let (node, id) =
             (self.server.calling_member(request.extensions())?, OperationId(request.get_ref().operation));

@@ -16,7 +16,7 @@ use blixard_model::{GenerationNumber, SnapshotName, VmId};
 use tonic::{Request, Response, Status};
 
 use super::{DataApi, refused};
-use crate::service::parse_optional;
+use crate::service::{Reply, parse_optional};
 use crate::status;
 
 fn snapshot_name(text: &str) -> Result<SnapshotName, Status> {
@@ -25,7 +25,7 @@ fn snapshot_name(text: &str) -> Result<SnapshotName, Status> {
 
 #[tonic::async_trait]
 impl SnapshotService for DataApi {
-    async fn create(&self, request: Request<CreateSnapshotRequest>) -> Result<Response<Operation>, Status> {
+    async fn create(&self, request: Request<CreateSnapshotRequest>) -> Reply<Operation> {
         let (request, caller) = self.server.called(request)?;
         let (vm, name) = (vm_id(&request.vm)?, parse_optional(&request.name)?);
         caller.describe("snapshot create", &request.name);
@@ -35,10 +35,7 @@ impl SnapshotService for DataApi {
             .map(Response::new)
     }
 
-    async fn list(
-        &self,
-        request: Request<ListSnapshotsRequest>,
-    ) -> Result<Response<ListSnapshotsResponse>, Status> {
+    async fn list(&self, request: Request<ListSnapshotsRequest>) -> Reply<ListSnapshotsResponse> {
         let (request, caller) = self.server.called(request)?;
         let only = parse_optional::<VmId>(&request.vm)?;
         if let Some(vm) = &only {
@@ -57,10 +54,7 @@ impl SnapshotService for DataApi {
         Ok(Response::new(ListSnapshotsResponse { snapshots }))
     }
 
-    async fn delete(
-        &self,
-        request: Request<DeleteSnapshotRequest>,
-    ) -> Result<Response<DeleteSnapshotResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteSnapshotRequest>) -> Reply<DeleteSnapshotResponse> {
         let (request, caller) = self.server.called(request)?;
         let (server, vm, name) = (&self.server, vm_id(&request.vm)?, snapshot_name(&request.name)?);
         caller.describe("snapshot delete", name.as_str());
@@ -80,7 +74,7 @@ impl SnapshotService for DataApi {
         Ok(Response::new(DeleteSnapshotResponse { gone: node.is_none(), node: node.unwrap_or_default() }))
     }
 
-    async fn restore(&self, request: Request<RestoreSnapshotRequest>) -> Result<Response<Restore>, Status> {
+    async fn restore(&self, request: Request<RestoreSnapshotRequest>) -> Reply<Restore> {
         let (request, caller) = self.server.called(request)?;
         let (server, vm) = (&self.server, vm_id(&request.vm)?);
         let source = request.source.unwrap_or(Source::Snapshot(String::new()));

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 
 use super::DataApi;
 use crate::cluster::service::change::find as find_node;
-use crate::service::{ResponseStream, parse_optional};
+use crate::service::{Reply, ResponseStream, parse_optional};
 use crate::{Server, status};
 
 #[derive(Clone)]
@@ -106,10 +106,7 @@ fn next_start_warnings(
 
 #[tonic::async_trait]
 impl VolumeService for VolumeApi {
-    async fn list(
-        &self,
-        request: Request<ListVolumesRequest>,
-    ) -> Result<Response<ListVolumesResponse>, Status> {
+    async fn list(&self, request: Request<ListVolumesRequest>) -> Reply<ListVolumesResponse> {
         let (ListVolumesRequest { tenant, stale }, caller) = self.server.called(request)?;
         let tenant = parse_optional::<TenantName>(&tenant)?;
         self.server.linearize_unless(stale).await?;
@@ -130,10 +127,7 @@ impl VolumeService for VolumeApi {
         Ok(Response::new(response))
     }
 
-    async fn delete(
-        &self,
-        request: Request<DeleteVolumeRequest>,
-    ) -> Result<Response<DeleteVolumeResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteVolumeRequest>) -> Reply<DeleteVolumeResponse> {
         let (request, caller) = self.server.called(request)?;
         let (id, instance) = (volume_id(&request.volume)?, request.life.map(Epoch));
         if request.dry_run {
@@ -163,10 +157,7 @@ impl VolumeService for VolumeApi {
         Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone }))
     }
 
-    async fn choose(
-        &self,
-        request: Request<ChooseDataRequest>,
-    ) -> Result<Response<ChooseDataResponse>, Status> {
+    async fn choose(&self, request: Request<ChooseDataRequest>) -> Reply<ChooseDataResponse> {
         let (request, caller) = self.server.called(request)?;
         let (server, vm) = (&self.server, vm_id(&request.vm)?);
         caller.require_on(&vm, TenantRole::Deployer)?;
@@ -207,21 +198,15 @@ impl VolumeService for VolumeApi {
 
     type ExportStream = ResponseStream<ExportVolumeResponse>;
 
-    async fn copy(&self, request: Request<CopyVolumesRequest>) -> Result<Response<Restore>, Status> {
+    async fn copy(&self, request: Request<CopyVolumesRequest>) -> Reply<Restore> {
         self.data.copy(request).await.map(Response::new)
     }
 
-    async fn export(
-        &self,
-        request: Request<ExportVolumeRequest>,
-    ) -> Result<Response<Self::ExportStream>, Status> {
+    async fn export(&self, request: Request<ExportVolumeRequest>) -> Reply<Self::ExportStream> {
         self.data.export(request).await.map(Response::new)
     }
 
-    async fn forget(
-        &self,
-        request: Request<ForgetVolumesRequest>,
-    ) -> Result<Response<ForgetVolumesResponse>, Status> {
+    async fn forget(&self, request: Request<ForgetVolumesRequest>) -> Reply<ForgetVolumesResponse> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
         if request.dry_run {

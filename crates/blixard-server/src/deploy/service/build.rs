@@ -14,6 +14,7 @@ use blixard_core::model::{ClusterState, FailedBuild};
 use tonic::{Request, Response, Status};
 
 use super::on_behalf_of;
+use crate::service::Reply;
 use crate::{Caller, Server, status};
 
 #[derive(Clone)]
@@ -56,10 +57,7 @@ fn find(state: &ClusterState, caller: &Caller, wanted: u64) -> Result<(u64, Fail
 
 #[tonic::async_trait]
 impl BuildService for BuildApi {
-    async fn list(
-        &self,
-        request: Request<ListFailedBuildsRequest>,
-    ) -> Result<Response<ListFailedBuildsResponse>, Status> {
+    async fn list(&self, request: Request<ListFailedBuildsRequest>) -> Reply<ListFailedBuildsResponse> {
         let (ListFailedBuildsRequest { stale }, caller) = self.server.called(request)?;
         self.server.linearize_unless(stale).await?;
         let builds = self.server.state.read(|state| {
@@ -68,7 +66,7 @@ impl BuildService for BuildApi {
         Ok(Response::new(ListFailedBuildsResponse { builds }))
     }
 
-    async fn log(&self, request: Request<BuildLogRequest>) -> Result<Response<BuildLogResponse>, Status> {
+    async fn log(&self, request: Request<BuildLogRequest>) -> Reply<BuildLogResponse> {
         let server = &self.server;
         let (BuildLogRequest { number }, caller) = server.called(request)?;
         server.linearize().await?;

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::{DeployApi, EVENT_MAX, Effect};
 use crate::gate::Caller;
-use crate::service::ResponseStream;
+use crate::service::{Reply, ResponseStream};
 use crate::status;
 
 impl DeployApi {
@@ -21,7 +21,7 @@ impl DeployApi {
         request: DeployRequest,
         caller: &Caller,
         effect: Effect,
-    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
+    ) -> Reply<ResponseStream<DeployEvent>> {
         let by = caller.principal();
         let (name, channel) = self.builders.find(&self.server).await?;
         caller.delegate();

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use crate::Server;
 use crate::principal::CallingNode;
-use crate::service::Bounded;
+use crate::service::{Bounded, Reply};
 use local::OwnStore;
 
 /// Which unreferenced Nix store paths a garbage collection removes.
@@ -80,28 +80,22 @@ impl StoreService for StoreApi {
     async fn collect_garbage(
         &self,
         request: Request<CollectGarbageRequest>,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
+    ) -> Reply<CollectGarbageResponse> {
         self.cluster()?.collect(request, Scope::WholeStore).await
     }
 
     async fn collect_own_garbage(
         &self,
         request: Request<CollectGarbageRequest>,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
+    ) -> Reply<CollectGarbageResponse> {
         self.cluster()?.collect(request, Scope::OnlyBlixard).await
     }
 
-    async fn collect_store(
-        &self,
-        request: Request<CollectStoreRequest>,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
+    async fn collect_store(&self, request: Request<CollectStoreRequest>) -> Reply<CollectStoreResponse> {
         self.collect_here(request, Scope::WholeStore).await
     }
 
-    async fn collect_own_store(
-        &self,
-        request: Request<CollectStoreRequest>,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
+    async fn collect_own_store(&self, request: Request<CollectStoreRequest>) -> Reply<CollectStoreResponse> {
         self.collect_here(request, Scope::OnlyBlixard).await
     }
 }
@@ -120,7 +114,7 @@ impl StoreApi {
         &self,
         request: Request<CollectStoreRequest>,
         scope: Scope,
-    ) -> Result<Response<CollectStoreResponse>, Status> {
+    ) -> Reply<CollectStoreResponse> {
         let caller = request.extensions().get::<CallingNode>().map(|&CallingNode(node)| node);
         let is_allowed = match &self.node {
             // A server's gate decides about callers that are not nodes.
@@ -139,7 +133,7 @@ impl ClusterStores {
         &self,
         request: Request<CollectGarbageRequest>,
         scope: Scope,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
+    ) -> Reply<CollectGarbageResponse> {
         let (CollectGarbageRequest { request_id, dry_run, keep, node }, caller) =
             self.server.called(request)?;
         if dry_run {

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 use crate::Server;
 use crate::keyring::Encrypted;
 use crate::network::service::ingress::certificates_for;
+use crate::service::Reply;
 use crate::status::{self, internal};
 
 #[derive(Clone)]
@@ -44,10 +45,7 @@ impl SecretPeerApi {
 
 #[tonic::async_trait]
 impl SecretPeerService for SecretPeerApi {
-    async fn fetch(
-        &self,
-        request: Request<FetchSecretsRequest>,
-    ) -> Result<Response<FetchSecretsResponse>, Status> {
+    async fn fetch(&self, request: Request<FetchSecretsRequest>) -> Reply<FetchSecretsResponse> {
         // A stale state could still show the VM on its previous host.
         self.server.linearize().await?;
         let node = self.server.calling_member(request.extensions())?;
@@ -76,17 +74,14 @@ impl SecretPeerService for SecretPeerApi {
     async fn fetch_certificates(
         &self,
         request: Request<FetchCertificatesRequest>,
-    ) -> Result<Response<FetchCertificatesResponse>, Status> {
+    ) -> Reply<FetchCertificatesResponse> {
         self.server.linearize().await?;
         let node = self.server.calling_member(request.extensions())?;
         let bundles = certificates_for(&self.server, node, &request.get_ref().names).await?;
         Ok(Response::new(FetchCertificatesResponse { bundles }))
     }
 
-    async fn get_key(
-        &self,
-        request: Request<GetClusterKeyRequest>,
-    ) -> Result<Response<GetClusterKeyResponse>, Status> {
+    async fn get_key(&self, request: Request<GetClusterKeyRequest>) -> Reply<GetClusterKeyResponse> {
         self.server.linearize().await?;
         let node = self.require_server(self.server.calling_member(request.extensions())?)?;
         let wanted = &request.get_ref().fingerprint;
@@ -100,10 +95,7 @@ impl SecretPeerService for SecretPeerApi {
         Ok(Response::new(GetClusterKeyResponse { key: key.to_hex() }))
     }
 
-    async fn put_key(
-        &self,
-        request: Request<PutClusterKeyRequest>,
-    ) -> Result<Response<PutClusterKeyResponse>, Status> {
+    async fn put_key(&self, request: Request<PutClusterKeyRequest>) -> Reply<PutClusterKeyResponse> {
         self.server.linearize().await?;
         self.require_server(self.server.calling_member(request.extensions())?)?;
         let key = ClusterKey::from_hex(&request.get_ref().key);

@@ -23,7 +23,7 @@ use self::leaderless::Deadline;
 use crate::audit::session_action;
 use crate::gate::TokenCall;
 use crate::hosts::ConsoleAccess;
-use crate::service::ResponseStream;
+use crate::service::{Reply, ResponseStream};
 use crate::{Server, status};
 
 #[derive(Clone)]
@@ -38,10 +38,7 @@ impl GuestService for GuestApi {
     type JournalStream = ResponseStream<GuestJournalEntry>;
     type QueryJournalStream = ResponseStream<GuestJournalEntry>;
 
-    async fn session(
-        &self,
-        request: Request<Streaming<GuestInput>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    async fn session(&self, request: Request<Streaming<GuestInput>>) -> Reply<Self::SessionStream> {
         let has_token = request.extensions().get::<TokenCall>().is_some();
         let (mut input, caller) = self.server.called(request)?;
         let Some(GuestInput { input: Some(Input::Open(open)) }) = input.message().await? else {
@@ -66,18 +63,12 @@ impl GuestService for GuestApi {
         Ok(Response::new(deadline.output(output.map(move |message| message.map_err(&failed)))))
     }
 
-    async fn journal(
-        &self,
-        request: Request<GuestJournalRequest>,
-    ) -> Result<Response<Self::JournalStream>, Status> {
+    async fn journal(&self, request: Request<GuestJournalRequest>) -> Reply<Self::JournalStream> {
         let (request, caller) = self.server.called(request)?;
         self.relay_journal(&caller, request.into()).await.map(Response::new)
     }
 
-    async fn query_journal(
-        &self,
-        request: Request<JournalQuery>,
-    ) -> Result<Response<Self::QueryJournalStream>, Status> {
+    async fn query_journal(&self, request: Request<JournalQuery>) -> Reply<Self::QueryJournalStream> {
         let (request, caller) = self.server.called(request)?;
         self.relay_journal(&caller, request).await.map(Response::new)
     }

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use super::{ConsoleAccess, ResponseStream, VmApi};
+use super::{ConsoleAccess, Reply, ResponseStream, VmApi};
 use crate::fencing::leader::tests::bench::Bench;
 
 /// The time of the one new line that a followed console produces.
@@ -60,7 +60,7 @@ struct Console(Vec<u64>);
 impl ConsoleService for Console {
     type LinesStream = ResponseStream<LogLine>;
 
-    async fn lines(&self, request: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
+    async fn lines(&self, request: Request<LogsRequest>) -> Reply<Self::LinesStream> {
         let request = request.into_inner();
         let first = request.tail.map_or(0, |tail| self.0.len().saturating_sub(tail as usize));
         let mut times = self.0[first..].to_vec();
@@ -70,10 +70,7 @@ impl ConsoleService for Console {
         Ok(Response::new(Box::pin(lines)))
     }
 
-    async fn state_dir(
-        &self,
-        request: Request<StateDirRequest>,
-    ) -> Result<Response<StateDirResponse>, Status> {
+    async fn state_dir(&self, request: Request<StateDirRequest>) -> Reply<StateDirResponse> {
         Ok(Response::new(StateDirResponse { path: format!("/srv/vms/{}", request.into_inner().vm) }))
     }
 }

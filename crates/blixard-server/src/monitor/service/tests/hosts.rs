@@ -38,7 +38,7 @@ struct Meter;
 
 #[tonic::async_trait]
 impl HostMonitoringService for Meter {
-    async fn usage(&self, _: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
+    async fn usage(&self, _: Request<HostUsageRequest>) -> Reply<HostUsageResponse> {
         let vms = ["blog/web", "shop/db", "shop/deleted"].map(|vm| (vm.to_owned(), UsageSample::default()));
         let volume =
             |name: &str| blixard_api::v1::VolumeUsage { volume: name.to_owned(), ..Default::default() };
@@ -51,7 +51,7 @@ impl HostMonitoringService for Meter {
         }))
     }
 
-    async fn history(&self, _: Request<UsageHistoryRequest>) -> Result<Response<UsageHistory>, Status> {
+    async fn history(&self, _: Request<UsageHistoryRequest>) -> Reply<UsageHistory> {
         Ok(Response::new(UsageHistory { samples: vec![UsageSample::default()] }))
     }
 }
