@@ -45,6 +45,14 @@ pub fn has_reason(status: &Status, reason: Reason) -> bool {
     status.metadata().get(KEY).is_some_and(|value| value == reason.name())
 }
 
+/// Whether another node has rejected this node's certificate as revoked (RFC 8446, section 6.2).
+///
+/// A TLS alert has no metadata, and h2 keeps only the text of a failed read. So this is the one cause that is found by
+/// its name.
+pub fn is_revoked(error: &(dyn std::error::Error + 'static)) -> bool {
+    blixard_model::chain(error).contains("CertificateRevoked")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -56,5 +64,12 @@ mod tests {
         let status = with_reason(status, Reason::NoVms);
         assert!(has_reason(&status, Reason::NoVms));
         assert!(!has_reason(&status, Reason::Stopping));
+    }
+
+    #[test]
+    fn revocation_is_found_among_the_causes() {
+        let alert = std::io::Error::other("received fatal alert: CertificateRevoked");
+        assert!(is_revoked(&Status::from_error(Box::new(alert))));
+        assert!(!is_revoked(&Status::unavailable("no leader")));
     }
 }

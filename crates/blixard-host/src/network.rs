@@ -26,7 +26,7 @@ use blixard_core::network::report::ReportBudget;
 use blixard_core::ports::host_network::{HostNetwork, HostNetworkError, NetworkHealth, Refusals};
 use blixard_core::ports::ingress::Proxy;
 use blixard_model::network::GUEST_MTU;
-use blixard_model::{Definition, NodeId, VmId, chain};
+use blixard_model::{Definition, NodeId, VmId};
 use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,7 +34,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::streak::Streak;
 use crate::ServerAccess;
-use crate::server_stream::{MESSAGE_BYTES_MAX, REVOKED};
+use crate::server_stream::MESSAGE_BYTES_MAX;
 
 /// How often a failed step is retried, and removed rules or links are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
@@ -244,7 +244,7 @@ async fn follow(
             () = servers.moved() => Ok(()),
         };
         tracing::debug!(?ended, "the stream of the network map has ended");
-        if ended.as_ref().is_err_and(|status| chain(status).contains(REVOKED)) {
+        if ended.as_ref().is_err_and(|status| blixard_api::reason::is_revoked(status)) {
             is_revoked.store(true, Ordering::Relaxed);
         }
         sleep(RECONNECT_DELAY).await;

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::reason::is_revoked;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::{Hello, HostMessage, ServerMessage, host_message, server_message};
 use blixard_convert::{SESSION_TAKEN, encode_hello};
-use blixard_model::chain;
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use crate::{DiskGauge, Host, ServerAccess, disk};
 
@@ -33,8 +33,6 @@ const SLOW_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Retry delay after the servers rejected this node's certificate, which is unlikely to change soon.
 const REVOKED_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
-pub(crate) const REVOKED: &str = "CertificateRevoked";
 
 /// Timeout for opening a stream to the leader, because the server may have lost power.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -116,8 +114,8 @@ async fn attend(
     };
     let (sender, answers) = match opened {
         Ok(opened) => opened,
-        Err(reason) if reason.contains(REVOKED) => return Ended::Refused,
-        Err(reason) => return Ended::NeverUp(reason),
+        Err(status) if is_revoked(&status) => return Ended::Refused,
+        Err(status) => return Ended::NeverUp(status.message().to_owned()),
     };
     // Discard a pending reconnect request, which concerns the previous stream.
     lost.notified().now_or_never();
@@ -156,31 +154,27 @@ async fn listen(mut answers: Streaming<ServerMessage>, events: &mpsc::Sender<Lin
 
 type Opened = (mpsc::Sender<HostMessage>, Streaming<ServerMessage>);
 
-async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, String> {
+async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, Status> {
     let greeted = async {
-        let client = servers.connect().await.map_err(|error| error.to_string())?;
+        let client = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
         greet(client, hello).await
     };
     tokio::time::timeout(servers.timeout(OPEN_TIMEOUT), greeted)
         .await
-        .unwrap_or_else(|_| Err("the connection timed out".to_owned()))
+        .unwrap_or_else(|_| Err(Status::unavailable("the connection timed out")))
 }
 
 /// Opens a stream to the leader and sends the first message, which identifies this host.
-async fn greet(client: HostServiceClient<Channel>, hello: Hello) -> Result<Opened, String> {
+async fn greet(client: HostServiceClient<Channel>, hello: Hello) -> Result<Opened, Status> {
     let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let (sender, receiver) = mpsc::channel(MESSAGES_QUEUED);
     let hello = host_message::Message::Hello(hello);
-    sender.send(HostMessage { message: Some(hello) }).await.map_err(|error| error.to_string())?;
-    let answers = client.attend(ReceiverStream::new(receiver)).await;
-    let answers = answers.map_err(|status| describe(&status))?.into_inner();
+    sender
+        .send(HostMessage { message: Some(hello) })
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
+    let answers = client.attend(ReceiverStream::new(receiver)).await?.into_inner();
     Ok((sender, answers))
-}
-
-/// The status message, or the full error chain if it contains the TLS alert for a revoked certificate.
-fn describe(status: &tonic::Status) -> String {
-    let text = chain(status);
-    if text.contains(REVOKED) { text } else { status.message().to_owned() }
 }
 
 #[cfg(test)]
@@ -318,12 +312,5 @@ mod tests {
         let (_stays, mut answers) = greet(HostServiceClient::new(channel), Hello::default()).await.unwrap();
         let answer = answers.next().await.unwrap().unwrap();
         assert!(answer.message == Some(server_message::Message::Grant(granted)), "the grant differs");
-    }
-
-    #[test]
-    fn revocation_is_found_in_error_chain() {
-        let refused = std::io::Error::other("received fatal alert: CertificateRevoked");
-        assert!(describe(&tonic::Status::from_error(Box::new(refused))).contains(REVOKED));
-        assert_eq!(describe(&tonic::Status::unavailable("no leader")), "no leader");
     }
 }

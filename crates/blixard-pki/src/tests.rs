@@ -87,6 +87,9 @@ async fn handshake(
 }
 
 fn text(error: &HandshakeError) -> String {
+    if error.is_unknown_issuer() {
+        return "unknown issuer".to_owned();
+    }
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(error) = cause {
@@ -117,7 +120,7 @@ async fn client_rejects_unexpected_node() {
 async fn both_sides_reject_foreign_ca() {
     let [ours, theirs] = [(), ()].map(|()| Authority::create(CLUSTER, now()).unwrap());
     let error = handshake(&node(&ours, 1), &node(&theirs, 2), 2).await.unwrap_err();
-    assert!(error.contains("UnknownIssuer") || error.contains("BadSignature"), "{error}");
+    assert!(error.contains("unknown issuer") || error.contains("BadSignature"), "{error}");
     let (near, far) = duplex(64 << 10);
     let trusting = node(&ours, 1);
     let (accepted, ()) = tokio::join!(trusting.accept(far), async {

@@ -89,6 +89,15 @@ pub enum HandshakeError {
     Name(NodeId),
 }
 
+impl HandshakeError {
+    /// Whether the peer's certificate comes from a CA that this node does not trust.
+    pub fn is_unknown_issuer(&self) -> bool {
+        let Self::Failed(error) = self else { return false };
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+    }
+}
+
 /// A node's TLS client and server.
 #[derive(Clone)]
 pub struct MutualTls {

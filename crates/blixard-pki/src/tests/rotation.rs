@@ -36,7 +36,7 @@ async fn certificate_forged_with_old_ca_is_refused_after_rotation() {
     let error = handshake(&forged, &member, 2).await.unwrap_err();
     assert!(error.contains("UnknownCA"), "{error}");
     let error = handshake(&member, &forged, 1).await.unwrap_err();
-    assert!(error.contains("UnknownIssuer"), "{error}");
+    assert!(error.contains("unknown issuer"), "{error}");
     handshake(&node(&new, 1), &member, 2).await.unwrap();
 }
 

@@ -162,7 +162,7 @@ async fn ask(
 
 fn handshake(error: &JoiningError) -> String {
     let mut text = blixard_model::chain(error);
-    if text.contains("UnknownIssuer") {
+    if matches!(error, JoiningError::Handshake(error) if error.is_unknown_issuer()) {
         text += " (the server does not belong to the token's cluster, or the token is older than a rotation of the CA)";
     }
     text

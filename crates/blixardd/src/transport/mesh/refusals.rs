@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use blixard_model::NodeId;
-use blixard_pki::is_certificate_revoked;
+use blixard_pki::{HandshakeError, is_certificate_revoked};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
@@ -46,10 +46,8 @@ impl Refusals {
     }
 
     /// Explains a failed handshake with a node of another certificate authority. Any machine could cause it, so nothing else follows.
-    pub(super) fn note_handshake(&self, with: NodeId, error: &(dyn std::error::Error + 'static)) {
-        if blixard_model::chain(error).contains("UnknownIssuer")
-            && !self.logged_stranger.swap(true, Ordering::Relaxed)
-        {
+    pub(super) fn note_handshake(&self, with: NodeId, error: &HandshakeError) {
+        if error.is_unknown_issuer() && !self.logged_stranger.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 %with,
                 "another node has another certificate authority. After a recovery, run `blixardd rejoin`. If this node is not in `blixard node list`, it was removed from the \
@@ -73,8 +71,8 @@ impl Refusals {
     }
 }
 
-/// The error message for a peer's rejection of this node's certificate. It includes the name of the TLS alert, which
-/// callers match on.
+/// The error message for a peer's rejection of this node's certificate. It includes the name of the TLS alert, for
+/// [`blixard_api::reason::is_revoked`].
 pub(super) const REFUSED: &str = "the peer rejected this node's certificate: CertificateRevoked";
 
 /// A connection that records when the peer rejects this node's certificate, and ends when this node stops trusting the
